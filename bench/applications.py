@@ -180,7 +180,7 @@ def _measure(count: int, branches: int, changes: int) -> Iterator[measures.Measu
                 system.measure_change()
         plain, declared = (system.figures() for system in systems)
         own_s = sum(system.used_cpu_s(name) for system in systems for name in (HEAD, BRANCH))
-        foreign = round(watch.beside_children(own_s), 3)
+        foreign = round(watch.foreign_excluding_children(own_s), 3)
     size = f"{count} programs, {branches} branches"
     ratios = {
         "change_cpu_ratio": declared["change_cpu_s"] / plain["change_cpu_s"],

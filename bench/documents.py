@@ -75,7 +75,7 @@ def _measure(sizes: Sequence[int], rounds: int, only: str) -> Iterator[measures.
                 showing.progress(f"{size} servers: {name}")
                 watch = cpu_load.Watch()
                 rows = [act() for _ in range(rounds)]
-                foreign = round(watch.beside_children(), 3)
+                foreign = round(watch.foreign_excluding_children(), 3)
                 for figure in rows[0]:
                     value = round(statistics.median(row[figure] for row in rows), 3)
                     yield measures.Measure(

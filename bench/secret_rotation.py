@@ -65,7 +65,7 @@ def _measure(sizes: Sequence[int]) -> Iterator[measures.Measure]:
         watch = cpu_load.Watch()
         with tempfile.TemporaryDirectory() as directory:
             figures = anyio.run(_rotate, size // chain_document.SITE_SERVERS, pathlib.Path(directory))
-        foreign = round(watch.beside_children(), 3)
+        foreign = round(watch.foreign_excluding_children(), 3)
         for figure, value in figures.items():
             yield measures.Measure(
                 bench="secrets", case=f"{size} servers", figure=figure, value=round(value, 3), foreign=foreign

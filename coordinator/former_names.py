@@ -48,6 +48,7 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.mic.artifacts.catalogue": "Catalogue.depot=artifact_cache",
     "coordinator.mic.config.compiling": "judged=validate_files",
+    "coordinator.mic.config.plan": "beside=run_in_thread_if_large",
     "coordinator.mic.config.prepare_status": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.mic.config.returning": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.mic.config.revision_traces": "told=format_trace_id",
@@ -192,6 +193,7 @@ BY_MODULE: dict[str, str] = {
     "nodeagent.servershell.workers.node": "Node.heard=handle_outputs Node.look=check_responsive Node.trouble=exit_problem",
     "nodeagent.servershell.workers.node_set": "Crew=WorkerSet WorkerSet.heard=handle_event WorkerSet.look=check_responsive",
     "nodeagent.supervision.exits": "ASKED=REQUESTED SAID_BYTES=OUTPUT_BYTES",
+    "nodeagent.supervision.log_index": "beside=index_path",
     "nodeagent.supervision.log_writer": "LOOK_MS=RENAME_CHECK_MS Writer.said_bytes=output_bytes",
     "nodeagent.supervision.supervisor": "Keeper=ProcessSupervisor",
 }

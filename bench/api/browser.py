@@ -55,7 +55,7 @@ def pages(servers: int, sites: int, changes: int, runs: int, output: str) -> Non
     _find_chromium()  # inside the coordinator's task group, the error would be reported as a bug
     watch = cpu_load.Watch()
     figures = asyncio.run(_measure(servers, min(sites, servers), changes, runs))
-    case, foreign = f"{servers} servers", round(watch.beside_children(), 3)
+    case, foreign = f"{servers} servers", round(watch.foreign_excluding_children(), 3)
     if output == "json":
         rows = [
             measures.Measure(bench="pages", case=case, figure=name, value=value, foreign=foreign)

@@ -84,7 +84,7 @@ def api(servers: int, sites: int, document: int, viewers: int, runs: int, output
         _measure_cli_start(runs),
     ]
     if output == "json":
-        foreign = watch.beside_children()
+        foreign = watch.foreign_excluding_children()
         showing.lines(None, [item for row in rows for item in _measures(row, foreign)])
         return
     click.echo(f"{'what':<58} {'median ms':>10} {'worst ms':>10} {'cpu ms':>8} {'runs':>5}  note")

@@ -73,7 +73,7 @@ def _memory_bytes(world: cluster.World, programs: int, settle_s: float) -> int:
     path.write_text(json.dumps(document), encoding="utf-8")
     story.good(world.run("apply", str(path), "--yes", "--wait", "all", "--timeout", story.WAIT))
     time.sleep(settle_s)
-    (launcher,) = world.beside
+    (launcher,) = world.helpers
     pids = counters.descendants(launcher.pid)
     own = [pid for pid in pids if not _is_program(pid)]
     if (running := len(pids) - len(own)) != programs:

@@ -165,7 +165,7 @@ class Day:
             "cpu_us": total_s * 1e6,
             "office_cpu_us": central_s * 1e6,
             "branch_cpu_us": (total_s - central_s) * 1e6 / len(self._places),
-            "foreign": load.beside_children(counters.tree_cpu_s(os.getpid()) - running_before),
+            "foreign": load.foreign_excluding_children(counters.tree_cpu_s(os.getpid()) - running_before),
         }
 
     def _figures(self, step: str, values: dict[str, float]) -> Iterator[measures.Measure]:

@@ -156,7 +156,7 @@ def _measure(sizes: Sequence[int], changes: int) -> Iterator[showing.Item]:
             body = bodies[sites] = running.resize(sites)
             load, before = cpu_load.Watch(), running.cpu_s()
             samples = [running.change(sites) for _ in range(changes)]
-            foreign = load.beside_children(counters.growth(before, running.cpu_s()))
+            foreign = load.foreign_excluding_children(counters.growth(before, running.cpu_s()))
             size = {"servers_count": len(model.decode(body).servers), "document_bytes": len(body)}
             yield from _figures(
                 table.case(table.TIERCAST, sites), [size, *samples, running.memory()], foreign
@@ -169,7 +169,7 @@ def _measure(sizes: Sequence[int], changes: int) -> Iterator[showing.Item]:
             showing.progress(f"starting etcd with {sites:,} sites")
             load = cpu_load.Watch()
             samples = asyncio.run(etcd_peer.measure(bodies[sites], changes, world.root / str(sites)))
-            yield from _figures(table.case(table.ETCD, sites), samples, load.beside_children())
+            yield from _figures(table.case(table.ETCD, sites), samples, load.foreign_excluding_children())
 
 
 def _figures(case: str, samples: Sequence[Mapping[str, float]], foreign: float) -> Iterator[measures.Measure]:

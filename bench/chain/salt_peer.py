@@ -111,7 +111,7 @@ class Salt:
         settings = {
             "id": place.name,
             "master": branches.HEAD_OFFICE.address,
-            "grains": {"shop": str(root), "program": self._world.beside[-1].pid},
+            "grains": {"shop": str(root), "program": self._world.helpers[-1].pid},
             "log_level": "info",
             "log_level_logfile": "warning",
             "auth_timeout": 120,
@@ -132,7 +132,7 @@ class Salt:
         }
         (root / kind).write_text(json.dumps({**common, **settings}), encoding="utf-8")
         self._world.launch(place.name, [str(self._commands / f"salt-{kind}"), "--config-dir", str(root)])
-        return self._world.beside[-1].pid
+        return self._world.helpers[-1].pid
 
     def upload(self, version: int, release: pathlib.Path) -> None:
         shutil.copyfile(release, self._states / f"shop-{version}.bin")

@@ -60,7 +60,7 @@ class World:
         self.root = pathlib.Path(tempfile.mkdtemp(prefix=PREFIX))
         self.context_file = self.root / "contexts.yaml"
         self.shells: dict[str, subprocess.Popen[bytes]] = {}
-        self.beside: list[subprocess.Popen[bytes]] = []
+        self.helpers: list[subprocess.Popen[bytes]] = []
         """The helper programs, such as etcd, that run alongside the servers."""
         self.inside: dict[str, Sequence[str]] = {}
         """The command prefix that starts each server in its own network namespace, by name. The prefix under `""`
@@ -162,7 +162,7 @@ class World:
     def launch(self, name: str, argv: list[str]) -> None:
         """Start a helper program, such as etcd, that runs alongside the servers."""
         with self.log(name).open("ab") as log:
-            self.beside.append(
+            self.helpers.append(
                 subprocess.Popen(
                     argv,
                     stdin=subprocess.DEVNULL,
@@ -174,15 +174,15 @@ class World:
                 )
             )
 
-    def end_beside(self) -> list[int]:
+    def stop_helpers(self) -> list[int]:
         """Stop the helper programs that `launch` started, and return their exit statuses. Raises `UnseenError` if a
         program does not exit.
         """
-        beside, self.beside = self.beside, []
-        for running in beside:
+        helpers, self.helpers = self.helpers, []
+        for running in helpers:
             running.terminate()
         try:
-            return [running.wait(COMMAND_S) for running in beside]
+            return [running.wait(COMMAND_S) for running in helpers]
         except subprocess.TimeoutExpired:
             raise observe.UnseenError("a helper program of the demo did not exit after SIGTERM") from None
 
@@ -235,7 +235,7 @@ class World:
         started: list[subprocess.Popen[str] | subprocess.Popen[bytes]] = [
             *self._waiting,
             *self.shells.values(),
-            *self.beside,
+            *self.helpers,
         ]
         for running in started:
             with contextlib.suppress(ProcessLookupError):

@@ -218,7 +218,7 @@ def stop(position: story.Story) -> None:
         for running, words in [(position.world.begin(*words), words) for words in commands]:
             story.good(position.world.ended(running, words, begun))
         statuses = position.world.ends()
-        position.world.end_beside()
+        position.world.stop_helpers()
         left = cleanup.belonging(position.world.root)
         if left or any(statuses.values()):
             raise UnseenError(

@@ -120,7 +120,7 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
     for batch, rate in drained.takes_per_s.items():
         figures[f"take_batch_{batch}_per_s"] = rate
         figures[f"take_batch_{batch}_of_arrival_percent"] = 100 * rate * drained.took_s / drained.entries
-    foreign = round(watch.beside_children(), 3)
+    foreign = round(watch.foreign_excluding_children(), 3)
     return [
         measures.Measure(bench="outbox", case=case, figure=figure, value=round(value, 3), foreign=foreign)
         for figure, value in figures.items()

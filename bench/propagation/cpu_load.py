@@ -34,7 +34,7 @@ class Watch:
         )
         return self._share(own)
 
-    def beside_children(self, running_s: float = 0.0) -> float:
+    def foreign_excluding_children(self, running_s: float = 0.0) -> float:
         """Return the share of all cores that unrelated programs have used. Use this instead of `foreign` if the
         benchmark's child processes have already exited. `running_s` is the CPU time of those that have not.
         """

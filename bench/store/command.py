@@ -88,7 +88,7 @@ def store(  # noqa: PLR0913 one for each option
                 rows = [_run(_pause(directory))]
             case _:
                 rows = _run(_weights(directory, sizes))
-        foreign = round(watch.beside_children(), 3)
+        foreign = round(watch.foreign_excluding_children(), 3)
         if output == "json":
             showing.lines(directory, [item for row in rows for item in figures.of(row, foreign)])
         else:

@@ -93,7 +93,7 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
         return {}
     target, keep = ctx.state.content.target, 0 if record.restarts_together else record.policy.keep
     promoted = target.content.window.promoted if target and target.content.window else record.promoted
-    return await plan.beside(
+    return await plan.run_in_thread_if_large(
         ctx.state,
         lambda: replica_sets.turns(expansion.expand(document), keep, record.policy.keep_per, promoted),
     )

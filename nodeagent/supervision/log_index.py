@@ -40,7 +40,7 @@ class Piece(msgspec.Struct, frozen=True, gc=False):
         return self.start <= offset < self.start + self.size
 
 
-def beside(log: pathlib.Path) -> pathlib.Path:
+def index_path(log: pathlib.Path) -> pathlib.Path:
     return log.with_name(log.name + SUFFIX)
 
 

@@ -26,7 +26,7 @@ class _Part:
 
     def __init__(self, path: pathlib.Path, open_files: contextlib.ExitStack) -> None:
         self.text: int = _open(path, open_files)
-        self.index = log_index.Index(_open(log_index.beside(path), open_files, missing="/dev/null"))
+        self.index = log_index.Index(_open(log_index.index_path(path), open_files, missing="/dev/null"))
         stat = os.fstat(self.text)
         self.size, self.inode = stat.st_size, stat.st_ino
         self.position: int = self.index.position

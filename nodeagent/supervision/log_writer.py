@@ -110,7 +110,7 @@ class Writer:
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
         self._text = os.open(self._path, flags, 0o600)
-        self._times = os.open(log_index.beside(self._path), flags, 0o600)
+        self._times = os.open(log_index.index_path(self._path), flags, 0o600)
         self._end, self._entries = os.fstat(self._text).st_size, os.fstat(self._times).st_size
         index = log_index.Index(self._times)
         self._position, self._birth = index.position, index.birth
@@ -132,7 +132,7 @@ class Writer:
     def _rotate(self) -> None:
         position, birth, before = self._position + self._end, self._birth, older(self._path)
         self._path.replace(before)
-        log_index.beside(self._path).replace(log_index.beside(before))
+        log_index.index_path(self._path).replace(log_index.index_path(before))
         self.close()
         self._open(birth)
         self._reset_index(position, birth)

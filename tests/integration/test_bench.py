@@ -121,7 +121,7 @@ def test_agents_that_verify_and_keep_ack_every_document(kept: list[results.Resul
     assert {one.change for one in kept} == set(workload.CHANGES)
 
 
-def test_a_peer_does_not_stand_beside_agents_that_verify_and_keep(tmp_path: pathlib.Path) -> None:
+def test_a_peer_is_not_compared_with_agents_that_verify_and_store(tmp_path: pathlib.Path) -> None:
     done = subprocess.run(argv("--mode", "full", "--peers", "redis"), capture_output=True, check=False)
     assert b"--mode full cannot be compared with other systems" in done.stderr + done.stdout
     assert done.returncode != 0

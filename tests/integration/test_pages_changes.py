@@ -43,7 +43,7 @@ def held_up(mic, verb):
     return requested, answered
 
 
-async def test_a_change_is_planned_with_findings_beside_their_lines_and_applied_on_the_base_that_was_read(
+async def test_a_plan_shows_findings_at_their_lines_and_is_applied_to_the_base_that_was_read(
     chromium,
 ):
     mic = browser.Mic()

@@ -393,4 +393,4 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
     ]
     two_site_cluster.until(lambda: "PUT\nflags/x\noff\n" in logs[0].read_text(), logs[0].read_text, 30)
     two_site_cluster.until(lambda: logs[1].read_text().endswith("/kv/flags/x  off\n"), logs[1].read_text, 30)
-    world.end_beside()
+    world.stop_helpers()

@@ -308,7 +308,9 @@ async def test_a_cancelled_local_call_closes_its_connection(tmp_path, monkeypatc
 
 @pytest.mark.parametrize("own_file", ["coordinator.py", "coordinator/errors.py"])
 @pytest.mark.parametrize("imports", ["tiercast, {}", "{}, tiercast"])
-async def test_the_client_works_beside_a_programs_own_coordinator_module(server, tmp_path, own_file, imports):
+async def test_the_client_works_in_a_program_with_its_own_coordinator_module(
+    server, tmp_path, own_file, imports
+):
     (tmp_path / own_file).parent.mkdir(exist_ok=True)
     (tmp_path / own_file).write_text("OWN = True\n")
     if "/" in own_file:

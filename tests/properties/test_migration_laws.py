@@ -64,7 +64,7 @@ def seen(*documents: model.Document) -> kinds.Observed:
 
 @settings(max_examples=40)
 @given(changed())
-def test_steps_are_valid_safe_beside_each_other_and_end_at_the_goal(goal: model.Document) -> None:
+def test_steps_are_valid_mutually_compatible_and_end_at_the_goal(goal: model.Document) -> None:
     made = steps.plan_migration(BEFORE, goal, seen(BEFORE))
     assert not made.refusals, made.refusals
     active = BEFORE

@@ -113,7 +113,7 @@ def test_a_stream_of_new_referrals_does_not_end_the_pause_between_dials(made):
     assert len(found) <= 2 * MINUTE_S / limits.BACKOFF_MIN_S + 2
 
 
-def test_the_servershell_beside_an_absent_mic_is_asked_at_intervals_and_by_unplaced_servers_only(made):
+def test_only_unplaced_servers_poll_the_agent_on_the_server_of_an_absent_coordinator(made):
     welcome = messages.Welcome(1, cluster.CLUSTER, 0, objects.Numbers(), made.admissions[sid("c1")].raw)
     found, _ = dialled(made, {REFERRER: welcome}.get)
     assert 2 <= found.count(REFERRER) <= MINUTE_S / limits.REFERRAL_RETRY_S + 1

@@ -144,7 +144,7 @@ def play(seed: int, _base: pathlib.Path) -> rounds.Round:
         two_site_cluster.until(
             lambda: "compacted rev" in log.read_text().lower(), "kube-apiserver compacts", within_s=60
         )
-        world.end_beside()
+        world.stop_helpers()
         started = time.monotonic()
         server.start()
         restart_s = time.monotonic() - started

@@ -118,7 +118,7 @@ def hold(grown: Sequence[Curve], rows: Iterable[results.Row]) -> bool:
     return all(any(row in curve.rows for curve in grown) for row in rows)
 
 
-def beside(grown: Sequence[Curve], rows: Sequence[results.Row]) -> Sequence[results.Row]:
+def bar_chart_rows(grown: Sequence[Curve], rows: Sequence[results.Row]) -> Sequence[results.Row]:
     """Return the results to show in the bar chart. Results are grouped by workload, and a group is omitted if the
     growth plots already show all of its results.
     """

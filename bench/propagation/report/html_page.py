@@ -91,8 +91,8 @@ def _head(where: machine.Machine | None) -> str:
     if where is None:
         return f"{title}\n<p class='faint'>The file does not say which machine this was.</p>"
     text = machine.words(where)
-    beside = "; ".join(where.versions.values())
-    return f"{title}\n<p>{_safe(text)}<br><span class='faint'>{_safe(beside)}</span></p>"
+    versions = "; ".join(where.versions.values())
+    return f"{title}\n<p>{_safe(text)}<br><span class='faint'>{_safe(versions)}</span></p>"
 
 
 def _latency(rows: Sequence[results.Row]) -> str:

@@ -28,7 +28,7 @@ def save(rows: Sequence[results.Row], path: pathlib.Path, partial: Sequence[str]
     importlib.import_module("matplotlib").use("Agg")
     drawing = importlib.import_module("matplotlib.pyplot")
     grown = growth_series.series_of(rows)
-    single = growth_series.beside(grown, rows)
+    single = growth_series.bar_chart_rows(grown, rows)
     heights = ([1 + 0.32 * len(single)] if single else []) + [4.0] * ((len(grown) + 1) // 2)
     figure = drawing.figure(figsize=(15, sum(heights) + 0.5), layout="constrained")
     if partial:

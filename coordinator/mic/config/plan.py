@@ -277,8 +277,12 @@ async def plan(
         stepping=ctx.root.state.latest_rollout.migration is not None,
     )
     inputs = (prepared_document.digest, compute.args[0], compute.keywords)
-    result = await once(ctx, "plan", inputs, lambda: beside(larger(ctx, prepared_document), compute))
-    await beside(larger(ctx, prepared_document), _derive, ctx.state.document, prepared_document, result)
+    result = await once(
+        ctx, "plan", inputs, lambda: run_in_thread_if_large(larger(ctx, prepared_document), compute)
+    )
+    await run_in_thread_if_large(
+        larger(ctx, prepared_document), _derive, ctx.state.document, prepared_document, result
+    )
     return result
 
 
@@ -306,7 +310,7 @@ async def pause(document: document_source.Prepared | state.State) -> None:
         await anyio.sleep(PAUSE_S)
 
 
-async def beside(
+async def run_in_thread_if_large(
     prepared_document: document_source.Prepared | state.State,
     compute: Callable[_Arguments, _Result],
     *args: _Arguments.args,

@@ -56,7 +56,7 @@ async def _warnings(
         if before is None or after is None:
             continue  # pruned during the search
         bodies = (before, after, ctx.state.body, document.body)
-        if confirmed := await plan.beside(
+        if confirmed := await plan.run_in_thread_if_large(
             plan.larger(ctx, document), undone.confirmed, places, bodies, renamed
         ):
             result.append(_build_warning(ctx, number, confirmed))
@@ -67,7 +67,7 @@ async def _search(ctx: context.RequestContext, document: document_source.Prepare
     by_revision: dict[int, undone.Found] = {}
     number, larger = ctx.state.version.revision, plan.larger(ctx, document)
     digest = ctx.state.content.digest
-    change = await plan.beside(larger, undone.Change, ctx.state.body, document.body)
+    change = await plan.run_in_thread_if_large(larger, undone.Change, ctx.state.body, document.body)
     after, cache = change.active, ctx.component(_Narrowed)
     earlier = cache.bodies if cache.keys == change.keys else {}
     narrowed = {digest: change.active}
@@ -79,10 +79,10 @@ async def _search(ctx: context.RequestContext, document: document_source.Prepare
         if (before := earlier.get(record.digest)) is None:
             if (body := await ctx.body(parent)) is None:
                 break
-            before = await plan.beside(larger, change.narrowed, body)
+            before = await plan.run_in_thread_if_large(larger, change.narrowed, body)
         narrowed[record.digest] = before
         bodies = (before, after, change.active, change.target)
-        by_revision = await plan.beside(larger, _add_revision, by_revision, number, bodies)
+        by_revision = await plan.run_in_thread_if_large(larger, _add_revision, by_revision, number, bodies)
         if len(by_revision) == LOOKED_AT or not (
             number in by_revision or await _keeps_files(ctx, number, parent)
         ):

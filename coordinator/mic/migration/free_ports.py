@@ -22,7 +22,7 @@ async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str
     """Return the ports that are in use, each with the program that uses it. The ports of a server that does not
     respond are omitted.
     """
-    places = await plan.beside(ctx.state, _needed, ctx, goal)
+    places = await plan.run_in_thread_if_large(ctx.state, _needed, ctx, goal)
     known = membership.by_name(ctx.state.content)
     targets = {
         server: (

@@ -40,7 +40,7 @@ async def merged(
     assert migration is not None
     assert documents is not None
     origin, destination = documents.ends(migration)
-    result, overlap = await plan.beside(
+    result, overlap = await plan.run_in_thread_if_large(
         requested,
         merge.merged,
         ctx.state.document,
@@ -50,7 +50,7 @@ async def merged(
     )
     if overlap:
         raise OverlapError(f"both this change and the migration modify {wording.listing(overlap)}")
-    findings = await plan.beside(requested, validation.validate, result.active, ctx.catalogue)
+    findings = await plan.run_in_thread_if_large(requested, validation.validate, result.active, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
     await check_groups(ctx, result.active, result.goal)
@@ -59,7 +59,9 @@ async def merged(
         requested = document_source.with_warning(
             requested, warning, "apply your complete source again when the migration has ended"
         )
-    after = await plan.beside(requested, _updated, migration, result, origin_texts, destination_texts)
+    after = await plan.run_in_thread_if_large(
+        requested, _updated, migration, result, origin_texts, destination_texts
+    )
     if result.active == requested.document:
         return after, requested
     document = await document_source.generated(ctx, result.active, after.texts_of(result.active))
@@ -68,7 +70,9 @@ async def merged(
 
 async def check_groups(ctx: context.RequestContext, active: model.Document, goal: model.Document) -> None:
     """Raise `OverlapError` if a merged change adds an instance to a standby group that only the rollout forms."""
-    if groups := await plan.beside(ctx.state, data_sets.incomplete_groups, ctx.state.document, active, goal):
+    if groups := await plan.run_in_thread_if_large(
+        ctx.state, data_sets.incomplete_groups, ctx.state.document, active, goal
+    ):
         raise OverlapError(
             f"this change adds an instance to the group {wording.listing(groups)}, which the rollout has not formed yet"
         )
@@ -93,7 +97,9 @@ async def _sources(
         return origin, destination, _NO_SOURCE_AT_END if is_lost else ""
     if origin or not kept_source.is_source(old_origin):
         return origin, requested.texts, ""
-    candidate = await plan.beside(requested, merged_files, old_destination, old_origin, requested.texts)
+    candidate = await plan.run_in_thread_if_large(
+        requested, merged_files, old_destination, old_origin, requested.texts
+    )
     with contextlib.suppress(document_source.InvalidError):
         if candidate:
             ready = await document_source.prepared(ctx, base.Source(files=candidate))
@@ -106,7 +112,7 @@ async def describes(ready: document_source.Prepared, document: model.Document) -
     """Return whether the source files in `ready` describe the same system as `document`."""
     return document == ready.document or (
         kept_source.is_source(ready.texts)
-        and await plan.beside(ready, equivalence.same_system, document, ready.document)
+        and await plan.run_in_thread_if_large(ready, equivalence.same_system, document, ready.document)
     )
 
 
@@ -188,7 +194,7 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
     if previous is None:
         return
     origin, destination = documents.ends(migration)
-    result, overlap = await plan.beside(
+    result, overlap = await plan.run_in_thread_if_large(
         ctx.state, merge.merged, previous, destination, origin, ctx.state.document
     )
     if overlap:

@@ -20,7 +20,7 @@ async def page(
     will need a new address. The same list also appears at the end of the text.
     """
     stale = await outdated.describe_clients(ctx, ctx.state.document, way.steps[-1].document)
-    rendered = await plan.beside(
+    rendered = await plan.run_in_thread_if_large(
         ctx.state, migration_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES
     )
     heading = f"after step {len(way.steps)}, these join tokens or CLI contexts need a new address:"
@@ -40,7 +40,7 @@ async def with_steps(
     windows, no step will wait for a connected server that now waits for its window.
     """
     rendered, stale = await page(ctx, way, full=full)
-    listed = await plan.beside(ctx.state, listed_steps.listed, way, full=full)
+    listed = await plan.run_in_thread_if_large(ctx.state, listed_steps.listed, way, full=full)
     if opens_windows:
         view = ctx.master.convergence
         starting = {

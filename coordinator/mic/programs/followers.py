@@ -119,7 +119,7 @@ class Followers:
         body = await self._ctx.body(revision)
         if body is None or not references.in_body(body):
             return {}
-        expanded = await plan.beside(state, expansion.expand, await self._ctx.decoded(body))
+        expanded = await plan.run_in_thread_if_large(state, expansion.expand, await self._ctx.decoded(body))
         return active_references.by_server(expanded)
 
     def _refresh_instances(self) -> bool:

@@ -140,7 +140,7 @@ async def transplanted(
     """
     common, origin = change
     sections = {*moved, SHARED} if with_shared else set(moved) - {SHARED}
-    flat = await plan.beside(
+    flat = await plan.run_in_thread_if_large(
         onto, application_parts.composed, onto.document, origin.document, moved, with_shared=with_shared
     )
     is_upgrade = with_shared and release_labels.of(origin.document) != release_labels.of(common.document)
@@ -159,8 +159,10 @@ async def transplanted(
     except document_source.InvalidError as error:
         causes = (finding.message for finding in error.findings if finding.severity == "error")
         raise merging.OverlapError(f"their combination is invalid: {next(causes, error.message)}") from None
-    result = await plan.beside(result, document_source.with_release_of, ctx, result, flat)
-    pinned = await plan.beside(result, secret_pins.with_pins_of, ctx, result, (result.document, flat), ())
+    result = await plan.run_in_thread_if_large(result, document_source.with_release_of, ctx, result, flat)
+    pinned = await plan.run_in_thread_if_large(
+        result, secret_pins.with_pins_of, ctx, result, (result.document, flat), ()
+    )
     return document_source.Prepared(
         pinned.document, pinned.body, pinned.digest, (), pinned.texts, generated=result.generated
     )
@@ -214,9 +216,11 @@ async def without_release(
         return None
     later = await differing(released.texts, active.texts)
     if SHARED not in later:  # a rotation changes roles without changing their source
-        later = await plan.beside(active, application_parts.differing, released.document, active.document)
+        later = await plan.run_in_thread_if_large(
+            active, application_parts.differing, released.document, active.document
+        )
     else:
-        later = later - {SHARED} | await plan.beside(
+        later = later - {SHARED} | await plan.run_in_thread_if_large(
             active, _with_other_secrets, released.document, active.document
         )
     if not later.isdisjoint(record.applications):

@@ -253,7 +253,7 @@ async def _prepare_again(
     """Continue a staged rollout with a new revision of the document `staged`."""
     ctx, version = txn.ctx, txn.next_version(staged.digest)
     changes = renumbering.of_changes(pending.of(ctx, txn.state), record.version.revision, version.revision)
-    difference = await plan.beside(
+    difference = await plan.run_in_thread_if_large(
         staged, diff.difference, txn.state.document, staged.document, ctx.catalogue
     )
     await txn.prepare(
@@ -532,10 +532,12 @@ async def plan_migration(
     """Return the steps of a migration from the active document to `goal`."""
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
     observed = msgspec.structs.replace(observed, is_just_aborted=is_abort)
-    inputs = (await plan.beside(ctx.state, model.canonical, goal), observed)
+    inputs = (await plan.run_in_thread_if_large(ctx.state, model.canonical, goal), observed)
     return await plan.once(
         ctx,
         "way",
         inputs,
-        lambda: plan.beside(ctx.state, steps.plan_migration, ctx.state.document, goal, observed),
+        lambda: plan.run_in_thread_if_large(
+            ctx.state, steps.plan_migration, ctx.state.document, goal, observed
+        ),
     )

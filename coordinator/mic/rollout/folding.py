@@ -300,7 +300,9 @@ async def _attributed(
             document = await ctx.document(revision)
             differing[revision] = names
             if document is not None:
-                difference = await plan.beside(after, diff.difference, document, newest, ctx.catalogue)
+                difference = await plan.run_in_thread_if_large(
+                    after, diff.difference, document, newest, ctx.catalogue
+                )
                 differing[revision] = _changed_applications(difference, document, after.document)
         result += _for_each((owed,), sorted({name for one in revisions for name in differing[one]}) or names)
     return sorted(result, key=lambda owed: owed.change.application)

@@ -78,7 +78,7 @@ async def _forecast(
     revisions = projection.Revisions(ctx.catalogue)
     for own, state in () if ctx.state.content.target is None else views:
         restarts = await _restarts(own, state, proposal, revisions)
-        grouped, more = await plan.beside(after, _grouped, restarts)
+        grouped, more = await plan.run_in_thread_if_large(after, _grouped, restarts)
         groups += (msgspec.structs.replace(one, application="".join(own.applications)) for one in grouped)
         found, left_out = found + restarts, left_out + more
     revisions.differences.clear()
@@ -143,7 +143,7 @@ async def _restarts(
         found += (restart for step in steps for restart in projection.in_step(step, servers))
         return [*found, *handovers.followers(found, servers, _documents(revisions, servers, final), standbys)]
 
-    return await plan.beside(max(before, after, key=lambda state: len(state.body)), project)
+    return await plan.run_in_thread_if_large(max(before, after, key=lambda state: len(state.body)), project)
 
 
 def _documents(
@@ -286,7 +286,9 @@ async def _staged(
     if record is None or not record.steps or record.activated or after.prepared is None:
         return None
     number = record.version.revision
-    difference = await plan.beside(after, revisions.difference, after.version.revision, number)
+    difference = await plan.run_in_thread_if_large(
+        after, revisions.difference, after.version.revision, number
+    )
     document = document_source.Prepared(
         revisions.document(number), after.prepared.body, revisions.digests[number], (), ()
     )
@@ -328,7 +330,7 @@ async def _later_steps(
             difference = application_changes.restricted(
                 step.plan.difference, ctx.applications, previous[index], step.document
             )
-            programs = await plan.beside(
+            programs = await plan.run_in_thread_if_large(
                 after, projection.programs_of, difference, previous[index], step.document
             )
             change = conditions.Change(

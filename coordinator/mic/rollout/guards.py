@@ -153,7 +153,7 @@ def _no_application_in_progress(ctx: context.RequestContext, proposal: request.P
     """Reject a joint change that cannot pass or follow the rollout of one of its applications."""
     change, documents = proposal.request, (ctx.state.document, proposal.document.document)
     for name, record in (
-        () if change.options.replace else routing.rollouts_beside(ctx, change.applications).items()
+        () if change.options.replace else routing.concurrent_rollouts(ctx, change.applications).items()
     ):
         if not record.activated:
             is_rewritten = name in change.sections - {composition.SHARED} or not change.sections

@@ -221,7 +221,9 @@ class Observer:
         observed = await observe.observe(ctx, destination, frozenset(migration.stranded))
         observed = msgspec.structs.replace(observed, is_just_aborted=migration.back and not migration.done)
         started = ctx.clock.monotonic()
-        outcome = await plan.beside(ctx.state, steps.next_step, ctx.state.document, destination, observed)
+        outcome = await plan.run_in_thread_if_large(
+            ctx.state, steps.next_step, ctx.state.document, destination, observed
+        )
         if (
             isinstance(outcome, steps.Refused)
             and returning.concerns(outcome.refusals)

@@ -42,12 +42,12 @@ async def propose(
     requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress
     if change.options.urgent and not (change.adopted or (record and record.migration)):
-        requested = await planning.beside(requested, urgent.in_one_step, ctx, requested)
+        requested = await planning.run_in_thread_if_large(requested, urgent.in_one_step, ctx, requested)
     passes, restored = urgent.passes(record, change), change.source.revision if change.is_rollback else 0
     if not passes and (addition := await urgent.as_addition(ctx, caller, change, requested)):
         (document, staged), merged, passes = addition, None, True
     else:
-        document, merged, staged = await _beside_running(ctx, change, requested, passes=passes)
+        document, merged, staged = await _merge_with_running(ctx, change, requested, passes=passes)
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     change_plan = await _with_warnings(ctx, change, document, change_plan)
@@ -114,7 +114,7 @@ async def _with_warnings(
     return msgspec.structs.replace(change_plan, warnings=warnings)
 
 
-async def _beside_running(
+async def _merge_with_running(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
     requested: document_source.Prepared,

@@ -68,7 +68,7 @@ async def parts(
     whole = await plan.plan(ctx, pinned, caller.entry, restored=restored)
     if whole.refusals:
         return _system_wide(ctx, change, requested, active)
-    concerned = await plan.beside(
+    concerned = await plan.run_in_thread_if_large(
         pinned, application_changes.concerned, whole.difference, active.document, pinned.document
     )
     groups = [_Group(concerned, new, whole.difference, concerned)]
@@ -141,7 +141,7 @@ def _system_wide(
     return [*_replaced(ctx, part, active), part]
 
 
-def rollouts_beside(ctx: context.RequestContext, applications: Collection[str]) -> dict[str, Record]:
+def concurrent_rollouts(ctx: context.RequestContext, applications: Collection[str]) -> dict[str, Record]:
     """Return the rollouts in progress of the single applications that a joint change concerns. No names stand for all."""
     found = () if ctx.track != tracks.JOINT else ctx.root.state.application_rollouts.items()
     return {
@@ -154,7 +154,7 @@ def rollouts_beside(ctx: context.RequestContext, applications: Collection[str]) 
 def _replaced(ctx: context.RequestContext, part: Part, active: _Prepared) -> Iterable[Part]:
     """Yield the parts with which `--replace` ends the rollouts of single applications before a joint change."""
     if part.change.options.replace:
-        for name, record in rollouts_beside(part.ctx, part.change.applications).items():
+        for name, record in concurrent_rollouts(part.ctx, part.change.applications).items():
             if not record.is_replaceable:
                 yield Part(tracks.view(ctx, name), request.ending_rollout(part.change, name), active)
 
@@ -229,10 +229,10 @@ async def _group(
         )
     except (document_source.InvalidError, errors.UsageError):
         return None
-    difference = await plan.beside(
+    difference = await plan.run_in_thread_if_large(
         document, diff.difference, active.document, document.document, ctx.catalogue
     )
-    concerned = await plan.beside(
+    concerned = await plan.run_in_thread_if_large(
         document, application_changes.concerned, difference, active.document, document.document
     )
     return _Group(sections, document, difference, concerned)

@@ -182,7 +182,9 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Scope | Non
         after = None if before is None else await ctx.document(revision)
         if before is None or after is None:
             return None
-        scope = known[key] = Scope(await plan.beside(state, diff.difference, before, after, ctx.catalogue))
+        scope = known[key] = Scope(
+            await plan.run_in_thread_if_large(state, diff.difference, before, after, ctx.catalogue)
+        )
     return (
         scope.of_applications(ctx.applications, *await _documents(ctx, revision))
         if ctx.applications

@@ -134,7 +134,9 @@ async def with_plan(ctx: context.RequestContext, proposal: request.Proposal, bui
     if proposal.way is not None:
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
-        page = await planning.beside(planning.larger(ctx, document), rendering.plan_page, proposal.plan)
+        page = await planning.run_in_thread_if_large(
+            planning.larger(ctx, document), rendering.plan_page, proposal.plan
+        )
     return msgspec.structs.replace(
         response,
         plan_text=forecast_text.after(SOURCE_ONLY if proposal.stores_only_source else page.text, predicted),

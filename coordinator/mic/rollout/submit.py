@@ -259,7 +259,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         whole = await planning.plan(
             ctx, await routing.without_staged(ctx, caller, change, document), caller.entry
         )
-        content = await planning.beside(
+        content = await planning.run_in_thread_if_large(
             planning.larger(ctx, document), excerpt.plan, whole, full=arguments.full
         )
         planned = combined_responses.planned(
@@ -274,21 +274,23 @@ async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan
     if _depends_on_returning(ctx, proposal) and await returning.waited(ctx):
         proposal = await proposing.propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
-    exposures = await planning.beside(
+    exposures = await planning.run_in_thread_if_large(
         planning.larger(ctx, document), secret_pins.root_warnings, state.expanded, proposal.document.document
     )
     rejections = guards.warnings(ctx, proposal)
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
-    if routing.rollouts_beside(ctx, change.applications) and any(one.rule == "waits" for one in rejections):
+    if routing.concurrent_rollouts(ctx, change.applications) and any(
+        one.rule == "waits" for one in rejections
+    ):
         is_possible = False
     predicted = (
         await starting.forecast_of(ctx, (await starting.build(ctx, proposal)).txn, proposal)
         if is_possible
         else None
     )
-    content = await planning.beside(
+    content = await planning.run_in_thread_if_large(
         planning.larger(ctx, document), excerpt.plan, change_plan, full=arguments.full
     )
     planned = base.Planned(

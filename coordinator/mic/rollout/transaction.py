@@ -382,7 +382,9 @@ class Transaction:
         forgotten, self.state = state.forget_unused(
             self.state, self.state.version.revision, record.revision, staged
         )
-        summary = await plan.beside(plan.larger(ctx, document), change_summary.summary, revision.difference)
+        summary = await plan.run_in_thread_if_large(
+            plan.larger(ctx, document), change_summary.summary, revision.difference
+        )
         self.operations += (
             *forgotten,
             commands.put(keys.record(record.revision), signed.raw),
@@ -545,7 +547,7 @@ class Transaction:
         for record in staged.values():
             self.record_outcome(record, convergence.RolloutState.SUPERSEDED)
         self.store_secrets(document.generated)
-        difference = await plan.beside(
+        difference = await plan.run_in_thread_if_large(
             document, diff.difference, self.state.document, document.document, self.ctx.catalogue
         )
         self._update(prepared=None)

@@ -312,7 +312,7 @@ async def expanded_revision(
         document = await ctx.document(revision)
         if document is None:
             return state.expanded
-        cache[record.digest] = await plan.beside(state, expansion.expand, document)
+        cache[record.digest] = await plan.run_in_thread_if_large(state, expansion.expand, document)
     found = cache[record.digest] = cache.pop(record.digest)
     while len(cache) > DOCUMENTS_KEPT:
         del cache[next(iter(cache))]

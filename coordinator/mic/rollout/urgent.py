@@ -74,7 +74,9 @@ def passes_applications(
     difference: diff.Difference,
 ) -> bool:
     """Return whether a joint change passes staged rollouts of the applications that it concerns."""
-    staged = [one for one in routing.rollouts_beside(ctx, change.applications).values() if not one.activated]
+    staged = [
+        one for one in routing.concurrent_rollouts(ctx, change.applications).values() if not one.activated
+    ]
     if not staged or not change.applications or change.options.replace:
         return False
     is_addition = _may_be_addition(staged[0], change) and _only_adds(
@@ -131,7 +133,7 @@ async def separated(
     """
     active = await secret_pins.active_document(ctx)
     staged = await composition.staged_document(ctx, record)
-    result, overlap = await plan.beside(
+    result, overlap = await plan.run_in_thread_if_large(
         requested, merge.merged, active.document, staged.document, active.document, requested.document
     )
     now = await _from_sources(ctx, staged, active, requested)
@@ -149,11 +151,13 @@ async def separated(
     # documents would therefore mistake the rollout's value in such a copy for a part of this change.
     is_compiled = kept_source.is_source(requested.texts) and kept_source.differ(active.texts, requested.texts)
     if now is not None and later is not None and (overlap or is_compiled):
-        now = await plan.beside(now, in_one_step, ctx, now)
-        later = await plan.beside(later, in_one_step, ctx, later)
+        now = await plan.run_in_thread_if_large(now, in_one_step, ctx, now)
+        later = await plan.run_in_thread_if_large(later, in_one_step, ctx, later)
     else:
         if is_compiled and not overlap:
-            overlap = await plan.beside(requested, _shared_values, ctx, active, staged, result.active)
+            overlap = await plan.run_in_thread_if_large(
+                requested, _shared_values, ctx, active, staged, result.active
+            )
         if overlap:
             raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
         now = await _with_source(ctx, result.active, requested, now)
@@ -165,8 +169,10 @@ async def separated(
             )
     await merging.check_groups(ctx, now.document, later.document)
     now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
-    later = await plan.beside(later, document_source.with_release_of, ctx, later, staged.document)
-    return now, await plan.beside(
+    later = await plan.run_in_thread_if_large(
+        later, document_source.with_release_of, ctx, later, staged.document
+    )
+    return now, await plan.run_in_thread_if_large(
         later, secret_pins.with_pins_of, ctx, later, (now.document, staged.document), rotations
     )
 
@@ -197,7 +203,9 @@ async def _from_sources(
     """Merge the edits that two sets of source files have made to `common`, and compile the result. This separates two
     variables that end up in the same parameter. Return None if the edits conflict.
     """
-    if files := await plan.beside(other, merging.merged_files, common.texts, one.texts, other.texts):
+    if files := await plan.run_in_thread_if_large(
+        other, merging.merged_files, common.texts, one.texts, other.texts
+    ):
         with contextlib.suppress(errors.TiercastError):
             return await pinning.resolve(ctx, await document_source.prepared(ctx, base.Source(files=files)))
     return None
@@ -207,12 +215,14 @@ async def _with_source(
     ctx: context.RequestContext, document: model.Document, *candidates: _Prepared | None
 ) -> _Prepared:
     """Validate a merged document, and give it the files of the first candidate that describes it."""
-    findings = await plan.beside(ctx.state, validation.validate, document, ctx.catalogue)
+    findings = await plan.run_in_thread_if_large(ctx.state, validation.validate, document, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise merging.OverlapError(f"this change cannot be separated from the rollout: {error.message}")
     texts: kept_source.Texts = ()
     for candidate in filter(None, candidates):
-        compared = await plan.beside(candidate, document_source.with_release_of, ctx, candidate, document)
+        compared = await plan.run_in_thread_if_large(
+            candidate, document_source.with_release_of, ctx, candidate, document
+        )
         if not texts and await merging.describes(compared, document):
             texts = candidate.texts
     return await document_source.generated(ctx, document, texts)
@@ -268,7 +278,9 @@ async def _check_secrets(ctx: context.RequestContext, record: Record, document: 
     if not secret_references.may_be_in(document.body):
         return
     stored, active = await secret_records.load(ctx), revisions.active_pins(ctx)
-    wanted = await plan.beside(document, secret_references.newest, expansion.expand(document.document))
+    wanted = await plan.run_in_thread_if_large(
+        document, secret_references.newest, expansion.expand(document.document)
+    )
     earlier = {name: one.pin for name, one in wanted.items() if active.get(name) != one}
     if lost := sorted(
         name for name, pin in earlier.items() if name not in stored or not stored[name].pinned(pin)
@@ -297,16 +309,16 @@ async def _separate_undo(
     # If both have changed a value, the urgent change keeps it, unless the document is then invalid.
     for winner, other in ((active, previous), (previous, active)):
         with contextlib.suppress(merging.OverlapError, msgspec.ValidationError):
-            result, overlap = await plan.beside(
+            result, overlap = await plan.run_in_thread_if_large(
                 previous, merge.merged, own, winner.document, own, other.document
             )
             merged = await _with_source(ctx, _with_release_of(versioned, result.goal), previous, from_sources)
             if from_sources is None or not (overlap or kept_source.is_source(active.texts)):
                 return merged
-            separate = await plan.beside(
+            separate = await plan.run_in_thread_if_large(
                 from_sources, document_source.with_release_of, ctx, from_sources, versioned.document
             )
-            return await plan.beside(
+            return await plan.run_in_thread_if_large(
                 separate, secret_pins.with_pins_of, ctx, separate, (previous.document, merged.document), ()
             )
     return None

@@ -35,7 +35,9 @@ async def by(ctx: context.RequestContext, revision: int, servers: frozenset[name
         if first not in documents:
             document = await ctx.document(history.parent(ctx, first))
             documents[first] = (
-                None if document is None else await plan.beside(ctx.state, expansion.expand, document)
+                None
+                if document is None
+                else await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
             )
         before = documents[first]
         if before and _own_nodes(ctx, before, server) == _own_nodes(ctx, ctx.state.expanded, server):

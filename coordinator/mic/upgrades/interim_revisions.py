@@ -197,7 +197,11 @@ async def _document(
         return None
     running = await ctx.decoded(base)
     labelled = release_labels.with_releases(running, release_labels.of(running)._replace(current=release))
-    body = base if labelled is running else await plan.beside(ctx.state, model.canonical, labelled)
+    body = (
+        base
+        if labelled is running
+        else await plan.run_in_thread_if_large(ctx.state, model.canonical, labelled)
+    )
     is_second = kept_source.has_second_schema(ctx, await kept_source.of_revision(ctx, record.revision))
     known_base = base if record.digest == status.digest else None
     return interim.Document(record.revision, body, model.digest(body), running.servers, is_second, known_base)

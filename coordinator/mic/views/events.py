@@ -118,7 +118,7 @@ async def differ(ctx: context.RequestContext, _caller: context.Caller, request: 
             difference = msgspec.structs.replace(difference, settings=(change, *difference.settings))
         return excerpt.difference(difference, full=request.full)
 
-    result = await plan.beside(max(old, new, key=lambda prepared: len(prepared.body)), render)
+    result = await plan.run_in_thread_if_large(max(old, new, key=lambda prepared: len(prepared.body)), render)
     return views.Differs(
         old=old_name,
         new=new_name,

@@ -50,7 +50,9 @@ async def update(ctx: context.RequestContext) -> None:
     """Index the active document without blocking the event loop. Call this before `of` and `on`."""
     cache = ctx.component(_Cache)
     while cache.expanded is not (expanded := ctx.state.expanded):
-        cache.index = await plan.beside(ctx.state, _indexed, expanded, cache.expanded, cache.index[1])
+        cache.index = await plan.run_in_thread_if_large(
+            ctx.state, _indexed, expanded, cache.expanded, cache.index[1]
+        )
         cache.expanded = expanded
 
 

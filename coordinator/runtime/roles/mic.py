@@ -282,12 +282,12 @@ class MicRole:
             await self._store.close()
             self._move.copies.deaf()
             await anyio.to_thread.run_sync(self._move.follow if late else self._move.place)
-        await self._open_beside_a_copy()
+        await self._open_when_released()
         self._met = False
         self._reopened.set()
         self._reopened = anyio.Event()
 
-    async def _open_beside_a_copy(self) -> None:
+    async def _open_when_released(self) -> None:
         """Open the store, and retry while its directory or port is in use. After a store move, the process that
         copied the store to this server may still hold both.
         """

@@ -276,7 +276,7 @@ class WorkerSet:
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
         proceeding = frozenset[str]()
         if actions.stop and not idle:
-            actions, proceeding = self._beside_stopping(actions.stop, wanted)
+            actions, proceeding = self._actions_while_stopping(actions.stop, wanted)
         for name in self.nodes.keys() - wanted:
             self.nodes[name].dormancy.end()
         outputs += self._start(actions.start, now)
@@ -299,7 +299,7 @@ class WorkerSet:
                 outputs += self._supervise(item.name, item.process.handle(run, now))
         return outputs
 
-    def _beside_stopping(
+    def _actions_while_stopping(
         self, stopping: tuple[names.NodeName, ...], wanted: frozenset[names.NodeName]
     ) -> tuple[reconcile.Actions, frozenset[str]]:
         """Return the actions for the wanted processes while others are stopping, and the applications that need not wait.
@@ -318,12 +318,12 @@ class WorkerSet:
             actions = reconcile.reconcile(
                 own, {name: self.nodes[name].process.state for name in (*own, *awaited)}
             )
-            by_application[application] = self._beside_draining(actions, own) if awaited else actions
+            by_application[application] = self._actions_while_draining(actions, own) if awaited else actions
         proceeding = frozenset(name for name, actions in by_application.items() if actions.settled)
         start = tuple(name for actions in by_application.values() for name in actions.start)
         return reconcile.Actions((), start, len(proceeding) == len(by_application)), proceeding
 
-    def _beside_draining(
+    def _actions_while_draining(
         self, actions: reconcile.Actions, wanted: frozenset[names.NodeName]
     ) -> reconcile.Actions:
         """Return the actions for the wanted processes, which do not wait for a long stop. The unwanted processes that

@@ -105,17 +105,17 @@ class Databases:
             standby.store(source.writes)
             self._world.records.replicated_at[standby.process.run.site] = KERNEL.now
 
-    def _beside(self, process):
+    def _on_same_machine(self, process):
         role = self._world.role_of(process)
-        beside = (one for one in self.running() if one.process.machine is process.machine)
-        return next((one for one in beside if one.process.run.role == role), None)
+        neighbours = (one for one in self.running() if one.process.machine is process.machine)
+        return next((one for one in neighbours if one.process.run.role == role), None)
 
     def _synced(self, _world, process, _command):
-        instance = self._beside(process)
+        instance = self._on_same_machine(process)
         _exit(process, 0 if instance is not None and instance.is_synced else 1)
 
     def _promote(self, _world, process, _command):
-        instance = self._beside(process)
+        instance = self._on_same_machine(process)
         is_up = instance is not None and instance.process.run.serves(KERNEL.now)
         if is_up and instance.follows:
             self._activate(instance)

@@ -145,7 +145,7 @@ def options(draw):
     return " ".join(name if value is True else f"{name} {value}" for name, value in chosen.items())
 
 
-def beside(*names, probability=1.0):
+def together_with(*names, probability=1.0):
     """For `often`: a step that is of use together with one of these steps or options."""
     return lambda draw: (
         probability * any(name in " ".join((*draw.enabled, *draw.options)).split() for name in names)

@@ -145,7 +145,7 @@ def test_a_line_is_shown_where_one_thing_alone_grows_over_three_points(tmp_path:
 
 def test_a_point_of_a_line_has_its_bar_too_where_peers_did_the_same_work() -> None:
     rows = results.rows([*grown(10, 100, 1000), result("etcd", agents=1000)])
-    bars = growth_series.beside(growth_series.series_of(rows), rows)
+    bars = growth_series.bar_chart_rows(growth_series.series_of(rows), rows)
     assert {(row.kind.system, row.kind.agents) for row in bars} == {("tiercast", 1000), ("etcd", 1000)}
 
 

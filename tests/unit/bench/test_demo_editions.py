@@ -65,7 +65,7 @@ def test_the_demo_runs_without_etcd_and_lists_what_else_to_install(
     engine.check(engine.Kind.RAFT)
     with cluster.World() as at:
         engine.start(at, engine.Kind.RAFT)
-        assert at.beside == []
+        assert at.helpers == []
     assert engine.leads(engine.Kind.RAFT)
     with pytest.raises(errors.NotFoundError) as raised:
         engine.check(engine.Kind.ETCD)

@@ -42,7 +42,10 @@ def cut_relay_line(world, site, relay, seconds):
 
 
 @registry.action(
-    weight=1, often=registry.beside("cut_relay_line"), needs=_has_two_relays, site=_site_with_two_relays
+    weight=1,
+    often=registry.together_with("cut_relay_line"),
+    needs=_has_two_relays,
+    site=_site_with_two_relays,
 )
 def expect_site_online(world, site):
     """If the only recent fault is the line of one relay, every server of the site must be connected."""

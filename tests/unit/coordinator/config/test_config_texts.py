@@ -111,7 +111,7 @@ def test_a_long_difference_is_bounded_and_says_how_much_is_left_out() -> None:
     assert (whole.left_out, whole.text.count("\n    +"), whole.text.count("\n    -")) == (0, 200, 200)
 
 
-def test_as_data_the_texts_stand_beside_what_was_there_before() -> None:
+def test_the_json_form_has_the_texts_in_addition_to_the_earlier_fields() -> None:
     made = difference({"files": {"web.conf": CONF}}, {"files": {"web.conf": CONF.replace("/srv/9;", "/9;")}})
     data = excerpt.of_difference(made, 10_000_000)
     response = msgspec.json.decode(data)

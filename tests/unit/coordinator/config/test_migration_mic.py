@@ -102,8 +102,8 @@ def test_members_get_their_new_addresses_before_the_old_ones_go() -> None:
     members = "c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13"
     made = plan_migration(active, goal, members)
     assert not made.refusals, made.refusals
-    beside, copied, last = made.steps
-    assert beside.document.servers["c2"].former == {"lan": ("10.1.0.12",)}
+    overlapping, copied, last = made.steps
+    assert overlapping.document.servers["c2"].former == {"lan": ("10.1.0.12",)}
     assert copied.action is not None
     assert copied.action.arguments["members"]["c2"] == "10.1.0.99"
     assert last.document == goal

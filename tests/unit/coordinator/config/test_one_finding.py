@@ -268,7 +268,7 @@ def test_tabs_in_empty_lines_and_before_comments_are_read_as_yaml_allows() -> No
     assert found.hint == "indent with spaces"
 
 
-def test_a_document_beside_its_copy_is_one_finding() -> None:
+def test_a_document_together_with_its_copy_is_one_finding() -> None:
     sources = [reading.Source(name, TEXT.encode()) for name in ("copy.yaml", "system.yaml")]
     (found,) = reading.check(sources, role_types.load()).findings
     assert (found.file, found.message) == (

@@ -220,7 +220,7 @@ def test_a_program_with_the_old_address_in_its_text_is_named_in_the_plan() -> No
     assert not warnings(document(**near), document("10.2.0.99", **near))
 
 
-def test_an_address_that_its_server_keeps_counts_beside_the_port_of_the_role_that_moves() -> None:
+def test_an_address_that_its_server_keeps_counts_with_the_port_of_the_moving_role() -> None:
     def moved(command: list[str]) -> list[str]:
         old = document(command=command)
         plain = builders.written(old)

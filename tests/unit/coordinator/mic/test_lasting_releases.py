@@ -56,7 +56,7 @@ async def without_branches(chain, sites, wanted, **options):
 
 
 @pytest.mark.parametrize("is_paused_first", [False, True])
-async def test_a_waiting_release_can_be_paused_beside_a_new_branch(chain, is_paused_first):
+async def test_a_waiting_release_can_be_paused_after_a_branch_is_added(chain, is_paused_first):
     await chain.change(document("v2"), 10, window=NIGHT, message="shop 2")
     before = await chain.view()
     if is_paused_first:

@@ -429,7 +429,7 @@ async def test_nor_of_a_change_that_needs_a_confirmation(cluster: Cluster) -> No
 
 
 @with_cluster
-async def test_nothing_can_be_prepared_beside_it(cluster: Cluster) -> None:
+async def test_nothing_can_be_prepared_during_a_migration(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
     request = base.Apply(source=base.Source(files=(mic_world.file(GOAL),)))
     code, answer = await cluster.world.ask(cluster.served, base.Verb.PREPARE, request)

@@ -97,7 +97,7 @@ async def fail_over(chain):
     back_up(chain)
 
 
-async def test_one_crash_beside_a_waiting_release_and_97_planned_branches_makes_one_message_and_one_at_its_end(
+async def test_one_crash_with_a_waiting_release_and_97_planned_branches_makes_one_alert_and_one_resolution(
     hook,
 ):
     chain = await notified_chain(97, ops={"url": f"{hook.url}ops", "after": "1m"})

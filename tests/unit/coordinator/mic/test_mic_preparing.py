@@ -48,7 +48,7 @@ def checked(digest: str, stage: str, *problems: tuple[str, str]) -> bytes:
     return json.dumps({"revision": 2, "digest": digest, "stage": stage, "troubles": reported}).encode()
 
 
-async def test_it_is_shown_beside_the_active_one_and_becomes_active_under_its_own_number() -> None:
+async def test_a_prepared_revision_is_shown_with_the_active_one_and_keeps_its_number() -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
         response = await good(world, at, V.PREPARE, wanted("one", message="why"))

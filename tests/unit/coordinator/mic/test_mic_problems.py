@@ -338,7 +338,7 @@ async def test_the_cause_of_an_automatic_revert_does_not_repeat_the_summary():
     assert ("reverted" in problem.cause, "failed" in problem.cause) == (False, True)
 
 
-async def test_a_plan_that_repeats_a_reverted_change_says_so_even_beside_other_changes():
+async def test_a_plan_that_repeats_a_reverted_change_warns_even_with_other_changes():
     def relabel(plain):
         plain["sites"]["b"]["labels"]["floor"] = "2"
         plain["templates"]["shop"]["params"]["environment"] = {"TAX": "19"}

@@ -71,7 +71,7 @@ async def test_the_next_member_waits_for_the_end_of_the_copy(problem: Exception)
             raise tries.pop()
 
     role._open = opened
-    await role._open_beside_a_copy()
+    await role._open_when_released()
     assert not tries
 
 

@@ -67,7 +67,7 @@ async def test_the_same_key_gets_another_certificate_and_nothing_is_written() ->
         assert certificates.validity(made.cert_pem)[1] > world.clock.wall() + 364 * 86_400
 
 
-async def test_a_new_key_counts_beside_the_old_one_until_the_server_says_that_it_uses_it() -> None:
+async def test_both_keys_are_valid_until_the_server_confirms_that_it_uses_the_new_one() -> None:
     world, new = mic_world.World(), certificates.new_key()
     async with world.running() as (served, tree):
         server = await enrolled(world, served)

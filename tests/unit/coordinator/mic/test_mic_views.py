@@ -410,7 +410,7 @@ async def test_drafts_are_listed_newest_first() -> None:
     assert listed["drafts"][0]["message"] == "try 2"
 
 
-async def test_a_draft_keeps_its_text_beside_what_is_planned() -> None:
+async def test_a_draft_keeps_its_text_in_addition_to_the_plan() -> None:
     world = mic_world.World()
     served, _ = await world.open()
     text = "# ours\n" + mic_world.file(builders.document()).text

@@ -73,7 +73,7 @@ async def test_auto_revert_alone_follows_the_document_or_else_the_compatibility_
 
 
 @pytest.mark.parametrize("options", [{}, {"stages": ("site:a", "rest")}], ids=["default", "option"])
-async def test_a_release_keeps_its_canary_beside_a_new_site(chain, options):
+async def test_a_release_keeps_its_canary_when_a_site_is_added(chain, options):
     response = await chain.change(document("v2", rollout=PILOT, change=with_new_site), 30, **options)
     assert chain.versions() == "v2 v2 v1 v1 v1 v1"
     assert any("in the last stage: e;" in warning for warning in response["warnings"])
@@ -81,7 +81,7 @@ async def test_a_release_keeps_its_canary_beside_a_new_site(chain, options):
     assert (chain.versions(), "e" in chain.ctx.state.document.sites) == ("v2 v2 v2 v2 v2 v2", True)
 
 
-async def test_a_release_keeps_its_turns_in_a_window_beside_a_new_site(chain):
+async def test_a_release_keeps_its_turns_in_a_window_when_a_site_is_added(chain):
     await chain.change(document("v2", change=with_new_site), 10, window="22:00-05:00")
     await chain.at_utc(21, 0)
     assert (await chain.dark_sites(90), chain.versions()) == (set(), "v2 v2 v2 v2 v1 v1")

@@ -66,7 +66,7 @@ async def test_an_apply_generates_the_missing_secret_that_its_plan_announced():
         assert (await system.use(generate=True))[1]["unchanged"]
 
 
-async def test_generate_keeps_an_existing_secret_and_finds_a_new_one_beside_it():
+async def test_generate_keeps_an_existing_secret_and_creates_a_missing_one():
     async with secret_world.running(b"one") as system:
         active = system.at.ctx.state.content.digest
         assert (await system.use(generate=True))[1]["digest"] == active

@@ -181,7 +181,7 @@ def test_gap_between_journal_files_is_rejected() -> None:
         journal.check(disk)
 
 
-def test_a_journal_missing_beside_a_snapshot_is_refused_even_by_one_who_would_create() -> None:
+def test_a_snapshot_without_its_journal_is_rejected_even_in_create_mode() -> None:
     disk = store_disk.FakeFiles()
     snapshot.write(disk, *_snapshot(5))
     with pytest.raises(errors.DamagedError, match="its journal is missing"):

@@ -60,7 +60,7 @@ def test_a_conflicting_folder_of_the_program_is_refused_and_nothing_changes(tmp_
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO, errno.EMFILE])
-def test_a_failing_disk_leaves_the_old_files_and_nothing_beside_them(
+def test_a_failing_disk_leaves_the_old_files_and_no_temporary_ones(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     files = program_files.Files(tmp_path, "app")

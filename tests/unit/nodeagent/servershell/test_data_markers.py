@@ -108,7 +108,7 @@ def test_a_folder_that_was_emptied_while_the_program_was_down_has_lost_its_data(
 
 
 @EMPTYING
-def test_an_empty_folder_beside_a_standby_with_files_counts_as_lost_after_a_crash(tmp_path, is_named, empty):
+def test_an_empty_folder_counts_as_lost_after_a_crash_if_a_standby_has_files(tmp_path, is_named, empty):
     instance = Instance(tmp_path, is_named=is_named)
     record, instance.expects_files = recorded(instance.marker(UNMARKED, Mode.ACTIVE)), True
     empty(instance)

@@ -143,7 +143,7 @@ def test_what_another_wrote_has_no_time_and_an_emptied_or_moved_log_goes_on(tmp_
 def test_a_torn_index_costs_times_alone(tmp_path: pathlib.Path) -> None:
     path = tmp_path / "a.log"
     written(path, "one\ntwo\n").close()
-    index = log_index.beside(path)
+    index = log_index.index_path(path)
     index.write_bytes(index.read_bytes()[:-5])
     assert [one.at for one in read(path).lines] == [1000.0, None]
     written(path, "three\n")
