@@ -365,6 +365,7 @@ MODULES = {
     "nodeagent.main.knocking": "nodeagent.main.join_client",
     "nodeagent.main.leaving": "nodeagent.main.leave_system",
     "nodeagent.main.local": "nodeagent.main.control_client",
+    "nodeagent.main.mend_identity": "nodeagent.main.repair_identity",
     "nodeagent.main.renewing": "nodeagent.main.renew",
     "nodeagent.main.room": "nodeagent.main.disk_space",
     "nodeagent.main.running": "nodeagent.main.run_server",

@@ -57,7 +57,7 @@ class System(Protocol):
         """Kill the leader, and return the monotonic time of the kill."""
         ...
 
-    async def mend(self) -> None:
+    async def repair(self) -> None:
         """Restart any killed members, and wait until every member knows a leader."""
         ...
 
@@ -96,7 +96,7 @@ class Ours:
         self._group.members[leader].kill()
         return now
 
-    async def mend(self) -> None:
+    async def repair(self) -> None:
         for member in self._group.members.values():
             if not member.running:
                 member.start()
@@ -128,7 +128,7 @@ class Etcd:
         self._links: dict[tuple[int, int], etcd.Client] = {}
 
     async def start(self) -> None:
-        await self.mend()
+        await self.repair()
 
     async def put(self, writer: int, member: int, key: bytes) -> None:
         link = self._links.get((writer, member))
@@ -152,7 +152,7 @@ class Etcd:
         process.wait()
         return now
 
-    async def mend(self) -> None:
+    async def repair(self) -> None:
         for number, argv in enumerate(self._argv):
             if number not in self._processes:
                 self._processes[number] = subprocess.Popen(argv, stderr=subprocess.DEVNULL)  # noqa: ASYNC220 a millisecond
@@ -237,7 +237,7 @@ async def measure(system: System, kills: int) -> Row:
             writers.acks.clear()
             await writers.more(STEADY_ACKS * WRITERS)
             took.append(await writers.recovered(await system.kill_leader()))
-            await system.mend()
+            await system.repair()
     finally:
         for task in tasks:
             task.cancel()

@@ -328,7 +328,7 @@ def main() -> NoReturn:
     """Run the command in `sys.argv`, and exit with its exit code. The entry point in the module `start` calls this
     function.
     """
-    streams.mend()
+    streams.repair()
     console = session.here()
     if "_TIERCAST_COMPLETE" in console.environment:
         from coordinator.cli import file_completion  # noqa: PLC0415 only the shell needs it
@@ -353,7 +353,7 @@ def report(failure: Exception | KeyboardInterrupt) -> int:
     """Report the failure of a command that has continued outside `run`, as the server agent does, and return the exit
     code.
     """
-    streams.mend()
+    streams.repair()
     error = click.Abort() if isinstance(failure, KeyboardInterrupt) else failure
     return _report_failure(session.here(), error, sys.argv[1:])
 

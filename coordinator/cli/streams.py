@@ -10,7 +10,7 @@ import pathlib
 import sys
 
 
-def mend() -> None:
+def repair() -> None:
     """Open any standard stream that is closed, and set the encoding of stdout and stderr. Call this function before
     any input or output.
     """

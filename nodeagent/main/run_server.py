@@ -21,7 +21,7 @@ from coordinator.propagation.protocol import server_status
 from coordinator.support import redaction, syscalls, wording
 from coordinator.trust import authority, certificates, signing
 from nodeagent.installer import launcher as installed
-from nodeagent.main import disk_space, join_client, leave_system, mend_identity, reserve, service_manager
+from nodeagent.main import disk_space, join_client, leave_system, repair_identity, reserve, service_manager
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
 from nodeagent.servershell.upgrades import installation
@@ -70,8 +70,8 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
     """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
-    trust = mend_identity.mend(layout, identity, shell.open_cache(layout))
-    joined = mend_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
+    trust = repair_identity.repair(layout, identity, shell.open_cache(layout))
+    joined = repair_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
     system = clock.SystemClock()
     env = driver.DriverEnv(
         system, clock.SystemRandom(), credentials.Credentials(identity, system), local_address
@@ -107,7 +107,7 @@ def save_parent_addresses(layout: settings.Layout, places: tuple[str, ...]) -> N
         )
     root = disk.DirectoryDisk(layout.root)
     try:
-        before = mend_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
+        before = repair_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
     except (msgspec.DecodeError, UnicodeDecodeError):  # the start writes it again
         before = ()
     wanted = dict.fromkeys((*((one.address, one.port) for one in addresses), *before))

@@ -229,21 +229,21 @@ def _checked(
     spelling = functools.partial(_spelling, parts)
     numbers = variable_numbers.keep_spelling(value, spelling) if is_source else {}
     program_texts.keep_spelling(value, spelling, is_source=is_source)
-    mended = _fitted(value, is_source=is_source)
+    repaired = _fitted(value, is_source=is_source)
     whole = () not in lost.parts
-    _report_shape(parts, mended.faults, collector, lost, is_source=is_source)
-    missing = (*lost.places, *mended.lost)
-    if mended.document is None or not whole or (is_source and (missing or mended.faults)):
+    _report_shape(parts, repaired.faults, collector, lost, is_source=is_source)
+    missing = (*lost.places, *repaired.lost)
+    if repaired.document is None or not whole or (is_source and (missing or repaired.faults)):
         return None, None, None
-    if not is_source and any(fault.at_key and source.has_key(fault.path) for fault in mended.faults):
+    if not is_source and any(fault.at_key and source.has_key(fault.path) for fault in repaired.faults):
         return None, None, None
     broken = findings.invalid(collector.result())
-    faulty = [*missing, *(fault.path for fault in mended.faults if not fault.at_key and not fault.missing)]
-    document, compiled = mended.document, None
+    faulty = [*missing, *(fault.path for fault in repaired.faults if not fault.at_key and not fault.missing)]
+    document, compiled = repaired.document, None
     if isinstance(document, source.SourceDocument):
         compiled, errors = _compiled(parts, document, numbers, collector, setting)
         if compiled is None:
-            return mended.document, None, None
+            return repaired.document, None, None
         document, broken, faulty = compiled.document, broken or bool(errors), [*faulty, *errors]
     origin = compiled.origins.of if compiled else None
     catalogue, memo = setting.catalogue, setting.memo.validated if setting.memo else None
@@ -261,14 +261,14 @@ def _checked(
             finding.severity == "error" and not any(_paths_overlap(finding.path, path) for path in faulty)
         ):
             collector.add(_add_position(parts, finding))
-    return mended.document, compiled, None if broken else document
+    return repaired.document, compiled, None if broken else document
 
 
-def _fitted(value: dict[str, Any], *, is_source: bool) -> repair.Mended:
+def _fitted(value: dict[str, Any], *, is_source: bool) -> repair.RepairResult:
     if is_source:
         return repair.fitted(upgrade.with_nested_templates(value), source.SourceDocument)
     if "applications" in value:  # its content has the shape of a source, so further errors would mislead
-        return repair.Mended(None, [shape.Fault(("applications",), "", at_key=True)], ())
+        return repair.RepairResult(None, [shape.Fault(("applications",), "", at_key=True)], ())
     return repair.fitted(value, model.Document)
 
 

@@ -2,7 +2,7 @@
 run.
 
 A value is replaced with the value that its hint suggests. If there is no suggestion, a dummy value is used and
-the path is recorded in `Mended.lost`. The input is never modified, and the work is linear in its size.
+the path is recorded in `RepairResult.lost`. The input is never modified, and the work is linear in its size.
 """
 
 import itertools
@@ -34,7 +34,7 @@ _NAMED = frozenset(("domains", "templates", "sites", "servers", "roles", "struct
 _ROUNDS = 4  # a replaced value may have faults below it
 
 
-class Mended(msgspec.Struct, frozen=True):
+class RepairResult(msgspec.Struct, frozen=True):
     """A repaired document and the errors that were found in it. The repair replaces invalid values, so that
     validation can continue.
     """
@@ -45,19 +45,19 @@ class Mended(msgspec.Struct, frozen=True):
     """The paths at which the repaired document lacks a value that the author may have intended."""
 
 
-def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -> Mended:
+def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -> RepairResult:
     """Convert parsed data to a document. Values that do not match their type are recorded as errors and replaced,
     so that the rest of the document can still be validated.
     """
     faults: list[shape.Fault] = []
     lost: list[findings.Path] = []
     try:
-        return Mended(msgspec.convert(value, kind), faults, lost)
+        return RepairResult(msgspec.convert(value, kind), faults, lost)
     except msgspec.ValidationError:
         value = _with_joined_window(empty_parts.filled(value, kind))
     for _ in range(_ROUNDS):
         try:
-            return Mended(msgspec.convert(value, kind), faults, lost)
+            return RepairResult(msgspec.convert(value, kind), faults, lost)
         except msgspec.ValidationError:
             new_faults = list(itertools.islice(shape.faults(value, kind), limits.FINDINGS))
         faults += [fault for fault in new_faults if not (fault.missing and _follows(fault, lost))]
@@ -67,7 +67,7 @@ def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -
         for fault in sorted(new_faults, key=_from_the_end, reverse=True):
             _repair(repaired, fault, lost)
         value = repaired.value
-    return Mended(None, faults, lost)
+    return RepairResult(None, faults, lost)
 
 
 def _with_joined_window(value: dict[str, Any]) -> dict[str, Any]:

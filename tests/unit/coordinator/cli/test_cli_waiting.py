@@ -74,7 +74,7 @@ def test_pauses_between_attempts_grow_and_stay_short(cli: terminal.Terminal) -> 
     assert done.stderr.count("retrying") == 1, "one line for one trouble, where nobody watches"
 
 
-def test_what_waiting_cannot_mend_ends_it(cli: terminal.Terminal) -> None:
+def test_an_error_that_waiting_cannot_fix_ends_the_wait(cli: terminal.Terminal) -> None:
     cli.system.answers[ROLLOUT] = base.Problem("unauthenticated", "the token has expired", "log in")
     done = applied(cli)
     assert done.exit == 9

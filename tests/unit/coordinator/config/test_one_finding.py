@@ -202,8 +202,8 @@ def test_one_mistake_gives_one_finding(
     assert expected_text in found.message
     assert hint in found.hint
     assert text.split("\n", found.line - 1)[-1][found.column - 1 :].startswith(where)
-    mended = followed(found, instead)
-    assert not mended or check(TEXT.replace(there, mended, 1)) == ()
+    repaired = followed(found, instead)
+    assert not repaired or check(TEXT.replace(there, repaired, 1)) == ()
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from coordinator import errors, names
 from coordinator.host import disk, event_loop, settings
 from coordinator.trust import authority, certificates
-from nodeagent.main import disk_space, mend_identity, run_server
+from nodeagent.main import disk_space, repair_identity, run_server
 
 WALL = 1_790_000_000.0
 DAY = 86_400.0
@@ -107,7 +107,7 @@ def test_a_server_prefers_given_addresses_to_those_where_it_joined(
     layout.identity.mkdir(parents=True, exist_ok=True)
     file.write_text('[["10.1.0.11",7401]]')
     run_server.save_parent_addresses(layout, ("10.1.0.99", "[fd00::9]:7402", "10.1.0.11:7401"))
-    assert mend_identity.JOINED.decode(file.read_bytes()) == (
+    assert repair_identity.JOINED.decode(file.read_bytes()) == (
         ("10.1.0.99", 7401),
         ("fd00::9", 7402),
         ("10.1.0.11", 7401),

@@ -9,7 +9,7 @@ from coordinator.hop import ledger
 from coordinator.host import disk, settings
 from coordinator.propagation.protocol import objects
 from coordinator.trust import authority
-from nodeagent.main import mend_identity, run_server
+from nodeagent.main import repair_identity, run_server
 from nodeagent.servershell import shell
 
 CLUSTER, SERVER, WALL = names.ClusterId("acme"), names.ServerId("id-a1"), 1_700_000_000.0
@@ -39,13 +39,13 @@ def joined_server(tmp_path: pathlib.Path) -> settings.Layout:
     )
     layout = settings.Layout(str(tmp_path / "a1"))
     run_server.adopt(layout, bundle)
-    mended(layout)
+    repair(layout)
     return layout
 
 
-def mended(layout: settings.Layout) -> ledger.Ledger:
+def repair(layout: settings.Layout) -> ledger.Ledger:
     cache = shell.open_cache(layout)
-    mend_identity.mend(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)), cache)
+    repair_identity.repair(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)), cache)
     return cache
 
 
@@ -56,7 +56,7 @@ def test_an_emptied_file_is_as_it_was_after_the_next_start(
     before = {name: (joined_server.root / name).read_bytes() for name in FILES}
     for name in empty:
         (joined_server.root / name).write_bytes(b"")
-    mended(joined_server)
+    repair(joined_server)
     assert {name: (joined_server.root / name).read_bytes() for name in FILES} == before
 
 
@@ -67,9 +67,9 @@ def test_a_file_without_a_copy_is_named(joined_server: settings.Layout, name: st
         if one.is_file():
             one.write_bytes(b"")
     with pytest.raises(errors.DamagedError, match=name):
-        mended(joined_server)
+        repair(joined_server)
 
 
 def test_a_lost_ledger_is_begun_anew_from_the_identity(joined_server: settings.Layout) -> None:
     (joined_server.ledger / ledger.HEAD).write_bytes(b"")
-    assert len(mended(joined_server).load().objects) == 2
+    assert len(repair(joined_server).load().objects) == 2

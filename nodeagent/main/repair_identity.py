@@ -21,7 +21,7 @@ _HINT = "restore identity/ from a backup, or join the server again"
 _LOG = logs.Log("servershell")
 
 
-def mend(layout: settings.Layout, identity: authority.Identity, book: ledger.Ledger) -> bytes:
+def repair(layout: settings.Layout, identity: authority.Identity, book: ledger.Ledger) -> bytes:
     """Restore damaged identity files, and return the signed `trust` object to start with. Raises `DamagedError`
     if a file is lost and has no copy.
     """
@@ -46,13 +46,13 @@ def mend(layout: settings.Layout, identity: authority.Identity, book: ledger.Led
 
 
 def _trust(root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes | None) -> bytes:
-    for raw, mended in ((root.read(authority.TRUST_FILE), False), (copy, True)):
+    for raw, is_repaired in ((root.read(authority.TRUST_FILE), False), (copy, True)):
         try:
             signing.Keyring.trusting(raw or b"", identity.cluster)
         except errors.SignatureError:
             continue
         assert raw is not None, "a missing trust file cannot pass verification"
-        if mended:
+        if is_repaired:
             _write(root, authority.TRUST_FILE, raw)
         return raw
     raise _damaged_error(authority.TRUST_FILE)
