@@ -123,12 +123,12 @@ class _Agent:
     usually says why the agent has failed.
     """
 
-    def __init__(self, command: list[str], *, is_trial: bool) -> None:
+    def __init__(self, command: list[str], *, is_on_probation: bool) -> None:
         self.last_line = ""
         self.was_stopped = False
         self._log: int | None = None
         actions = []
-        if is_trial:
+        if is_on_probation:
             self._log, writing = os.pipe()
             os.set_blocking(self._log, False)
             actions.append((os.POSIX_SPAWN_DUP2, writing, 2))
@@ -175,7 +175,7 @@ def _feed_watchdog() -> None:
 def _try(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
     """Run an agent that is on probation. Return its exit code, and the cause if the probation has failed."""
     try:
-        agent = _Agent(command, is_trial=True)
+        agent = _Agent(command, is_on_probation=True)
     except OSError as error:
         return 1, f"the server agent cannot be started: {error.strerror}"
     began, cause, is_proven = time.monotonic(), "", False
@@ -183,23 +183,23 @@ def _try(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
         if is_proven or cause:
             continue
         _feed_watchdog()
-        trial = read(prefix).get("trial")
-        is_proven = trial is None
-        limit_s = TRIAL_S if trial and trial.get("started") else START_S
+        probation = read(prefix).get("trial")
+        is_proven = probation is None
+        limit_s = TRIAL_S if probation and probation.get("started") else START_S
         if not is_proven and time.monotonic() - began > limit_s:
             cause = f"the server agent did not become ready within {limit_s:.0f} s"
             os.kill(agent.pid, signal.SIGKILL)
-    trial = read(prefix).get("trial")
+    probation = read(prefix).get("trial")
     if agent.was_stopped:
         return (0 if code == SWITCH else code), ""
-    if is_proven or trial is None or code == SWITCH or (code == 0 and trial.get("started")):
+    if is_proven or probation is None or code == SWITCH or (code == 0 and probation.get("started")):
         return code, ""
     ending = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"
     return code, cause or f"the server agent {ending}{agent.last_line and f': {agent.last_line}'}"
 
 
 def _run(command: list[str]) -> int:
-    agent = _Agent(command, is_trial=False)
+    agent = _Agent(command, is_on_probation=False)
     while (code := agent.wait()) is None:
         pass
     return 0 if code == SWITCH and agent.was_stopped else code

@@ -368,7 +368,7 @@ class Shell:
         own = self.admission
         timer_starts = self.revisions.choose(own, now)
         outputs: list[Output] = [*self._keep(), events.ContentChanged()]
-        outputs += [events.TrialBegan(self.content.version)] if timer_starts else []
+        outputs += [events.UnconfirmedStarted(self.content.version)] if timer_starts else []
         expanded = self.expanded
         self._plan_workers(own)
         outputs += self._route_outputs(self.peers.publish(self.content), now)

@@ -234,7 +234,7 @@ class RaiseBoot(msgspec.Struct, frozen=True):
     known: int
 
 
-class TrialBegan(msgspec.Struct, frozen=True):
+class UnconfirmedStarted(msgspec.Struct, frozen=True):
     """An output that reports that the server has begun to run an unconfirmed revision. The caller must store the
     current time, so that the auto-revert timer survives a restart of the server agent.
     """
@@ -300,7 +300,7 @@ NodeOutput = (
     | SignalNode
     | NodeGone
     | RaiseBoot
-    | TrialBegan
+    | UnconfirmedStarted
     | Renew
     | Decided
     | AllStopped

@@ -228,7 +228,7 @@ class ServerShell:
 
     def _restore_running_revision(self) -> None:
         """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
-        if (began := self._cache.trial()) is not None:
+        if (began := self._cache.unconfirmed_start()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
         if (running_record := self._cache.kept()) is not None:
             self.machine.revisions.restore(running_record, self._cache.body)
@@ -525,7 +525,7 @@ class ServerShell:
                 self._place.launcher.kill(process, signal, group=group)
             case events.NodeGone(name):
                 self._tasks.start_soon(self._remove, name)
-            case events.RaiseBoot() | events.TrialBegan():
+            case events.RaiseBoot() | events.UnconfirmedStarted():
                 self._store(output)
             case events.AllStopped():
                 self._stopped.set()
@@ -592,7 +592,7 @@ class ServerShell:
         reports = await peer_replicas.progress(self._place.ground, asking.addresses, own, application)
         self.driver.feed(events.PartnersResponded(reports, asking.application))
 
-    def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
+    def _store(self, output: events.RaiseBoot | events.UnconfirmedStarted) -> None:
         """Write one value to disk: either the server's increased boot counter, or the start time of an unconfirmed
         revision.
 
@@ -603,7 +603,7 @@ class ServerShell:
             return
         began = effective.Began(output.version, procfs.boot_id(), self._place.ground.clock.monotonic())
         try:
-            self._cache.begin_trial(began)
+            self._cache.record_unconfirmed(began)
         except OSError as problem:
             _LOG.error(
                 "could not store the start time of an unconfirmed revision", reason=redaction.reason(problem)

@@ -55,8 +55,8 @@ class Upgrader:
         """Stay on an interim revision until the probation has passed, because the previous version cannot read the next
         one.
         """
-        is_on_trial = self._state.trial is not None or self._state.current != self._own
-        self._shell.intake.keeps_target = is_on_trial and interim.is_interim(self._shell.content.target)
+        is_on_probation = self._state.trial is not None or self._state.current != self._own
+        self._shell.intake.keeps_target = is_on_probation and interim.is_interim(self._shell.content.target)
 
     async def run(self) -> None:
         """Return when the agent must exit, so that the launcher starts another version."""

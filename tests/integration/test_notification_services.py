@@ -46,7 +46,7 @@ def server_context(authority):
     return context
 
 
-async def trial(chain, name):
+async def delivery_test_failure(chain, name):
     """Return why `tiercast notify test` has failed."""
     return (await chain.ask(base.Verb.NOTIFY_TEST, problems.TestReceiver(name)))[1].get("cause", "")
 
@@ -128,7 +128,7 @@ async def test_a_rejected_recipient_is_a_problem_and_the_others_get_the_e_mail_o
         crash(chain, "a1")
         await watch(chain, 60)
         assert (len(inbox.mails), (await listed(chain))["receiver/mail"]) == (1, "warning")
-        assert "gone@acme.example (SMTP status 550)" in await trial(chain, "mail")
+        assert "gone@acme.example (SMTP status 550)" in await delivery_test_failure(chain, "mail")
 
 
 OPS, LATE, GONE = "ops@acme.example", "ops@late.example", "gone@acme.example"
@@ -195,7 +195,7 @@ async def test_each_smtp_command_has_its_own_timeout(monkeypatch, hangs_at, limi
     async with mail_server() as inbox:
         inbox.hangs_at = hangs_at
         chain = await notified_chain(mail={**MAIL, "url": f"smtp://{inbox.address}"})
-        assert f"did not respond to {step}" in await trial(chain, "mail")
+        assert f"did not respond to {step}" in await delivery_test_failure(chain, "mail")
     assert timeouts_s[step] == getattr(mailing, limit) >= 300
 
 
@@ -218,12 +218,12 @@ async def test_an_unknown_certificate_is_accepted_on_loopback_or_on_request(auth
             unverified={**receiver, "insecure_skip_verify": True},
             password={**MAIL, "url": f"{scheme}://ops:p%40ss@{inbox.address}", "insecure_skip_verify": True},
         )
-        assert await trial(chain, "plain") == ""
-        assert "not trusted" in await trial(chain, "pinned")
+        assert await delivery_test_failure(chain, "plain") == ""
+        assert "not trusted" in await delivery_test_failure(chain, "pinned")
         monkeypatch.setattr(mailing, "_is_loopback", lambda _connection: False)
-        assert "not trusted" in await trial(chain, "plain")
-        assert await trial(chain, "unverified") == ""
-        assert "needs a verified certificate" in await trial(chain, "password")
+        assert "not trusted" in await delivery_test_failure(chain, "plain")
+        assert await delivery_test_failure(chain, "unverified") == ""
+        assert "needs a verified certificate" in await delivery_test_failure(chain, "password")
     assert (len(inbox.mails), inbox.logins) == (2, [])
 
 
@@ -232,7 +232,7 @@ async def test_an_unknown_certificate_is_accepted_on_loopback_or_on_request(auth
 async def test_a_password_is_sent_only_to_a_trusted_server_and_never_shown(authority, scheme):
     async def cause(name, url):
         assert (await chain.ask(base.Verb.SECRET_PUT, secrets.Put(name="relay", value=url.encode())))[0] == ""
-        return await trial(chain, name)
+        return await delivery_test_failure(chain, name)
 
     tls, receiver = server_context(authority), {**MAIL, "url": {"secret": "relay"}}
     chain = await notified_chain(mail={**receiver, "ca": authority.cert_pem.bytes().decode()}, other=receiver)
@@ -262,11 +262,11 @@ async def test_a_webhook_is_trusted_through_its_ca_or_through_the_machine(author
     bundle = f"\ufeff# Société\r\n{authority.cert_pem.bytes().decode()}"
     chain = await notified_chain(own={**receiver, "ca": bundle}, machine=receiver)
     try:
-        assert await trial(chain, "own") == ""
-        assert "not trusted" in await trial(chain, "machine")
+        assert await delivery_test_failure(chain, "own") == ""
+        assert "not trusted" in await delivery_test_failure(chain, "machine")
         authority.cert_pem.write_to_path(tmp_path / "ca.pem")
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-        assert await trial(chain, "machine") == ""
+        assert await delivery_test_failure(chain, "machine") == ""
     finally:
         await server.close()
 
@@ -321,7 +321,7 @@ async def test_alertmanager_knows_each_problem_once_until_it_ends_even_after_its
         chain = await notified_chain(ops=receiver, wrong={"url": url, "sites": ["d"]})
         chain.world.clock.ahead += time.time() - 3000 - chain.world.clock.wall()
         back_up(chain)
-        assert "needs `format: alertmanager-api`" in await trial(chain, "wrong")
+        assert "needs `format: alertmanager-api`" in await delivery_test_failure(chain, "wrong")
         not_ready(chain, "a1", messages.UNPLANNED, "probe_failed", "degraded")
         await watch(chain, 20)
         assert ("role/a1/shopa1", "warning") in active_alerts(url)
@@ -355,9 +355,9 @@ async def test_the_test_alert_and_the_heartbeat_expire_in_alertmanager(tmp_path)
     with alertmanager(tmp_path) as address:
         url = f"http://{address}/api/v2/alerts"
         chain = await notified_chain(ops={"url": url, "format": "alertmanager-api", "heartbeat": "1m"})
-        assert await trial(chain, "ops") == ""
+        assert await delivery_test_failure(chain, "ops") == ""
         assert active_alerts(url) == {}, "both were sent long ago"
         chain.world.clock.ahead += time.time() + 3600 - chain.world.clock.wall()
         await watch(chain, 60, tick_s=60)
-        assert await trial(chain, "ops") == ""
+        assert await delivery_test_failure(chain, "ops") == ""
         assert active_alerts(url).keys() == {("test", "info"), ("heartbeat", "info")}

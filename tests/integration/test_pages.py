@@ -183,7 +183,7 @@ async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(chromiu
         await page.get_by_role("button", name="End the maintenance of n7").click()
         assert await person.sent(base.Verb.END_MAINTENANCE) == {"names": ["server:n7"]}
         await person.go("rollout")
-        rollout(confirmation=fake_mic_holds.TRIAL, downloads={"north": "downloading 40%"})
+        rollout(confirmation=fake_mic_holds.UNCONFIRMED, downloads={"north": "downloading 40%"})
         await expect(page.get_by_role("row").filter(has_text="downloading 40%")).to_contain_text("north")
         assert await person.violations() == []
         await page.get_by_role("button", name="Confirm").click()

@@ -63,11 +63,11 @@ def test_an_unconfirmed_revision_runs_until_its_time_has_expired(
     revision: int, server: names.ServerId, site: names.SiteName
 ) -> None:
     previous = objects.Pointer(revision - 2, names.Digest("c" * 64), 10)
-    trial = target(revision, None, objects.Unconfirmed(previous, 300.0))
-    assert effective.running(trial, server, site) == trial.active
-    assert effective.running(trial, server, site, expired=True) == previous
-    confirmed = msgspec.structs.replace(trial, unconfirmed=None)
-    assert effective.running(confirmed, server, site, expired=True) == trial.active
+    unconfirmed = target(revision, None, objects.Unconfirmed(previous, 300.0))
+    assert effective.running(unconfirmed, server, site) == unconfirmed.active
+    assert effective.running(unconfirmed, server, site, expired=True) == previous
+    confirmed = msgspec.structs.replace(unconfirmed, unconfirmed=None)
+    assert effective.running(confirmed, server, site, expired=True) == unconfirmed.active
 
 
 class Released(msgspec.Struct, frozen=True, array_like=True):

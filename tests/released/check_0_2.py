@@ -1,6 +1,6 @@
 """The steps that check the fixtures of 0.2.0. Each fixture has two sites of one server and was stopped cleanly.
 
-`staged` holds a paused staged rollout, `trial` an unconfirmed revision whose time has run out, and `migration` a migration that
+`staged` holds a paused staged rollout, `check_reverted_revision` an unconfirmed revision whose time has run out, and `migration` a migration that
 is paused after its first step. `kept` holds the data, logs and exits of programs, a standby group after a switchover, a trace,
 a freeze, a maintenance window, a program's certificate, keys and a lease. Whatever expires is judged by the current date.
 """
@@ -101,7 +101,7 @@ def staged(check: fixture.Check) -> None:
     greets(check, {"c1": "new", "n1": "new"})
 
 
-def trial(check: fixture.Check) -> None:
+def check_reverted_revision(check: fixture.Check) -> None:
     """The coordinator has reverted revision 3. It cannot be confirmed any more, but it can be applied again."""
     running = check.system
     revisions = {one["version"][1]: one for one in running.ask("history")["revisions"]}
@@ -187,7 +187,7 @@ def holds(check: fixture.Check) -> None:
 
 _SPECIFIC = {
     "staged": (staged,),
-    "trial": (trial,),
+    "trial": (check_reverted_revision,),
     "migration": (migration,),
     "kept": (programs, check_0_1.people, check_0_1.keys, certificate, holds),
 }

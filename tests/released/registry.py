@@ -256,7 +256,7 @@ _MSGPACK: dict[str, Any] = {
     "value tries": records.Tried,
     "value active instance": records.Holder,
     "value staged": records.Staged,
-    "value trial": records.Trial,
+    "value trial": records.UnconfirmedRevision,
     "value holds": tuple[records.Hold, ...],
     "value seen": records.SiteSeen,
     "value audit": records.AuditEntry,

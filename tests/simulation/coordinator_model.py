@@ -90,15 +90,15 @@ class CoordinatorModel:
 
     # --- revisions ------------------------------------------------------------------------------------------------
 
-    def issue(self, document: model.Document, trial_s: float = 0.0) -> names.Version:
-        """One commit: record, body, target, and the admissions of whom it places; with `trial_s`, it waits to be
+    def issue(self, document: model.Document, confirm_s: float = 0.0) -> names.Version:
+        """One commit: record, body, target, and the admissions of whom it places; with `confirm_s`, it waits to be
         confirmed.
         """
         target, before = self.content.target, self.content.record
         self._early = self._unconfirmed = None
-        if trial_s and target is not None and before is not None:
+        if confirm_s and target is not None and before is not None:
             sized = msgspec.structs.replace(target.content.active, size_bytes=before.content.size_bytes)
-            self._unconfirmed = objects.Unconfirmed(sized, trial_s)
+            self._unconfirmed = objects.Unconfirmed(sized, confirm_s)
         body = model.canonical(document)
         digest = model.digest(body)
         self._revision += 1

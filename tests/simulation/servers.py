@@ -82,8 +82,8 @@ class ShellProcess(process.Process):
                 self._server.memory.pop(name, None)
             case events.RaiseBoot(known):
                 self._raise_boot(known + 1)
-            case events.TrialBegan(version):
-                self._begin_trial(version)
+            case events.UnconfirmedStarted(version):
+                self._begin_unconfirmed(version)
             case events.Keep(kept):
                 self._ledger.keep(kept)
             case events.ReadClock():
@@ -93,9 +93,9 @@ class ShellProcess(process.Process):
             case _:
                 super().perform(output)
 
-    def _begin_trial(self, version: names.Version) -> None:
+    def _begin_unconfirmed(self, version: names.Version) -> None:
         try:
-            self._ledger.begin_trial(effective.Began(version, self._server.machine, self.now))
+            self._ledger.record_unconfirmed(effective.Began(version, self._server.machine, self.now))
         except disk.PowerCutError:
             self.env.power_cut(self.host)
         except disk.FullError:
@@ -172,7 +172,7 @@ class Server:
         boot = cache.next_boot()
         joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
         made = core.Shell(me, content, bodies, boot, joined, floor)
-        if (began := cache.trial()) is not None:
+        if (began := cache.unconfirmed_start()) is not None:
             made.running.resume(began, self.machine)
         if (kept := cache.kept()) is not None:
             made.revisions.restore(kept, cache.body)

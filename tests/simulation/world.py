@@ -117,12 +117,12 @@ class World:
         if self.mic is not None:
             self.mic.serve()
 
-    def apply(self, trial_s: float = 0.0) -> names.Version | None:
-        """The design as it stands becomes a revision; None without MIC. With `trial_s`, it waits to be confirmed."""
+    def apply(self, confirm_s: float = 0.0) -> names.Version | None:
+        """The design as it stands becomes a revision; None without MIC. With `confirm_s`, it waits to be confirmed."""
         if self.mic is None:
             return None
-        version = self.model.issue(self.design.document(), trial_s)
-        self.engine.tell(f"apply {version}" + (f", unconfirmed for {trial_s:g} s" if trial_s else ""))
+        version = self.model.issue(self.design.document(), confirm_s)
+        self.engine.tell(f"apply {version}" + (f", unconfirmed for {confirm_s:g} s" if confirm_s else ""))
         self.applies += 1
         self.serve()
         return version

@@ -38,7 +38,7 @@ CANNOT_CONNECT = (
     ("nodeagent/servershell/core.py", "parents = placement.parents(", "parents = () and placement.parents("),
     ("nodeagent/servershell/upgrades/upgrade.py", "TRIAL_S = 180.0", "TRIAL_S = 30.0"),
 )
-SLOW_TRIAL = ("nodeagent/servershell/upgrades/upgrade.py", "PROOF_S = 3.0", "PROOF_S = 15.0")
+SLOW_PROBATION = ("nodeagent/servershell/upgrades/upgrade.py", "PROOF_S = 3.0", "PROOF_S = 15.0")
 
 
 class Client(threading.Thread):
@@ -277,7 +277,7 @@ def story(root):
         fleet, builder.build(f"{program.VERSION}+3", *CANNOT_CONNECT), good, "no contact with"
     )
     clients["s1"].is_done = True
-    cut_power_during_upgrade(fleet, builder.build(later, SLOW_TRIAL), later)
+    cut_power_during_upgrade(fleet, builder.build(later, SLOW_PROBATION), later)
     (restarted := Client("s1")).start()
     fleet.wait("the shop of s1 responds again", lambda: restarted.requests)
     fleet.wait(

@@ -16,7 +16,7 @@ from coordinator.mic.rollout import controller
 from coordinator.propagation import operations
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell.restarts import deferral, planning, trial
+from nodeagent.servershell.restarts import deferral, planning, revert_timer
 from tests.support import builders, mic_world
 
 ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}
@@ -86,7 +86,7 @@ class Agent:
         self.line_is_up = True
         self.is_switched_off = False
         self.target = self.pointer = self.shop = self.reported = self.ack = None
-        self.trial = trial.Trial(None)
+        self.unconfirmed = revert_timer.RevertTimer(None)
         self.deferral = deferral.Deferral()
         self.speaks = messages.PROTOCOL
         self.ready_at = 0.0
@@ -239,11 +239,11 @@ class Chain:
                 continue
             if agent.line_is_up and not agent.is_cut_off and agent.target is not self.target:
                 agent.target = self.target
-                agent.trial.follow(agent.target, self.now)
+                agent.unconfirmed.follow(agent.target, self.now)
                 for pointer in (agent.target.active, *effective.others(agent.target)):
                     await self.shop_in(pointer, agent)
-            agent.trial.expires(self.now)
-            pointer = effective.running(agent.target, agent.id, agent.site, expired=agent.trial.expired)
+            agent.unconfirmed.expires(self.now)
+            pointer = effective.running(agent.target, agent.id, agent.site, expired=agent.unconfirmed.expired)
             shop = await self.shop_in(pointer, agent)
             if self._may_start(agent, pointer):
                 if shop != agent.shop:
@@ -260,7 +260,7 @@ class Chain:
         )
         active = self.documents[agent.target.active.digest].document
         owed = restarts.conditions(window, active.servers, agent.name, runs, pointer.revision)
-        if agent.trial.expired and pointer.revision < runs:
+        if agent.unconfirmed.expired and pointer.revision < runs:
             owed = restarts.overdue(agent.target.unconfirmed)
         if owed and runs:
             own = self.ctx.state.content.admissions[agent.id].content
@@ -315,7 +315,7 @@ class Chain:
             level,
             messages.Outcome.FAILED if failing else messages.Outcome.OK,
             names.Epoch(1, 0),
-            code or (messages.REVERTED if agent.trial.expired else "exited" if failing else ""),
+            code or (messages.REVERTED if agent.unconfirmed.expired else "exited" if failing else ""),
             detail,
             roles=tuple(roles),
             speaks=agent.speaks,

@@ -31,7 +31,7 @@ STAGED = stages.StagesView(
 )
 STOPPED = msgspec.structs.replace(STAGED, state="stopped", reason="n3 (north): failed, web3 exited with 1")
 DONE = msgspec.structs.replace(STAGED, state="done", stage=3, reason="", rollout="ro-7")
-TRIAL = stages.Trial(names.Version(1, 43), names.Version(1, 42), 1_700_000_300.0, "ann", "waiting")
+UNCONFIRMED = stages.Trial(names.Version(1, 43), names.Version(1, 42), 1_700_000_300.0, "ann", "waiting")
 SIGNS = applications.Application(
     name="signs",
     revision=42,
@@ -57,7 +57,7 @@ GOOD: dict[str, Any] = {
     base.Verb.APPLICATIONS: applications.ApplicationsView((SIGNS,)),
     base.Verb.STAGES: STAGED,
     base.Verb.STEER: msgspec.structs.replace(STAGED, state="paused", reason="paused by ann"),
-    base.Verb.CONFIRM: msgspec.structs.replace(TRIAL, state="confirmed", by="bob"),
+    base.Verb.CONFIRM: msgspec.structs.replace(UNCONFIRMED, state="confirmed", by="bob"),
     base.Verb.HOLDS: HELD,
     base.Verb.MAINTAIN: HELD,
     base.Verb.END_MAINTENANCE: holds.Holds((NORTH,)),

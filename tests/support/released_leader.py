@@ -15,7 +15,7 @@ UNKNOWN = (
     keys.MIGRATION,
     keys.ROLLOUT,
     keys.STAGED,
-    keys.TRIAL,
+    keys.UNCONFIRMED,
     keys.ACTIVE,
 )
 

@@ -106,7 +106,7 @@ class Observer:
         window = None if target is None else target.content.window
         queued = frozenset(window.queued if window else ())
         servers = {}
-        on_trial = frozenset(record.steps[record.step].servers).difference(record.released_offline)
+        on_probation = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.targets.__contains__, record.servers):
             entry, facts = view.targets[server], view.facts[server]
             is_excused = server in skipped or entry.site in frozen
@@ -115,7 +115,7 @@ class Observer:
             )  # a skipped or frozen server can still prove its stage
             health = _Health.MAINTENANCE if is_excused else actual.health
             released = is_released(ctx, record, server)
-            is_exposed = released and server in on_trial and not view.defers(server)
+            is_exposed = released and server in on_probation and not view.defers(server)
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
             is_healthy = health is _Health.HEALTHY

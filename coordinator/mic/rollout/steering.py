@@ -381,7 +381,7 @@ async def confirm(
         ctx.may_change()
         record = ctx.state.latest_rollout.record
         if record is None or record.confirmation is None:
-            record = rollout_summaries.from_trial(ctx.state.latest_rollout.summaries, names.Digest(""))
+            record = rollout_summaries.from_unconfirmed(ctx.state.latest_rollout.summaries, names.Digest(""))
         if record is None or record.confirmation is None or not _covers_revision(record, request.revision):
             raise errors.NotFoundError("no revision needs a confirmation", hint=views.SHOW_HISTORY)
         if record.confirmation.state != "confirmed":

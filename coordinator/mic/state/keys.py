@@ -33,7 +33,7 @@ HOLDS = b"/private/holds"
 ROLLOUT = b"/private/rollout"
 """The key for the most recent rollout that was more than a plain apply.
 
-Release 0.2.0 does not read this key, so the rollout is also summarised under `MIGRATION`, `STAGED` and `TRIAL`.
+Release 0.2.0 does not read this key, so the rollout is also summarised under `MIGRATION`, `STAGED` and `UNCONFIRMED`.
 """
 OWED_RELEASES = b"/private/owed-releases/"
 """The records of the releases that servers still owe after their rollout, by ID. Releases up to 0.5.0 ignore these keys."""
@@ -45,7 +45,7 @@ MIGRATION_DOCUMENTS = b"/private/migration-documents/"
 """The key prefix for a migration's starting document, its goal document, and the uploaded files of the goal."""
 STAGED = b"/private/staged"
 """The current or most recent staged rollout. Release 0.1.0 ignores this key."""
-TRIAL = b"/private/trial"
+UNCONFIRMED = b"/private/trial"
 """The current or most recent revision that needs confirmation. Release 0.1.0 ignores this key."""
 COMPATIBILITY = b"/private/compatibility"
 """Whether the compatibility mode is on. A system that was never in that mode may lack the key."""

@@ -176,7 +176,7 @@ class Staged(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
-class Trial(msgspec.Struct, frozen=True, array_like=True):
+class UnconfirmedRevision(msgspec.Struct, frozen=True, array_like=True):
     """The most recent revision that needed a confirmation, as release 0.2.0 stores it."""
 
     version: names.Version
@@ -321,7 +321,7 @@ TEXTS = msgspec.msgpack.Decoder(tuple[Text, ...])
 PREPARATIONS = msgspec.msgpack.Decoder(tuple[Preparation, ...])
 HOLDS = msgspec.msgpack.Decoder(tuple[Hold, ...])
 STAGED = msgspec.msgpack.Decoder(Staged)
-TRIAL = msgspec.msgpack.Decoder(Trial)
+UNCONFIRMED = msgspec.msgpack.Decoder(UnconfirmedRevision)
 MIGRATION = msgspec.msgpack.Decoder(Migration)
 TRIED = msgspec.msgpack.Decoder(Tried)
 HOLDER = msgspec.msgpack.Decoder(Holder)

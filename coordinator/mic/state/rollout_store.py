@@ -77,9 +77,9 @@ async def load(store: port.Store, target: objects.Target) -> Latest:
     record includes such changes.
     """
     staged = await _read(store, keys.STAGED, records.STAGED)
-    trial = await _read(store, keys.TRIAL, records.TRIAL)
+    unconfirmed = await _read(store, keys.UNCONFIRMED, records.UNCONFIRMED)
     migration = await _read(store, keys.MIGRATION, records.MIGRATION)
-    summaries = rollout_summaries.Summaries(staged, trial, migration)
+    summaries = rollout_summaries.Summaries(staged, unconfirmed, migration)
     stored = await _read(store, keys.ROLLOUT, STORED)
     if stored is not None and stored.fingerprint == summaries.fingerprint:
         record: rollout_record.Record | None = stored.record
@@ -131,7 +131,7 @@ def writes(before: Latest, after: Latest) -> tuple[commands.Operation, ...]:
     values = {
         keys.ROLLOUT: Stored(after.record, after.summaries.fingerprint),
         keys.STAGED: after.summaries.staged,
-        keys.TRIAL: after.summaries.trial,
+        keys.UNCONFIRMED: after.summaries.trial,
         keys.MIGRATION: after.summaries.migration,
     }
     puts = (commands.put(key, records.encode(value)) for key, value in values.items() if value is not None)

@@ -25,7 +25,7 @@ class Summaries(msgspec.Struct, frozen=True, array_like=True):
     """The most recent staged rollout, confirmation and migration, in the format that 0.2.0 coordinators read."""
 
     staged: records.Staged | None = None
-    trial: records.Trial | None = None
+    trial: records.UnconfirmedRevision | None = None
     migration: records.Migration | None = None
 
     @property
@@ -41,7 +41,7 @@ def updated(summaries: Summaries, record: Record) -> Summaries:
     """
     return Summaries(
         _staged(record) if record.is_staged else summaries.staged,
-        _trial(record) or summaries.trial,
+        _unconfirmed(record) or summaries.trial,
         _migration(record) or summaries.migration,
     )
 
@@ -80,7 +80,7 @@ def _staged(record: Record) -> records.Staged:
     )
 
 
-def _trial(record: Record) -> records.Trial | None:
+def _unconfirmed(record: Record) -> records.UnconfirmedRevision | None:
     confirmation = record.confirmation
     if confirmation is None or (record.awaits_confirmation and not record.activated):
         return None  # 0.2.0 can only revert an active revision
@@ -88,7 +88,7 @@ def _trial(record: Record) -> records.Trial | None:
     if record.migration is not None:  # 0.2.0 reverts one step, as the servers do
         previous = record.previous
     seconds, until = record.policy.confirm_s, confirmation.until
-    return records.Trial(
+    return records.UnconfirmedRevision(
         record.version, previous, seconds, until, record.author, confirmation.state, confirmation.by
     )
 
@@ -115,11 +115,13 @@ def imported(summaries: Summaries, active: names.Digest) -> Record | None:
     progress, or the most recent rollout if none is in progress. `active` is the digest of the active document.
     """
     staged = from_staged(summaries)
-    trial = from_trial(summaries, active)
+    unconfirmed = from_unconfirmed(summaries, active)
     migration = from_migration(summaries)
-    step = next((record for record in (staged, trial) if record is not None and record.in_progress), None)
+    step = next(
+        (record for record in (staged, unconfirmed) if record is not None and record.in_progress), None
+    )
     if migration is None or not migration.in_progress:
-        finished = (record for record in (staged, trial, migration) if record is not None)
+        finished = (record for record in (staged, unconfirmed, migration) if record is not None)
         return step or max(finished, key=lambda record: record.started, default=None)
     if step is None:
         return migration
@@ -168,27 +170,27 @@ def from_staged(summaries: Summaries) -> Record | None:
     )
 
 
-def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
+def from_unconfirmed(summaries: Summaries, digest: names.Digest) -> Record | None:
     """Return the most recent rollout that used `--confirm`, in the form of a rollout record. The stored summary
     lacks the digest of the document, so the caller passes it as `digest`.
     """
-    trial = summaries.trial
-    if trial is None:
+    unconfirmed = summaries.trial
+    if unconfirmed is None:
         return None
     return Record(
-        id=f"r{trial.version.revision}",
-        author=trial.author,
+        id=f"r{unconfirmed.version.revision}",
+        author=unconfirmed.author,
         message="",
-        started=trial.until - trial.seconds,
-        base=trial.previous,
-        policy=rollout_record.Policy(confirm_s=trial.seconds),
-        state={"waiting": State.RUNNING, "confirmed": State.DONE}.get(trial.state, State.ABORTED),
-        steps=(rollout_record.Step(trial.version, digest, "rest"),),
+        started=unconfirmed.until - unconfirmed.seconds,
+        base=unconfirmed.previous,
+        policy=rollout_record.Policy(confirm_s=unconfirmed.seconds),
+        state={"waiting": State.RUNNING, "confirmed": State.DONE}.get(unconfirmed.state, State.ABORTED),
+        steps=(rollout_record.Step(unconfirmed.version, digest, "rest"),),
         step=1,
-        previous=trial.previous,
+        previous=unconfirmed.previous,
         activated=True,
-        confirmation=rollout_record.Confirmation(trial.state, trial.until, trial.by),
-        last_revision=trial.version.revision,
+        confirmation=rollout_record.Confirmation(unconfirmed.state, unconfirmed.until, unconfirmed.by),
+        last_revision=unconfirmed.version.revision,
     )
 
 

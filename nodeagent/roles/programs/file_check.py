@@ -18,7 +18,7 @@ async def validate_files(wanted: program.Program, within_s: float = CHECK_TIMEOU
     """
     if wanted.params.check is None or not wanted.owns_state:
         return
-    with wanted.files.trial() as place:
+    with wanted.files.scratch_directory() as place:
         wanted.files.fill(place, wanted.texts(place))
         wanted.hand_over(place)
         wanted.share_files(place)

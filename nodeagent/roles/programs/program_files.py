@@ -103,7 +103,7 @@ class Files:
         return tuple(wanted)
 
     @contextlib.contextmanager
-    def trial(self) -> Iterator[pathlib.Path]:
+    def scratch_directory(self) -> Iterator[pathlib.Path]:
         """Yield a temporary directory in which the program's `check` command can inspect new files. The directory
         is next to the real files directory, and `fill` writes the files into it.
         """
@@ -119,9 +119,9 @@ class Files:
         """Write the program's new files to the temporary directory `place`, and add links to the files that the
         program itself has created. Raises `OSError` on failure.
         """
-        with self._open(place.parent) as parent, parent.child(place.name) as trial:
+        with self._open(place.parent) as parent, parent.child(place.name) as scratch:
             for name, text in wanted.items():
-                _write(trial, name, text)
+                _write(scratch, name, text)
             managed = {*file_records.read(parent, self._record), *wanted}
             with (
                 contextlib.suppress(FileNotFoundError),
@@ -129,7 +129,7 @@ class Files:
             ):
                 for name in files.names():
                     if name not in managed and not name.endswith(_FRESH):
-                        os.symlink(self.directory / name, name, dir_fd=trial.descriptor)
+                        os.symlink(self.directory / name, name, dir_fd=scratch.descriptor)
 
     def discard(self) -> None:
         """Delete the files that contain secrets when the role stops. This base class has no such files, so the

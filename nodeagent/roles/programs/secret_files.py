@@ -57,8 +57,8 @@ class SecretFiles(program_files.Files):
         return tuple(name for name in wanted if name in on_disk or _memory_name(name) in in_memory)
 
     @contextlib.contextmanager
-    def trial(self) -> Iterator[pathlib.Path]:
-        with super().trial() as place:
+    def scratch_directory(self) -> Iterator[pathlib.Path]:
+        with super().scratch_directory() as place:
             try:
                 yield place
             finally:
@@ -73,8 +73,8 @@ class SecretFiles(program_files.Files):
     def discard(self) -> None:
         memory_directory.remove(self._server_directory, self._role)
 
-    def _directory_for(self, trial: pathlib.Path | None) -> pathlib.Path:
-        return self._memory.directory if trial is None else self._memory.directory.with_name(trial.name)
+    def _directory_for(self, scratch: pathlib.Path | None) -> pathlib.Path:
+        return self._memory.directory if scratch is None else self._memory.directory.with_name(scratch.name)
 
     def _make(self, directory: pathlib.Path) -> None:
         for path in (self._memory_root.parent, self._memory_root, directory.parent, directory):
@@ -83,9 +83,9 @@ class SecretFiles(program_files.Files):
             accounts.open_path(directory, self._server_directory)
 
     def _on_disk(
-        self, wanted: program_files.Wanted, trial: pathlib.Path | None = None
+        self, wanted: program_files.Wanted, scratch: pathlib.Path | None = None
     ) -> program_files.Wanted:
-        directory = self._directory_for(trial)
+        directory = self._directory_for(scratch)
         return {
             name: program_files.Text(b"", link=str(directory / _memory_name(name)))
             if text.is_secret

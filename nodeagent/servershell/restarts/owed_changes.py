@@ -6,7 +6,7 @@ from coordinator import names
 from coordinator.config import applications
 from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import objects, restarts
-from nodeagent.servershell.restarts import rotation, site_documents, trial
+from nodeagent.servershell.restarts import revert_timer, rotation, site_documents
 
 
 class Move(msgspec.Struct, frozen=True):
@@ -18,7 +18,7 @@ class Move(msgspec.Struct, frozen=True):
     wanted: names.Version
     roles_from: int
     """See `Kept.roles_from`."""
-    timer: trial.Trial
+    timer: revert_timer.RevertTimer
 
     def conditions(self, server: names.ServerName) -> objects.Conditions | None:
         """Return the conditions under which a server may make the switch, or None if there are none."""

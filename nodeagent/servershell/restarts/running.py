@@ -31,9 +31,9 @@ from nodeagent.servershell.restarts import (
     joining,
     owed_changes,
     planning,
+    revert_timer,
     rotation,
     site_documents,
-    trial,
 )
 
 
@@ -66,7 +66,7 @@ class Running:
         self._floor = floor
         self._server = server
         self._intake = accepted
-        self.trial = trial.Trial(accepted.content.target)
+        self.revert_timer = revert_timer.RevertTimer(accepted.content.target)
         self.deferral = deferral.Deferral()
         self.data_guard = data_guard.Guard(accepted.bodies.get, self.documents, application)
         self._conflict: _Conflict | None = None
@@ -106,7 +106,11 @@ class Running:
     def sibling(self, application: str) -> "Running":
         """Return a tracker for another application, which shares what concerns the whole server."""
         other = Running(self._server, self._intake, self._floor, application, self.documents)
-        other.trial, other.stock, other.data_guard.records = self.trial, self.stock, self.data_guard.records
+        other.revert_timer, other.stock, other.data_guard.records = (
+            self.revert_timer,
+            self.stock,
+            self.data_guard.records,
+        )
         return other
 
     def inherit(self, former: "Running") -> None:
@@ -152,7 +156,7 @@ class Running:
         the stored start time, and `machine` is the id of the current boot.
         """
         target = self._intake.content.target
-        self.trial.resume(None if target is None else target.content, began, machine)
+        self.revert_timer.resume(None if target is None else target.content, began, machine)
 
     def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
         """Restore the running revision after a restart of the server agent, so that a newer revision still waits
@@ -231,7 +235,7 @@ class Running:
         Return True if this call has started the auto-revert timer of an unconfirmed revision.
         """
         target = self._intake.content.target
-        timer_starts = target is not None and self.trial.follow(target.content, now)
+        timer_starts = target is not None and self.revert_timer.follow(target.content, now)
         due = self.consider(own, now)
         self.conclude(own, None if due is None or self.deferral.renews_permit(now) else due, now)
         self._intake.in_use = frozenset({self.content.digest})
@@ -359,7 +363,7 @@ class Running:
         if target is None or (target.early is None and target.unconfirmed is None):
             return content
         site = names.SiteName("") if own is None else own.site
-        pointer = effective.running(target, self._server, site, expired=self.trial.expired)
+        pointer = effective.running(target, self._server, site, expired=self.revert_timer.expired)
         is_stored = pointer is not target.active and pointer.digest in self._intake.bodies
         if pointer is target.prepared and not is_stored:
             self.refused = self._refusal(target, pointer)
@@ -427,7 +431,7 @@ class Running:
     def _lacks_prepared(self, own: objects.Admission | None) -> bool:
         """Return whether this server should run the prepared revision, and is still fetching its document."""
         target = self._intake.content.target
-        if own is None or target is None or self.refused or self.trial.expired:
+        if own is None or target is None or self.refused or self.revert_timer.expired:
             return False
         prepared = target.content.prepared
         is_early = effective.is_early(self.view(target.content), self._server, own.site)
@@ -443,7 +447,7 @@ class Running:
             self.documents, self.content.digest, wanted.digest, own
         ):
             target = owed_changes.with_all_changes(target, wanted.target.content)
-        if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
+        if wanted.digest == self.content.digest or (target.window is None and not self.revert_timer.expired):
             return None
         active_body, new_body = map(self._intake.bodies.get, (target.active.digest, wanted.digest))
         old, new = self.part(self.content.digest, own), self.part(wanted.digest, own)
@@ -455,7 +459,7 @@ class Running:
         if not self.affects(old, new, own.name):
             return None
         move = owed_changes.Move(
-            target, active_body, self.content.version, wanted.version, self.roles_from, self.trial
+            target, active_body, self.content.version, wanted.version, self.roles_from, self.revert_timer
         )
         owed = move.conditions(own.name) or move.conditions_of_partners(rotation.of(old, new, own.name))
         if owed is None:
@@ -500,10 +504,10 @@ class Running:
             target is None
             or unconfirmed is None
             or self.content.runs != unconfirmed.previous
-            or not self.trial.expired
+            or not self.revert_timer.expired
         ):
             return ""
-        when = "before a restart" if self.trial.restarted else f"within {unconfirmed.seconds:g} s"
+        when = "before a restart" if self.revert_timer.restarted else f"within {unconfirmed.seconds:g} s"
         return f"{target.content.version} was not confirmed {when}"
 
 

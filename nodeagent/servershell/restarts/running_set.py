@@ -57,11 +57,11 @@ class RunningSet:
     @property
     def deadlines(self) -> list[float]:
         waits = (part for one in self.by_name.values() for part in (one.deferral, one.data_guard))
-        return [part.deadline for part in (self.default.trial, *waits) if part.deadline is not None]
+        return [part.deadline for part in (self.default.revert_timer, *waits) if part.deadline is not None]
 
     def is_due(self, now: float) -> bool:
         """Return whether a timer has expired, so that the caller must call `choose`."""
-        return self.default.trial.expires(now) or any(
+        return self.default.revert_timer.expires(now) or any(
             one.data_guard.is_due(now) for one in self.by_name.values()
         )
 
@@ -106,7 +106,7 @@ class RunningSet:
     def choose(self, own: objects.Admission | None, now: float) -> bool:
         """Decide which revision each application runs; see `Running.choose`."""
         target = self._intake.content.target
-        timer_starts = target is not None and self.default.trial.follow(target.content, now)
+        timer_starts = target is not None and self.default.revert_timer.follow(target.content, now)
         self._add_and_drop(own)
         due = {name: wanted for name, one in self.by_name.items() if (wanted := one.consider(own, now))}
         reasons = self._conflicts(due, own)

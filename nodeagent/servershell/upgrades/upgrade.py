@@ -22,7 +22,7 @@ from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks
 from nodeagent.servershell.workers import node, node_refresh
 
-TRIAL_S = 180.0  # three restarts of a worker process, and two heartbeats of a metered site
+PROBATION_S = 180.0  # three restarts of a worker process, and two heartbeats of a metered site
 PROOF_S = 3.0  # for a server without a line, which nothing else delays
 LINE_S = 90.0  # a previous version that needs longer to reach its parent shows that the line was at fault
 TURN_S = 15.0  # an agent and its relay restart within this time
@@ -37,7 +37,7 @@ class Reach(enum.IntEnum):
     COORDINATOR = 2
 
 
-class Trial(msgspec.Struct, frozen=True):
+class Probation(msgspec.Struct, frozen=True):
     """What the old agent had achieved, and the new agent must achieve again."""
 
     needs: Reach = Reach.NOTHING
@@ -59,7 +59,7 @@ class State(msgspec.Struct, frozen=True, omit_defaults=True):
 
     current: str
     previous: str = ""
-    trial: Trial | None = None
+    trial: Probation | None = None
     failure: Failure | None = None
 
 
@@ -125,10 +125,10 @@ def _is_ready(worker: node.Node) -> bool:
 def begin(state: State, version: str, nodes: Mapping[names.NodeName, node.Node], reach: Reach) -> State:
     """Return the state with which the launcher tries a version."""
     ready = tuple(sorted(name for name, one in nodes.items() if node_refresh.is_ours(one) and _is_ready(one)))
-    return State(version, state.current, Trial(reach, ready))
+    return State(version, state.current, Probation(reach, ready))
 
 
-def needs_refresh(trial: Trial | None, nodes: Mapping[names.NodeName, node.Node]) -> bool:
+def needs_refresh(trial: Probation | None, nodes: Mapping[names.NodeName, node.Node]) -> bool:
     """Return whether Tiercast's own worker processes should be restarted now. During probation, a worker process that
     does not work with the new version protects the remaining ones.
     """
@@ -138,7 +138,7 @@ def needs_refresh(trial: Trial | None, nodes: Mapping[names.NodeName, node.Node]
     )
 
 
-def unready(trial: Trial, nodes: Mapping[names.NodeName, node.Node]) -> str:
+def unready(trial: Probation, nodes: Mapping[names.NodeName, node.Node]) -> str:
     """Describe a worker process that was ready before the probation and is not ready with the new version."""
     waiting = [nodes[name] for name in trial.ready if name in nodes and node_refresh.is_ours(nodes[name])]
     for worker in sorted(waiting, key=node_refresh.is_outdated):
@@ -160,7 +160,7 @@ def evaluate_probation(state: State, workers: str, reach: Reach, elapsed_s: floa
     )
     if not lacking and elapsed_s >= PROOF_S:
         return State(state.current, state.previous), ""
-    if elapsed_s >= TRIAL_S:
+    if elapsed_s >= PROBATION_S:
         return State(state.previous, failure=Failure(state.current, lacking, needs)), ""
     started = msgspec.structs.replace(state.trial, started=True)
     return msgspec.structs.replace(state, trial=started), lacking

@@ -27,7 +27,7 @@ from nodeagent.basedrole import fallback, follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
 from nodeagent.servershell.downloads import secret_needs
-from nodeagent.servershell.restarts import planning, running, trial
+from nodeagent.servershell.restarts import planning, revert_timer, running
 
 BUGS = {}
 STORIES = {}
@@ -67,8 +67,8 @@ def alter(owner, name, change):
 
 @bug("branch name=b1; release options='--confirm 10s'; wait seconds=3; cut_line site=b1; wait seconds=42")
 def unconfirmed_change_stays():
-    replace(trial.Trial, "deadline", None)
-    replace(trial.Trial, "expires", returning(False))
+    replace(revert_timer.RevertTimer, "deadline", None)
+    replace(revert_timer.RevertTimer, "expires", returning(False))
 
 
 @bug(
@@ -76,9 +76,9 @@ def unconfirmed_change_stays():
     "kill_agent server=b1a; wait seconds=42"
 )
 def agent_restart_extends_the_deadline():
-    begin = trial.Trial.__init__
-    replace(trial.Trial, "__init__", lambda self, _target: begin(self, None))
-    replace(trial.Trial, "resume", returning(None))
+    begin = revert_timer.RevertTimer.__init__
+    replace(revert_timer.RevertTimer, "__init__", lambda self, _target: begin(self, None))
+    replace(revert_timer.RevertTimer, "resume", returning(None))
 
 
 @bug("branch name=b1 servers=2 shops=2; release options='--stages 1'; wait seconds=8")

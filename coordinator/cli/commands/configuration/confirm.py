@@ -32,6 +32,6 @@ def confirm(revision: int | None, form: str) -> int:
         api_client.post(f"{api_client.CFG}/confirm", body, console.random.token(16))
     )
     printing.say_structured(console, form, answer.body)
-    trial = answer.as_(stages.Trial)
-    console.message(f"revision {trial.version.revision} was confirmed by {trial.by}")
+    confirmation = answer.as_(stages.Trial)
+    console.message(f"revision {confirmation.version.revision} was confirmed by {confirmation.by}")
     return exits.Exit.OK

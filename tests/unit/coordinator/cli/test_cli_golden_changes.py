@@ -57,7 +57,9 @@ def staged(last: object) -> Callable[[terminal.Terminal], None]:
 
 
 def tried(cli: terminal.Terminal) -> None:
-    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(fake_mic.STATUS, trial=fake_mic_holds.TRIAL)
+    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(
+        fake_mic.STATUS, trial=fake_mic_holds.UNCONFIRMED
+    )
 
 
 def none_held(cli: terminal.Terminal) -> None:

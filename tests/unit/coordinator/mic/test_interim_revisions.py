@@ -103,7 +103,7 @@ async def test_another_server_and_a_server_that_has_just_started_another_revisio
     assert receive(system, "a1", held, frames, held.version.revision + 1)[1].digest == held.content.digest
 
 
-async def test_a_server_on_trial_ignores_the_revision_that_its_previous_version_cannot_read(system):
+async def test_a_server_on_probation_ignores_the_revision_that_its_previous_version_cannot_read(system):
     held = await lock_out(system)
     taking, _ = receive(system, "a1", held, (await step(system))[0])
     raws = mirror.to_ledger(system.ctx.state.content)

@@ -274,8 +274,8 @@ async def test_a_webhook_is_reached_through_its_proxy(hook):
 
 async def test_a_secret_url_is_never_shown_and_only_an_administrator_sets_it(hook):
     chain = await notified_chain(chat={"url": {"secret": "chat-hook"}, "format": "slack", "after": "0s"})
-    trial = problems.TestReceiver("chat")
-    assert "does not exist" in (await chain.ask(Verb.NOTIFY_TEST, trial))[1]["cause"]
+    unconfirmed = problems.TestReceiver("chat")
+    assert "does not exist" in (await chain.ask(Verb.NOTIFY_TEST, unconfirmed))[1]["cause"]
     assert (await chain.ask(Verb.NOTIFY_TEST, problems.TestReceiver("ops")))[0] == "not_found"
     put = secrets.Put(name="chat-hook", value=f"\ufeff{hook.url}T0KEN\r\n".encode())
     await chain.ask(
@@ -295,7 +295,7 @@ async def test_a_secret_url_is_never_shown_and_only_an_administrator_sets_it(hoo
     assert "receiver/chat" in await listed(chain)
     assert b"T0KEN" not in msgspec.json.encode(await status_of(chain))
     hook.is_down = False
-    assert (await chain.ask(Verb.NOTIFY_TEST, trial))[1]["delivered"]
+    assert (await chain.ask(Verb.NOTIFY_TEST, unconfirmed))[1]["delivered"]
     assert "receiver/chat" not in await listed(chain)
     assert (set(hook.paths), "this is a test" in hook.bodies[0]["text"]) == ({"T0KEN"}, True)
 

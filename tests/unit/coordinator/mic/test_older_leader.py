@@ -22,8 +22,8 @@ async def test_its_revision_is_not_taken_back_for_want_of_an_earlier_confirmatio
         code, answer = await world.apply(at, shops.document(82))
         assert (code, answer["version"]) == ("", [1, 4])
     async with world.running() as (at, tree):
-        trial = at.ctx.state.latest_rollout.summaries.trial
-        assert (trial.version.revision, trial.state) == (3, "reverted")
+        unconfirmed = at.ctx.state.latest_rollout.summaries.trial
+        assert (unconfirmed.version.revision, unconfirmed.state) == (3, "reverted")
         assert (await world.ask(at, Verb.STATUS, base.Status()))[1]["trial"] is None
         code, answer = await world.apply(at, shops.document(83))
         assert (code, answer.get("version")) == ("", [1, 5])

@@ -16,7 +16,7 @@ from nodeagent.installer import launcher
 from nodeagent.servershell.upgrades import installation
 from tests.support import release_builds, small_releases
 
-ENDS_TRIAL = 'STATE.write_text(json.dumps({"current": VERSION})); print(VERSION)'
+ENDS_PROBATION = 'STATE.write_text(json.dumps({"current": VERSION})); print(VERSION)'
 
 
 def run(*words):
@@ -146,7 +146,7 @@ def test_a_role_type_that_is_already_broken_prevents_no_upgrade(tmp_path):
 
 @pytest.mark.anyio
 async def test_the_agent_checks_a_role_type_that_was_added_after_a_version_was_staged(tmp_path, monkeypatch):
-    prefix = on_trial(tmp_path, "pass")
+    prefix = on_probation(tmp_path, "pass")
     versions = installation.SideBySide(prefix)
     monkeypatch.setattr("sys.executable", str(prefix / "versions" / "1.0" / "bin" / "python"))
     await versions.check("2.0")
@@ -161,12 +161,12 @@ def test_another_machine_is_rejected_before_anything_changes(tmp_path):
     assert (done.returncode, "riscv64" in done.stderr, (tmp_path / "opt").exists()) == (1, True, False)
 
 
-def on_trial(directory, code, **trial):
+def on_probation(directory, code, **probation):
     """Return an installation whose agent of version 1.0 has just requested version 2.0, which runs `code`."""
     prefix = directory / "opt"
     install(small_releases.folder(directory, "1.0") / "install.py", prefix)
     install(small_releases.folder(directory, "2.0", code) / "install.py", prefix, "--stage")
-    state = {"current": "2.0", "previous": "1.0", "trial": {"needs": 0, **trial}}
+    state = {"current": "2.0", "previous": "1.0", "trial": {"needs": 0, **probation}}
     (prefix / launcher.STATE).write_text(json.dumps(state))
     return prefix
 
@@ -174,8 +174,8 @@ def on_trial(directory, code, **trial):
 @pytest.mark.parametrize(
     ("code", "starts", "version", "cause"),
     [
-        (ENDS_TRIAL, launcher.STARTS - 1, "2.0", ""),
-        (ENDS_TRIAL, launcher.STARTS, "1.0", "interrupted"),
+        (ENDS_PROBATION, launcher.STARTS - 1, "2.0", ""),
+        (ENDS_PROBATION, launcher.STARTS, "1.0", "interrupted"),
         (
             'sys.exit("error: the ledger is unreadable\\n  hint: repair it")',
             0,
@@ -186,8 +186,10 @@ def on_trial(directory, code, **trial):
         ("pass", 0, "1.0", "status 0"),
     ],
 )
-def test_the_launcher_keeps_a_new_version_only_if_that_ends_its_trial(tmp_path, code, starts, version, cause):
-    prefix = on_trial(tmp_path, code, starts=starts)
+def test_the_launcher_keeps_a_new_version_only_if_that_ends_its_probation(
+    tmp_path, code, starts, version, cause
+):
+    prefix = on_probation(tmp_path, code, starts=starts)
     assert run(prefix / "bin" / "tiercast", "server", "run").stdout == f"{version}\n"
     state = launcher.read(prefix)
     assert (state["current"], "failure" in state) == (version, bool(cause))
@@ -195,14 +197,14 @@ def test_the_launcher_keeps_a_new_version_only_if_that_ends_its_trial(tmp_path, 
 
 
 def test_the_launcher_ends_a_new_version_that_hangs(tmp_path):
-    prefix = on_trial(tmp_path, "import signal; signal.pause()")
+    prefix = on_probation(tmp_path, "import signal; signal.pause()")
     command = prefix / "bin" / "tiercast"
     command.write_text(command.read_text().replace(f"START_S = {launcher.START_S}", "START_S = 0.0"))
     assert run(command, "server", "run").stdout == "1.0\n"
 
 
-def test_the_launcher_keeps_the_watchdog_of_systemd_quiet_during_a_trial(tmp_path, monkeypatch):
-    prefix, name = on_trial(tmp_path, "import signal; signal.pause()"), os.urandom(8).hex()
+def test_the_launcher_keeps_the_watchdog_of_systemd_quiet_during_probation(tmp_path, monkeypatch):
+    prefix, name = on_probation(tmp_path, "import signal; signal.pause()"), os.urandom(8).hex()
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
     monkeypatch.setenv("WATCHDOG_USEC", "60000000")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

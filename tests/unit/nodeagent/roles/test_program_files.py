@@ -79,11 +79,11 @@ def test_a_failing_disk_leaves_the_old_files_and_no_temporary_ones(
     assert present(files) == {"one": "1", "two": "2"}
 
 
-def test_a_trial_shows_new_files_beside_what_the_program_keeps_and_goes(tmp_path: pathlib.Path) -> None:
+def test_a_dry_run_shows_new_files_with_those_of_the_program_and_is_removed(tmp_path: pathlib.Path) -> None:
     files = program_files.Files(tmp_path, "app")
     put(files, one="1")
     (files.directory / "certs").mkdir()
-    with files.trial() as place:
+    with files.scratch_directory() as place:
         files.fill(place, texts(one="new"))
         assert (place / "one").read_text(encoding="utf-8") == "new"
         assert (place / "certs").is_dir()

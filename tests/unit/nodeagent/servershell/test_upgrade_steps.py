@@ -7,7 +7,7 @@ from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks
 from nodeagent.servershell.upgrades import upgrade
-from nodeagent.servershell.upgrades.upgrade import Failure, Reach, State, Trial
+from nodeagent.servershell.upgrades.upgrade import Failure, Probation, Reach, State
 
 Level, Outcome = messages.Level, messages.Outcome
 
@@ -23,13 +23,13 @@ Level, Outcome = messages.Level, messages.Outcome
     ],
 )
 def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, result):
-    state = State("2", "1", Trial(needs))
+    state = State("2", "1", Probation(needs))
     assert upgrade.evaluate_probation(state, workers, reach, 0.0)[0].trial.started
-    ended, _ = upgrade.evaluate_probation(state, workers, reach, upgrade.TRIAL_S)
+    ended, _ = upgrade.evaluate_probation(state, workers, reach, upgrade.PROBATION_S)
     assert (ended.current, ended.trial, ended.failure is None) == (result, None, result == "2")
 
 
-def test_a_line_that_fails_during_the_trial_is_not_held_against_the_version():
+def test_a_line_that_fails_during_probation_is_not_held_against_the_version():
     doubtful = State("1", failure=Failure("2", "cannot reach", Reach.COORDINATOR))
     assert upgrade.after_failure(doubtful, "2", Reach.PARENT, 1e6) == doubtful
     assert upgrade.after_failure(doubtful, "2", Reach.COORDINATOR, upgrade.LINE_S).failure is None
@@ -44,7 +44,7 @@ def test_a_line_that_fails_during_the_trial_is_not_held_against_the_version():
     [
         (State("2", "1"), (Level.READY, Outcome.OK, "")),
         (State("1"), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
-        (State("2", "1", Trial()), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
+        (State("2", "1", Probation()), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
         (State("1", failure=Failure("2", "x")), (Level.APPLIED, Outcome.FAILED, messages.UPGRADE_FAILED)),
     ],
 )

@@ -13,7 +13,7 @@ from coordinator.propagation import mirror
 from coordinator.propagation.protocol import effective, objects
 
 
-class Trial:
+class RevertTimer:
     """The timer that reverts the newest unconfirmed revision if nobody confirms the revision in time."""
 
     def __init__(self, target: mirror.SignedTarget | None) -> None:

@@ -6,7 +6,7 @@ from coordinator import names
 from coordinator.hop import ledger
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import effective, objects
-from nodeagent.servershell.restarts import trial
+from nodeagent.servershell.restarts import revert_timer
 from tests.simulation import disk
 
 PREVIOUS = objects.Pointer(4, names.Digest("a" * 64), 10)
@@ -19,7 +19,7 @@ def target(revision: int = 5, seconds: float | None = 60.0, seq: int = 1) -> obj
 
 
 def test_the_time_expires_once_and_a_confirmation_ends_it() -> None:
-    one = trial.Trial(None)
+    one = revert_timer.RevertTimer(None)
     assert one.follow(target(), 100.0)
     assert one.deadline == 160.0
     assert not one.expires(159.9)
@@ -37,7 +37,7 @@ def test_it_goes_on_after_a_restart_of_servershell_and_ends_with_one_of_the_mach
     machine: str, left: float | None
 ) -> None:
     signed = mirror.SignedTarget(b"", target())
-    again = trial.Trial(signed)
+    again = revert_timer.RevertTimer(signed)
     assert again.expired, "until it is known when it began"
     again.resume(signed.content, effective.Began(target().version, "boot 1", 100.0), machine)
     assert again.expired is (left is None)
@@ -48,7 +48,7 @@ def test_it_goes_on_after_a_restart_of_servershell_and_ends_with_one_of_the_mach
 
 def test_the_begin_of_another_revision_counts_for_nothing() -> None:
     signed = mirror.SignedTarget(b"", target())
-    again = trial.Trial(signed)
+    again = revert_timer.RevertTimer(signed)
     again.resume(signed.content, effective.Began(target(4).version, "boot 1", 100.0), "boot 1")
     assert again.expired
 
@@ -56,8 +56,8 @@ def test_the_begin_of_another_revision_counts_for_nothing() -> None:
 def test_the_ledger_keeps_when_it_began_and_a_damaged_file_says_nothing() -> None:
     files = disk.MemoryDisk()
     began = effective.Began(names.Version(1, 5), "boot 1", 12.5)
-    assert ledger.Ledger(files).trial() is None
-    ledger.Ledger(files).begin_trial(began)
-    assert ledger.Ledger(files).trial() == began
-    files.files[ledger.TRIAL] = files.files[ledger.TRIAL][:-1] + b"?"
-    assert ledger.Ledger(files).trial() is None
+    assert ledger.Ledger(files).unconfirmed_start() is None
+    ledger.Ledger(files).record_unconfirmed(began)
+    assert ledger.Ledger(files).unconfirmed_start() == began
+    files.files[ledger.UNCONFIRMED] = files.files[ledger.UNCONFIRMED][:-1] + b"?"
+    assert ledger.Ledger(files).unconfirmed_start() is None
