@@ -16,7 +16,7 @@ from coordinator import names
 from coordinator.hop import driver, ledger
 from coordinator.host import disk
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
@@ -42,7 +42,9 @@ class Agent:
         kind = signing.Keyring if mode == roster.FULL else Believing
         keyring = kind.trusting(participants.seed.trust, participants.cluster)
         content = mirror.Content(mirror.SignedTrust(participants.seed.trust, keyring.body))
-        taking = intake.Intake(content, encoding.BodyCache(), participants.cluster, lambda _body: None)
+        taking = object_verifier.Verifier(
+            content, encoding.BodyCache(), participants.cluster, lambda _body: None
+        )
         taking.keyring = keyring
         self.subscriber = subscriber.Subscriber(me, taking, boot=1)
         self._received = received
@@ -62,7 +64,7 @@ class Agent:
                 outputs += self.subscriber.send_ack(ack)
             elif type(output) is subscriber.TellAgain and self.subscriber.ack is not None:
                 outputs += self.subscriber.send(messages.Ack(self.subscriber.ack))
-            elif type(output) is not intake.Changed:
+            elif type(output) is not object_verifier.Changed:
                 outputs += (output,)
         return outputs
 

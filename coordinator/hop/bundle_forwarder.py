@@ -25,7 +25,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.host import disk, logs, ticks
 from coordinator.propagation import bundles
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
 from coordinator.support import job_messages, redaction
@@ -46,8 +46,8 @@ class Receiver(msgspec.Struct, frozen=True):
 
     name: str
     server_id: names.ServerId
-    current_intake: Callable[[], intake.Intake]
-    perform: Callable[[list[intake.Output]], None]
+    current_intake: Callable[[], object_verifier.Verifier]
+    perform: Callable[[list[object_verifier.Output]], None]
     rows: Callable[[], Iterable[messages.Row]]
     adopt_keys: Callable[[bytes, float], Awaitable[bool]]
     job_report: Callable[[names.ServerId], Awaitable[job_messages.Report | None]]

@@ -15,7 +15,7 @@ import anyio
 from coordinator import errors, limits, names
 from coordinator.hop import driver
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages, versions
 from coordinator.propagation.transfer import encoding
@@ -46,7 +46,7 @@ class Asker:
         """
         own = content.admissions.get(me.server_id)
         admissions = {} if own is None else {me.server_id: own}
-        receiver = intake.Intake(
+        receiver = object_verifier.Verifier(
             mirror.Content(content.trust, admissions=admissions),
             encoding.BodyCache(),
             me.cluster,
@@ -92,12 +92,12 @@ class Asker:
         """Accept newer signed objects, such as a trust bundle, from the local server. The objects are not written
         to disk, so they take effect immediately.
         """
-        subscriber_, intake_outputs = (
+        subscriber_, verifier_outputs = (
             self.subscriber,
-            self.subscriber.intake.offered(_NO_LINK, messages.Offer(objects, None)),
+            self.subscriber.verifier.offered(_NO_LINK, messages.Offer(objects, None)),
         )
-        tickets = [store.ticket for store in intake_outputs if isinstance(store, events.Store)]
-        outputs = [output for output in intake_outputs if not isinstance(output, events.Store)]
+        tickets = [store.ticket for store in verifier_outputs if isinstance(store, events.Store)]
+        outputs = [output for output in verifier_outputs if not isinstance(output, events.Store)]
         for ticket in tickets:
             outputs += subscriber_.handle(events.Stored(ticket), now)  # type: ignore[arg-type]
         return self._filter_outputs(tuple(outputs))
@@ -120,7 +120,7 @@ class Asker:
         return tuple(outputs)
 
 
-def _accept_any_document(_body: bytes) -> intake.Refusal | None:
+def _accept_any_document(_body: bytes) -> object_verifier.Refusal | None:
     """Accept any document without validation. This placeholder is never called, because the coordinator sends no
     documents to a web role or a domain centre over this connection.
     """

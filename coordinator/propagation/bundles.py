@@ -1,7 +1,7 @@
 """Defines a bundle, which is a file that carries to a site what the coordinator would otherwise send over the
 network. This module does no I/O.
 
-The module `intake` verifies the objects in a bundle exactly as it verifies the objects from a parent. A bundle can
+The module `object_verifier` verifies the objects in a bundle exactly as it verifies the objects from a parent. A bundle can
 therefore do nothing that a parent could not do.
 """
 
@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages
 from coordinator.support import job_messages
 from coordinator.trust import signing
@@ -85,7 +85,7 @@ def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
         raise errors.SignatureError("the content of the bundle cannot be read") from error
 
 
-def check(bundle: Bundle, receiver: intake.Intake, server_id: names.ServerId) -> None:
+def check(bundle: Bundle, receiver: object_verifier.Verifier, server_id: names.ServerId) -> None:
     """Raise `RefusedError` if a bundle is for another site, or is older than the configuration that this server has
     accepted.
     """
@@ -115,7 +115,7 @@ def _difference(bundle: Bundle, content: mirror.Content) -> str:
     )
 
 
-def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
+def feed(bundle: Bundle, receiver: object_verifier.Verifier) -> list[object_verifier.Output]:
     """Pass the content of a bundle to a server's `Intake`, as if a parent had sent it. The verifier stores one batch
     at a time, so the caller must repeat the call until `is_taken` returns True.
     """
@@ -127,7 +127,7 @@ def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
     ]
 
 
-def is_taken(bundle: Bundle, receiver: intake.Intake) -> bool:
+def is_taken(bundle: Bundle, receiver: object_verifier.Verifier) -> bool:
     """Return whether a server has finished processing a bundle. That is the case if the server has stored the whole
     bundle, already has a newer configuration, or has rejected the bundle's configuration.
     """

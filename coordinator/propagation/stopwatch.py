@@ -19,7 +19,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages
 
 KEPT = 3
@@ -120,7 +120,7 @@ class Stopwatch:
 class Machine(Protocol):
     """The interface of a state machine that receives revisions from a parent and can be wrapped by `Timed`."""
 
-    intake: intake.Intake
+    verifier: object_verifier.Verifier
 
     @property
     def content(self) -> mirror.Content: ...
@@ -155,7 +155,7 @@ class Timed(abc.ABC):
         storing of a revision, or makes a child or role ready.
         """
         offered = isinstance(event, events.FrameReceived) and isinstance(event.frame, messages.Offer)
-        if offered and not self._machine.intake.busy:
+        if offered and not self._machine.verifier.busy:
             self.watch.offered(now)
         outputs = self._machine.handle(event, now)
         if self._machine.content.version != self._version:

@@ -16,7 +16,7 @@ from coordinator.config import topology
 from coordinator.hop import claims, credentials, driver, ledger
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, site_reader
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
@@ -167,7 +167,7 @@ def coordinators(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
     )
 
 
-def check(body: bytes) -> intake.Refusal | None:
+def check(body: bytes) -> object_verifier.Refusal | None:
     """Return why this version cannot read the document, or None if it can."""
     return site_reader.unreadable(body)
 

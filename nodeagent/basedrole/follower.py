@@ -14,7 +14,7 @@ import msgspec
 from coordinator import names, program, role
 from coordinator.config import active_references, expansion, model, topology
 from coordinator.propagation import mirror, operations, site_reader
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages
@@ -93,10 +93,12 @@ class Follower:
         self._excerpt: _Excerpt | None = None
         keyring = signing.Keyring.trusting(identity.trust, identity.cluster)
         content = mirror.Content(mirror.SignedTrust(identity.trust, keyring.body))
-        self.intake = intake.Intake(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
-        self.intake.led = True
+        self.verifier = object_verifier.Verifier(
+            content, encoding.BodyCache(), identity.cluster, lambda _body: None
+        )
+        self.verifier.led = True
         me = subscriber.Me(identity.cluster, messages.ChildKind.NODE, identity.node, names.ServerId(""))
-        self.subscriber = subscriber.Subscriber(me, self.intake, identity.boot)
+        self.subscriber = subscriber.Subscriber(me, self.verifier, identity.boot)
         self.asks = requests.Asks()
         self.active: active_references.Active = {}
         """The active instance of each program with standbys, used to resolve references to those programs."""
@@ -142,7 +144,7 @@ class Follower:
             return
         roles = _placed_roles(self._excerpt.expanded, self.identity.server, self.identity.node)
         if not any(self._reads_document(placed.type) for placed in roles):
-            self.intake.take_excerpt(frame.digest, self._excerpt.data)
+            self.verifier.take_excerpt(frame.digest, self._excerpt.data)
 
     def follow(self, active: active_references.Active) -> tuple[Output, ...]:
         """Record the active instance of each program with standbys. Then reconfigure the roles whose parameters
@@ -186,14 +188,14 @@ class Follower:
     def _follow_confirmation(self) -> tuple[Output, ...]:
         """Tell the roles when their revision has been confirmed. A confirmation changes only the signed target."""
         view = self._view
-        if view is None or not view.is_unconfirmed or view.version != self.intake.content.version:
+        if view is None or not view.is_unconfirmed or view.version != self.verifier.content.version:
             return ()
         if self._is_unconfirmed(view.version):
             return ()
         return (self._configure(view.version, view.digest, view.body),)
 
     def _is_unconfirmed(self, version: names.Version) -> bool:
-        target = self.intake.content.target
+        target = self.verifier.content.target
         unconfirmed = None if target is None else target.content.unconfirmed
         return unconfirmed is not None and version.revision > unconfirmed.previous.revision
 
@@ -233,7 +235,7 @@ class Follower:
         return self._translate(self.subscriber.send_ack(new_ack), now)
 
     def _configure(self, version: names.Version, digest: names.Digest, body: bytes) -> Configure:
-        target = self.intake.content.target
+        target = self.verifier.content.target
         is_second = target is not None and version.revision in target.content.second_schema
         self._view = role.View(version, digest, body, is_second, self._is_unconfirmed(version))
         return self._build_configure(self._view)

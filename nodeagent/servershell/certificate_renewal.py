@@ -249,7 +249,7 @@ class Renewing:
         Raises `SignatureError`, `DamagedError` or `IdentityError` unless the response contains a valid certificate
         for this server from a trusted CA.
         """
-        body = self._machine.intake.keyring.renewed(answer.trust).body
+        body = self._machine.verifier.keyring.renewed(answer.trust).body
         if answer.ca_pem.strip() not in {root.strip() for root in body.roots}:
             raise errors.IdentityError(
                 "the renewed certificate was issued by a CA that this server does not trust"

@@ -20,7 +20,7 @@ import msgspec
 from coordinator import errors, limits, names, program
 from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
-from coordinator.propagation.child import intake, prepared_body, subscriber
+from coordinator.propagation.child import object_verifier, prepared_body, subscriber
 from coordinator.propagation.parent import authorization, publisher, requests
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages, objects, server_status
@@ -94,18 +94,20 @@ class Shell:
         self.me = me
         self.workers = node_set.WorkerSet()
         check = site_reader.unreadable
-        self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor, own=me.server_id)
-        self.intake.patient = True
-        self.intake.hold(lambda: self._state is objects.AdmissionState.PLACED)
-        self.revisions = running_set.RunningSet(me.server_id, self.intake, floor)
+        self.verifier = object_verifier.Verifier(
+            content, shelf, me.cluster, check, floor=floor, own=me.server_id
+        )
+        self.verifier.patient = True
+        self.verifier.hold(lambda: self._state is objects.AdmissionState.PLACED)
+        self.revisions = running_set.RunningSet(me.server_id, self.verifier, floor)
         self.running = self.revisions.default
         """The revision of the application `default`, which governs everything that is not a role."""
         self.workers.stock = self.running.stock
-        self.subscriber = subscriber.Subscriber(me, self.intake, boot)
+        self.subscriber = subscriber.Subscriber(me, self.verifier, boot)
         self.peers = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._gate_peer)
         excerpts = worker_excerpts.Excerpts(shelf, self.revisions.documents)
         self._workers = worker_links.WorkerLinks(
-            me, self.intake, self.workers, excerpts, lambda: self.admission
+            me, self.verifier, self.workers, excerpts, lambda: self.admission
         )
         self.below = self._workers.publisher
         self.router = routing.Router(self.subscriber, self.peers, self.below, self.workers)
@@ -121,7 +123,7 @@ class Shell:
         """How often an operator has asked this agent to retry what has failed."""
         self._joined = joined
         self._epoch = names.Epoch(boot, 0)
-        self._refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
+        self._refused: tuple[names.Version, names.Digest, object_verifier.Refusal] | None = None
         self._reported: messages.AckState | None = None
         self._ack_due: float | None = None
         """Until when the next ack waits for the worker processes that have just been sent a revision."""
@@ -142,7 +144,7 @@ class Shell:
 
     @property
     def content(self) -> mirror.Content:
-        return self.intake.content
+        return self.verifier.content
 
     @property
     def admission(self) -> objects.Admission | None:
@@ -179,7 +181,7 @@ class Shell:
     def _gate_peer(
         self, peer: names.ServerId, hello: messages.Hello, proof: hop.Proof
     ) -> authorization.Verdict:
-        situation = authorization.Situation(self.content, self.intake.keyring, None)
+        situation = authorization.Situation(self.content, self.verifier.keyring, None)
         return authorization.authorize(authorization.SHELL, situation, peer, hello, proof)
 
     # --- inputs ----------------------------------------------------------------------------------------------------
@@ -228,9 +230,9 @@ class Shell:
         """Reconnect to the parent after a certificate renewal; see `Subscriber.redial`."""
         return tuple(self._route_outputs(self.subscriber.redial(now), now))
 
-    def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
+    def imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
         """Handle a revision that was imported from a bundle file. `outputs` are the result of verifying the bundle
-        with the `intake` state machine.
+        with the `verifier` state machine.
         """
         return (*self._route_outputs(outputs, now), *self._report_ack())
 
@@ -238,7 +240,9 @@ class Shell:
         """Verify and store the signed objects in a response from the coordinator, such as a membership record. The
         objects are handled as if a parent had sent them.
         """
-        return tuple(self._route_outputs(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))
+        return tuple(
+            self._route_outputs(self.verifier.offered(_NO_LINK, messages.Offer(objects_, None)), now)
+        )
 
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
@@ -265,8 +269,8 @@ class Shell:
     @property
     def prepared(self) -> bytes | None:
         """The document of the prepared revision, if it is stored here."""
-        holding = self.intake.holding
-        return self.intake.bodies.get(holding.digest) if holding.stage is prepared_body.Stage.HELD else None
+        holding = self.verifier.holding
+        return self.verifier.bodies.get(holding.digest) if holding.stage is prepared_body.Stage.HELD else None
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that all data written to this connection has been sent."""
@@ -335,9 +339,9 @@ class Shell:
 
     def _handle_internal(self, child_ack: _Inner, now: float) -> list[Output]:
         match child_ack:
-            case intake.Changed() | scheduler.Reconsider():
+            case object_verifier.Changed() | scheduler.Reconsider():
                 return self._changed(now)
-            case intake.Refused(version, digest, refusal):
+            case object_verifier.Refused(version, digest, refusal):
                 self._refused = (version, digest, refusal)
             case subscriber.Freshened(raw):
                 self.peers.freshen(raw)
@@ -347,9 +351,9 @@ class Shell:
             case subscriber.RaiseBoot(known):
                 return self._raise_boot(known)
             case publisher.UpwardOffer(link, offer):
-                return self._route_outputs(self.intake.offered(link, offer, below=True), now)
+                return self._route_outputs(self.verifier.offered(link, offer, below=True), now)
             case publisher.UpwardChunk(link, chunk):
-                return self._route_outputs(self.intake.piece(link, chunk), now)
+                return self._route_outputs(self.verifier.piece(link, chunk), now)
             case publisher.ChildUp() | publisher.ChildAck() | publisher.ChildDown():
                 self._workers.on_child_event(child_ack)
             case _:
@@ -449,7 +453,7 @@ class Shell:
         """Retry everything that was rejected or has failed. The request is also forwarded to every connected worker
         process, because each process tracks its own failures.
         """
-        self.intake.again()
+        self.verifier.again()
         self.retries += 1
         self.workers.rest(on=False)
         self._refused = None
@@ -566,7 +570,7 @@ class Shell:
         server = server_ack.Server(
             is_placed=self.placed,
             refused=self._refused,
-            warning=acks.server_warning(self.intake.distrust, self._papers, stale=is_stale),
+            warning=acks.server_warning(self.verifier.distrust, self._papers, stale=is_stale),
             issuer=self._papers.issuer,
             downloads=self._downloads.roles,
             progress=self.upgrade,

@@ -69,6 +69,6 @@ class OwnReport:
         """Return an application's revision. Raises `NotAllowedError` unless the peer is assigned to a site."""
         streams.admitted(self._machine.content, peer, admission)
         content = self._machine.revisions.of(application).content
-        if content.target is None or (body := self._machine.intake.bodies.get(content.digest)) is None:
+        if content.target is None or (body := self._machine.verifier.bodies.get(content.digest)) is None:
             raise errors.NotAllowedError("this server runs no revision")
         return await anyio.to_thread.run_sync(revision_package.pack, content, body)

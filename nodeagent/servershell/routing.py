@@ -68,7 +68,7 @@ class Router:
         if not operation.signed:
             return operation.decode_request(data)
         fields: Any = operation.request
-        keyring, boot = self._parent.intake.keyring, self._parent.boot
+        keyring, boot = self._parent.verifier.keyring, self._parent.boot
         return cast("operations.Request", self._orders.accept(data, operation.signed, fields, keyring, boot))
 
     def _route(self, request: requests.RequestReceived, now: float) -> list[Output]:

@@ -11,7 +11,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator import role as role_contract
 from coordinator.config import applications
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import by_application, messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.restarts import joining, running, running_set
@@ -27,7 +27,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     """What is true of the server as a whole."""
 
     is_placed: bool
-    refused: tuple[names.Version, names.Digest, intake.Refusal] | None
+    refused: tuple[names.Version, names.Digest, object_verifier.Refusal] | None
     warning: tuple[str, str]
     """See `acks.server_warning`."""
     issuer: str

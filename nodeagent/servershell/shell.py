@@ -326,7 +326,7 @@ class ServerShell:
     def _local_view(self) -> tuple[local_view.LocalView, bytes]:
         """Return the configuration as local programs see it: this server's view, and the whole document."""
         content = self.machine.running.content
-        body = self.machine.intake.bodies.get(content.digest) if content.target is not None else None
+        body = self.machine.verifier.bodies.get(content.digest) if content.target is not None else None
         return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""
 
     def _prepares_second_schema(self) -> bool:
@@ -342,7 +342,7 @@ class ServerShell:
         """
         own, body = self.machine.admission, self.machine.prepared
         content = (
-            self.machine.intake.holding.status()
+            self.machine.verifier.holding.status()
         )  # another revision may be prepared before the check is complete
         if body is not None and (incomplete := await self._releases.of_prepared(content)) is not None:
             content = incomplete

@@ -56,7 +56,7 @@ class Upgrader:
         one.
         """
         is_on_probation = self._state.trial is not None or self._state.current != self._own
-        self._shell.intake.keeps_target = is_on_probation and interim.is_interim(self._shell.content.target)
+        self._shell.verifier.keeps_target = is_on_probation and interim.is_interim(self._shell.content.target)
 
     async def run(self) -> None:
         """Return when the agent must exit, so that the launcher starts another version."""

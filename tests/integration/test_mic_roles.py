@@ -21,7 +21,7 @@ from coordinator.config import core_params, model
 from coordinator.hop import credentials, driver
 from coordinator.host import clock, disk, settings
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import types
@@ -62,7 +62,7 @@ class Leaf:
             content = content.take(mirror.verify(admission, keyring))
         self._seq = 0
         me = subscriber.Me(identity.cluster, messages.ChildKind.SHELL, "", identity.server_id)
-        taking = intake.Intake(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
+        taking = object_verifier.Verifier(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
         self.machine = subscriber.Subscriber(me, taking, boot=1)
         own = credentials.Credentials(identity, CLOCK)
         self.driver = driver.Driver(

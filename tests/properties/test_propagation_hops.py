@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from coordinator import names
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
@@ -62,12 +62,12 @@ TAKING_STEP = st.tuples(
 def test_the_accepted_version_never_decreases_and_always_has_its_body(
     steps: list[tuple[str, Issue, int]],
 ) -> None:
-    taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
+    taking = object_verifier.Verifier(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     tickets: list[int] = []
     accepted: list[names.Version] = []
     for word, issue, number in steps:
         link = names.LinkId(number)
-        outputs: tuple[intake.Output, ...] = ()
+        outputs: tuple[object_verifier.Output, ...] = ()
         match word:
             case "offer" | "inline":
                 outputs = taking.offered(link, issue.offer(inline=word == "inline"))
@@ -95,7 +95,7 @@ def test_the_accepted_version_never_decreases_and_always_has_its_body(
 
 @given(st.permutations(ISSUES))
 def test_the_newest_offer_is_eventually_accepted_in_any_order(order: list[Issue]) -> None:
-    taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
+    taking = object_verifier.Verifier(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     for issue in order:
         for output in taking.offered(LINK, issue.offer(inline=True)):
             if isinstance(output, events.Store):
@@ -210,7 +210,7 @@ class Parents:
 @given(st.lists(MOOD, min_size=1, max_size=4), st.integers(0, 3), st.floats(0.0, 60.0))
 def test_a_parent_that_answers_is_found(moods: list[str], good: int, good_at: float) -> None:
     me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "web1@n1", names.ServerId(""))
-    taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
+    taking = object_verifier.Verifier(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     child = subscriber.Subscriber(me, taking, 1)
     parents = Parents(moods, good, good_at)
     now = 0.0

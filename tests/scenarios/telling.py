@@ -24,7 +24,7 @@ from collections.abc import Callable
 from coordinator import limits, names
 from coordinator.mic import standby
 from coordinator.propagation import convergence
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import effective, events, messages, objects
 from nodeagent.servershell import events as shell_events
 from tests.simulation import documents, network, process, servers, world
@@ -150,7 +150,7 @@ class Story:
         """How far the body of the prepared revision has come."""
         shells = [(server, self._server(server).shell) for server in servers]
         return " ".join(
-            f"{server} {'off' if shell is None else shell.machine.intake.holding.stage.value}"
+            f"{server} {'off' if shell is None else shell.machine.verifier.holding.stage.value}"
             for server, shell in shells
         )
 
@@ -273,12 +273,12 @@ class Story:
     def do_picky(self, server: str) -> None:
         shell = self._server(server).shell
         assert shell is not None
-        shell.machine.intake._check = lambda _body: intake.Refusal("invalid_document", "not here")
+        shell.machine.verifier._check = lambda _body: object_verifier.Refusal("invalid_document", "not here")
 
     def do_easy(self, server: str) -> None:
         shell = self._server(server).shell
         assert shell is not None
-        shell.machine.intake._check = lambda _body: None
+        shell.machine.verifier._check = lambda _body: None
         shell.call(lambda now: shell.machine.handle(shell_events.Retry(), now))
 
     def do_forget(self, server: str) -> None:

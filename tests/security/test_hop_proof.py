@@ -9,7 +9,7 @@ import pytest
 
 from coordinator import names
 from coordinator.propagation import master, mirror
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, messages, objects, permissions
 from coordinator.trust import signing
@@ -266,9 +266,9 @@ def test_a_failed_verification_is_reported_once_and_shown_while_its_connection_l
         each for each in notes if isinstance(each, events.Note) and each.phrase == "rejected an object"
     ]
     assert len(refused) == 1
-    assert "object is invalid" in one.intake.distrust
+    assert "object is invalid" in one.verifier.distrust
     one.handle(events.Gone(link, "closed"), 3.0)
-    assert one.intake.distrust == ""
+    assert one.verifier.distrust == ""
 
 
 @pytest.mark.parametrize("bad", ["foreign", "another generation's", "rolled back", "same number"])
@@ -294,7 +294,9 @@ def test_foreign_mixed_or_rolled_back_objects_are_rejected_and_the_last_good_sta
         changed = changes[bad]
         raws = (record.raw, made.sign(objects.Kind.TARGET, msgspec.structs.replace(target, **changed)))
     outputs = cluster.hear(one, link, messages.Offer(raws, None))
-    assert not [each for each in outputs if isinstance(each, events.Store | events.Accepted | intake.Changed)]
+    assert not [
+        each for each in outputs if isinstance(each, events.Store | events.Accepted | object_verifier.Changed)
+    ]
     assert one.content.target is before
 
 

@@ -10,7 +10,7 @@ import pytest
 from coordinator import limits, names
 from coordinator.config import model
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.runtime.roles import mic_addresses
 from tests.security import cluster
@@ -32,7 +32,7 @@ def dialled(made, answer, *, kind=KINDS.SHELL, unplaced=True, peer="c1"):
     """Return the endpoints that a child dials within a minute. `answer` returns the frame that an endpoint sends, or
     None if nothing listens there."""
     content = mirror.Content(made.trust, admissions={sid("p1"): made.admissions[sid("p1")]})
-    taking = intake.Intake(content, made.body_cache(), cluster.CLUSTER, lambda _body: None)
+    taking = object_verifier.Verifier(content, made.body_cache(), cluster.CLUSTER, lambda _body: None)
     child = subscriber.Subscriber(subscriber.Me(cluster.CLUSTER, kind, "", sid("p1")), taking, 1)
     now, found = 0.0, []
     outputs = child.follow((MIC,), now, unplaced=unplaced)

@@ -7,7 +7,7 @@ import pytest
 from coordinator import limits, names
 from coordinator.apitypes import base
 from coordinator.config import model
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages, objects
 from nodeagent.servershell import core
 from tests.security import cluster
@@ -109,9 +109,11 @@ def test_only_the_coordinators_signature_activates_a_prepared_revision(
     envelope[3] = objects.encode(flipped)
     forged = msgspec.msgpack.encode(envelope)
     outputs = cluster.hear(one, link, messages.Offer((made.content.record.raw, forged), None))
-    assert not [each for each in outputs if isinstance(each, events.Store | events.Accepted | intake.Changed)]
+    assert not [
+        each for each in outputs if isinstance(each, events.Store | events.Accepted | object_verifier.Changed)
+    ]
     assert one.content.target is before
-    assert "object is invalid" in one.intake.distrust
+    assert "object is invalid" in one.verifier.distrust
 
 
 def test_a_month_old_trust_bundle_does_not_restore_a_revoked_server(made: cluster.Cluster) -> None:
@@ -121,8 +123,8 @@ def test_a_month_old_trust_bundle_does_not_restore_a_revoked_server(made: cluste
     older = msgspec.structs.replace(held, seq=held.seq - 1, revoked=())
     raw = made.sign(objects.Kind.TRUST, older)
     cluster.hear(shell, link, messages.Offer((raw,), None))
-    assert shell.intake.keyring.revoked == {cluster.sid("r1")}
-    assert "older than the current one" in shell.intake.distrust
+    assert shell.verifier.keyring.revoked == {cluster.sid("r1")}
+    assert "older than the current one" in shell.verifier.distrust
 
 
 @pytest.mark.anyio

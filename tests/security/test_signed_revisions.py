@@ -15,7 +15,7 @@ import pytest
 
 from coordinator import names
 from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
@@ -92,7 +92,7 @@ def taken(*raws: bytes) -> tuple[list[object], mirror.Content, str]:
     bodies = encoding.BodyCache()
     bodies.add(DIGEST, BODY)
     trust = mirror.SignedTrust(sign(MIC, TRUST, "trust"), TRUST)
-    child = intake.Intake(mirror.Content(trust), bodies, CLUSTER, lambda _body: None)
+    child = object_verifier.Verifier(mirror.Content(trust), bodies, CLUSTER, lambda _body: None)
     outputs: list[object] = list(child.offered(LINK, messages.Offer(raws, None)))
     for store in [one for one in outputs if isinstance(one, events.Store)]:
         outputs += child.stored(store.ticket)

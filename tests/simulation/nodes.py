@@ -86,7 +86,7 @@ class NodeProcess(process.Process):
 
     def _configure(self, view: role.View, wanted: tuple[events.WantedRole, ...]) -> None:
         self.env.checks.configured(f"{self.spec.identity.node}", view.version, view.digest)
-        target = self.machine.intake.content.target
+        target = self.machine.verifier.content.target
         assert target is not None
         self.env.checks.accepted(f"node {self.spec.pid} of {self.server}", target.content.version)
         self.view = view

@@ -13,7 +13,7 @@ from coordinator import names
 from coordinator.config import topology
 from coordinator.hop import ledger
 from coordinator.propagation import convergence, master
-from coordinator.propagation.child import intake, next_target, subscriber
+from coordinator.propagation.child import next_target, object_verifier, subscriber
 from coordinator.propagation.parent import ack_table, publisher
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks as server_acks
@@ -31,11 +31,11 @@ def ack_early(patch: pytest.MonkeyPatch) -> None:
 def accept_older(patch: pytest.MonkeyPatch) -> None:
     """Whatever target comes is taken, and the frames of two links overtake each other."""
 
-    def consider(self: intake.Intake, link: names.LinkId, signed: Any) -> list[Any]:
+    def consider(self: object_verifier.Verifier, link: names.LinkId, signed: Any) -> list[Any]:
         self._wanted = next_target.Wanted(link, signed)
         return []
 
-    patch.setattr(intake.Intake, "_consider_target", consider)
+    patch.setattr(object_verifier.Verifier, "_consider_target", consider)
 
 
 def no_resend_on_reconnect(patch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from coordinator import limits
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from tests.simulation import outages, runs
 from tests.support import world_seeds
 
@@ -55,8 +55,8 @@ def test_whenever_a_disk_has_room_again_its_server_converges_within_seconds() ->
 
 def full_disks_count_as_written(patch: pytest.MonkeyPatch) -> None:
     """A revision is run though the disk had no room for it: after a restart the server has no record of it."""
-    honest = intake.Intake.stored
-    patch.setattr(intake.Intake, "stored", lambda self, ticket, *_problem: honest(self, ticket))
+    honest = object_verifier.Verifier.stored
+    patch.setattr(object_verifier.Verifier, "stored", lambda self, ticket, *_problem: honest(self, ticket))
 
 
 def silence_is_no_reason(patch: pytest.MonkeyPatch) -> None:

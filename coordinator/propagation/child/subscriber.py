@@ -1,7 +1,7 @@
 """Implements the child's side of a hop, which connects to a parent, mirrors the parent's signed objects, and sends
 acks.
 
-`parent_search` chooses the parent, `handshake` verifies the parent's identity, and `intake` accepts the parent's
+`parent_search` chooses the parent, `handshake` verifies the parent's identity, and `verifier` accepts the parent's
 objects. The current connection stays in use while a preferable parent is tried (make-before-break), so a server
 that changes its parent never appears offline.
 
@@ -25,7 +25,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.config import site_heartbeat
 from coordinator.propagation import store_signs
-from coordinator.propagation.child import freshness, handshake, intake, parent_search, referrals
+from coordinator.propagation.child import freshness, handshake, object_verifier, parent_search, referrals
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import events, messages, objects, versions
 from coordinator.support import redaction
@@ -86,7 +86,7 @@ class Freshened(msgspec.Struct, frozen=True):
 
 
 Output = (
-    intake.Output
+    object_verifier.Output
     | events.Dial
     | events.Authenticated
     | events.Close
@@ -103,9 +103,9 @@ class Subscriber:
     attributes `boot` and `ack`, which are sent to the parent in the next hello.
     """
 
-    def __init__(self, me: Me, taking: intake.Intake, boot: int) -> None:
+    def __init__(self, me: Me, taking: object_verifier.Verifier, boot: int) -> None:
         self.me = me
-        self.intake = taking
+        self.verifier = taking
         self.boot = boot
         self.ack: messages.AckState | None = None
         self.acked = 0
@@ -220,7 +220,7 @@ class Subscriber:
         this process has seen in that term, the heartbeat is queued for the parent. The coordinator uses these
         positions to detect that its store has lost data.
         """
-        if self.freshness.seen.shown(raw, self.intake.keyring):
+        if self.freshness.seen.shown(raw, self.verifier.keyring):
             self._unreported_freshness.append(raw)
             del self._unreported_freshness[: -store_signs.KEPT]
 
@@ -238,11 +238,11 @@ class Subscriber:
         ):  # faster than `match`, for the two inputs of every revision
             return self._on_frame(event, now)
         if isinstance(event, events.Stored):
-            outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
-            return (*outputs, *self._drop_revoked(now)) if self.intake.keyring.revoked else outputs
+            outputs = self.verifier.stored(event.ticket, event.problem, event.lacks)
+            return (*outputs, *self._drop_revoked(now)) if self.verifier.keyring.revoked else outputs
         match event:
             case events.Validated():
-                return self.intake.on_validated(event.digest, event.refusal)
+                return self.verifier.on_validated(event.digest, event.refusal)
             case events.Tick():
                 return self._tick(now)
             case events.Opened():
@@ -275,11 +275,11 @@ class Subscriber:
                 outputs += self._drop(attempt, "no welcome", now)
             elif attempt.phase is _Phase.DIALLING and now - attempt.since > parent_search.DIALLING_S:
                 self._search.forget(attempt, now)
-        own_numbers, announced = self.intake.content.numbers, self.freshness.spoken
-        own = self.intake.content.admissions.get(self.me.server_id)
+        own_numbers, announced = self.verifier.content.numbers, self.freshness.spoken
+        own = self.verifier.content.admissions.get(self.me.server_id)
         parked = own is not None and own.content.state is objects.AdmissionState.PARKED
         self.freshness.compare(
-            own_numbers, unserved=parked or self.intake.refusing(announced.target), now=now
+            own_numbers, unserved=parked or self.verifier.refusing(announced.target), now=now
         )
         if (main := self._search.linked) is not None:
             outputs += self._beat(main, now, limits.HEARTBEAT_S - PHASE_S if is_reply else 0.0)
@@ -296,7 +296,7 @@ class Subscriber:
         sends an `Offer` frame without objects instead, which only keeps the connection alive.
         """
         is_receiving = now - main.receiving_at <= limits.HEARTBEAT_S
-        is_idle = not (is_receiving or self._unreported_freshness or self.intake.busy)
+        is_idle = not (is_receiving or self._unreported_freshness or self.verifier.busy)
         if now + early_s < self._last_beat_at + (
             main.interval_s if is_idle and main.interval_s else limits.HEARTBEAT_S
         ):
@@ -305,12 +305,12 @@ class Subscriber:
         if is_receiving:
             return self.send(messages.Offer((), None))
         signed_heartbeat = self._unreported_freshness.pop() if self._unreported_freshness else b""
-        beat = messages.Heartbeat(signed_heartbeat, self.intake.content.numbers, self.acked)
-        return (*self.send(beat), *self.intake.nudge(main.link))
+        beat = messages.Heartbeat(signed_heartbeat, self.verifier.content.numbers, self.acked)
+        return (*self.send(beat), *self.verifier.nudge(main.link))
 
     def _drop_revoked(self, now: float) -> tuple[Output, ...]:
         """Disconnect from any parent whose identity has been revoked."""
-        revoked = self.intake.keyring.revoked
+        revoked = self.verifier.keyring.revoked
         outputs: list[Output] = []
         for attempt in self._search.attempts:
             if attempt.phase is not _Phase.DIALLING and attempt.peer in revoked:
@@ -323,7 +323,7 @@ class Subscriber:
         stale, main = self.stale_since(now) is not None, self._search.linked
         if main is None:
             return self._search.seek(now, stale=stale)
-        catching_up = self.intake.busy and (stale or main.newer_only)
+        catching_up = self.verifier.busy and (stale or main.newer_only)
         if catching_up and now - main.since <= limits.STALE_S:
             return ()  # finish receiving first: the preferred parents may not have these objects
         quiet, hosts_parent = self.freshness.is_quiet(now), main.peer == self.me.server_id
@@ -336,7 +336,7 @@ class Subscriber:
         attempt.phase, attempt.link, attempt.peer = _Phase.GREETING, event.link, event.peer
         attempt.proof = event.proof
         attempt.since = now
-        hello = handshake.hello(self.me, self.boot, self.intake.content, self.ack)
+        hello = handshake.hello(self.me, self.boot, self.verifier.content, self.ack)
         attempt.shown = hello.ack
         # TLS has authenticated a server of this cluster. Allow large frames: its welcome may carry many trusted keys.
         return (events.Authenticated(event.link), events.Send((event.link,), hello))
@@ -355,7 +355,7 @@ class Subscriber:
     def _on_closed(self, link: names.LinkId, reason: str, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_link(link)
         if attempt is None:
-            self.intake.gone(link)
+            self.verifier.gone(link)
             return ()
         if (
             attempt.phase is _Phase.GREETING
@@ -367,7 +367,7 @@ class Subscriber:
 
     def _lost(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:
         self._check_at = min(self._check_at, now + limits.HEARTBEAT_S / 2)
-        self.intake.gone(attempt.link)
+        self.verifier.gone(attempt.link)
         return (Down(reason),) if self._search.forget(attempt, now) else ()
 
     # --- frames ----------------------------------------------------------------------------------------------------
@@ -387,10 +387,10 @@ class Subscriber:
         if attempt.phase is _GREETING:
             return self._on_handshake_frame(attempt, frame, now)
         if type(frame) is messages.Offer:
-            return self.intake.offered(event.link, frame)
+            return self.verifier.offered(event.link, frame)
         match frame:
             case messages.Chunk():
-                return self.intake.piece(event.link, frame)
+                return self.verifier.piece(event.link, frame)
             case messages.Heartbeat():
                 return self._on_heartbeat(attempt, frame, now)
             case messages.Pull():
@@ -416,7 +416,7 @@ class Subscriber:
                 )
 
     def _on_bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
-        if frame.reason == seniority.REJECTED and attempt.peer not in self.intake.keyring.revoked:
+        if frame.reason == seniority.REJECTED and attempt.peer not in self.verifier.keyring.revoked:
             return self.yield_to_original(now)
         self._refer(attempt, frame.referrals)
         self._search.turned_away(attempt, frame.retry_after_s, now)
@@ -426,13 +426,15 @@ class Subscriber:
         return (*self._drop(attempt, f"bye: {frame.reason}", now), *self._seek(now))
 
     def _refer(self, attempt: _Attempt, addresses: tuple[objects.ParentAddress, ...]) -> None:
-        trusted = self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.intake.keyring.revoked
+        trusted = (
+            self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.verifier.keyring.revoked
+        )
         if trusted and self._referrals.take(attempt.parent, addresses):
             self._search.referred(self._referrals.parents)
 
     def _on_welcome(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         dialled = handshake.Dialled(attempt.parent, attempt.peer, attempt.proof)
-        problem = handshake.mistrust(self.me, self.intake.keyring, dialled, frame)
+        problem = handshake.mistrust(self.me, self.verifier.keyring, dialled, frame)
         if problem:
             note = events.Note(events.Severity.WARNING, "rejected a parent", {"detail": problem})
             return (note, *self._drop(attempt, problem, now), *self._seek(now))
@@ -456,9 +458,9 @@ class Subscriber:
         """Return why the child must not switch to the parent that has sent this welcome, or an empty string."""
         if self._is_parent_behind(frame.numbers):
             return "the parent has an older target"
-        if frame.numbers.target > self.intake.content.numbers.target:
+        if frame.numbers.target > self.verifier.content.numbers.target:
             return ""
-        lead = 0 if frame.fresh is None else self.freshness.lead_of(frame.fresh, self.intake.keyring)
+        lead = 0 if frame.fresh is None else self.freshness.lead_of(frame.fresh, self.verifier.keyring)
         if candidate.newer_only and lead <= 0:
             return "the parent has no newer target"
         if lead < 0 and not self.freshness.is_quiet(now) and self.stale_since(now) is None:
@@ -474,12 +476,12 @@ class Subscriber:
         authenticated = events.Authenticated(attempt.link, documents, self.protocol)
         outputs += [authenticated, Up(attempt.link, attempt.parent)]
         if frame.trust:
-            outputs += self.intake.offered(attempt.link, messages.Offer((frame.trust,), None))
+            outputs += self.verifier.offered(attempt.link, messages.Offer((frame.trust,), None))
         if frame.boot > self.boot:
             outputs.append(RaiseBoot(frame.boot))
         if self.ack != attempt.shown:
             outputs.append(TellAgain())  # the ack changed during the handshake, or was too long for the hello
-        if frame.numbers.target < self.intake.content.numbers.target:
+        if frame.numbers.target < self.verifier.content.numbers.target:
             outputs += self._offer_upward(attempt.link)
         return tuple(outputs)
 
@@ -487,18 +489,18 @@ class Subscriber:
         """Return whether the parent has an older signed target than this child. If the parent announces no target,
         as it does to an unassigned server, the result is False.
         """
-        return names.NO_SERIAL < parent_numbers.target < self.intake.content.numbers.target
+        return names.NO_SERIAL < parent_numbers.target < self.verifier.content.numbers.target
 
     def _close_previous(self, old: _Attempt | None) -> list[Output]:
         """Close the connection to the previous parent after switching to a new one."""
         if old is None:
             return []
-        self.intake.gone(old.link)
+        self.verifier.gone(old.link)
         bye = messages.Bye("switched to a preferred parent", 0.0)
         return [events.Send((old.link,), bye), events.Close(old.link, "moved")]
 
     def _offer_upward(self, link: names.LinkId) -> tuple[Output, ...]:
-        content = self.intake.content
+        content = self.verifier.content
         if content.target is None or content.record is None:
             return ()
         trust = (content.trust.raw,) if content.trust.raw else ()
@@ -506,7 +508,7 @@ class Subscriber:
         return (events.Send((link,), offer),)
 
     def _on_pull(self, link: names.LinkId, frame: messages.Pull) -> tuple[Output, ...]:
-        chunk = self.intake.bodies.chunk(frame.digest, frame.base, frame.offset)
+        chunk = self.verifier.bodies.chunk(frame.digest, frame.base, frame.offset)
         return () if chunk is None else (events.Send((link,), chunk),)
 
     def _on_heartbeat(self, attempt: _Attempt, frame: messages.Heartbeat, now: float) -> tuple[Output, ...]:
@@ -515,26 +517,26 @@ class Subscriber:
             attempt.interval_s = min(max(frame.told, 0), site_heartbeat.LONGEST_S)
         if frame.fresh:
             outputs += self._on_coordinator_heartbeat(frame.fresh, now)
-        own_numbers = self.intake.content.numbers
+        own_numbers = self.verifier.content.numbers
         parent_numbers = frame.numbers
         ahead = (
             parent_numbers.target > own_numbers.target
             or parent_numbers.trust > own_numbers.trust
             or parent_numbers.admission > own_numbers.admission
         )
-        attempt.behind = attempt.behind + 1 if ahead and not self.intake.busy else 0
-        if attempt.behind >= 2 and not self.intake.refusing(parent_numbers.target):
+        attempt.behind = attempt.behind + 1 if ahead and not self.verifier.busy else 0
+        if attempt.behind >= 2 and not self.verifier.refusing(parent_numbers.target):
             attempt.behind = 0
             outputs.append(events.Send((attempt.link,), messages.Newest(own_numbers)))
         attempt.ahead = attempt.ahead + 1 if self._is_parent_behind(parent_numbers) else 0
         if attempt.ahead >= 2:  # the offer was lost, or the parent has lost its objects
             attempt.ahead = 0
             outputs += self._offer_upward(attempt.link)
-        return tuple(outputs) if self.intake.busy else (*outputs, *self._check(now, is_reply=True))
+        return tuple(outputs) if self.verifier.busy else (*outputs, *self._check(now, is_reply=True))
 
     def _on_coordinator_heartbeat(self, raw: bytes, now: float) -> tuple[Output, ...]:
         try:
-            newer = self.freshness.on_heartbeat(raw, self.intake.keyring, now)
+            newer = self.freshness.on_heartbeat(raw, self.verifier.keyring, now)
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError) as problem:
             previous_error, self._freshness_error = self._freshness_error, redaction.reason(problem)
             if previous_error == self._freshness_error:

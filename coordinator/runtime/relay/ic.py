@@ -30,7 +30,7 @@ from coordinator.hop.artifacts import installs
 from coordinator.hop.outbox import forwarding
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, operations
-from coordinator.propagation.child import intake, next_target
+from coordinator.propagation.child import next_target, object_verifier
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, events, join_messages, messages
 from coordinator.propagation.transfer import encoding
@@ -107,7 +107,7 @@ class IcRole:
             self._parent,
         )
         receiver = bundle_forwarder.Receiver(
-            context.role, self._local_state.identity.server_id, lambda: self._machine.intake, self._on_import,
+            context.role, self._local_state.identity.server_id, lambda: self._machine.verifier, self._on_import,
             self._rows, self._keys.follower.adopt, self._job_report,
         )  # fmt: skip
         self._bundle_forwarder = bundle_forwarder.BundleForwarder(
@@ -187,7 +187,7 @@ class IcRole:
         except errors.ProtocolError:
             return None
 
-    def _on_import(self, outputs: list[intake.Output]) -> None:
+    def _on_import(self, outputs: list[object_verifier.Output]) -> None:
         assert self._driver is not None
         self._driver.act(self._machine.imported(outputs, self._context.clock.monotonic()))
 
@@ -324,7 +324,7 @@ class IcRole:
                 raise errors.NotAllowedError("a site relay does not have this operation")
 
     def _body(self, digest: names.Digest) -> bytes | None:
-        return self._machine.intake.bodies.get(digest)
+        return self._machine.verifier.bodies.get(digest)
 
     def _follow(self, body: bytes) -> None:
         """Point the relay's upstream connection at the coordinator addresses in the document `body`. The document
@@ -411,7 +411,7 @@ def _has_room(directory: str) -> bool:
     return True
 
 
-def _any_document(_body: bytes) -> intake.Refusal | None:
+def _any_document(_body: bytes) -> object_verifier.Refusal | None:
     """Accept a document without checking whether this version can read it. The relay only needs a valid signature
     and digest, because the site's servers may run a newer version than the relay.
     """

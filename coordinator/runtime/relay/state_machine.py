@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.propagation import expected, holdings, mirror, operations, site_reader
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import (
     ack_table,
     authorization,
@@ -72,16 +72,16 @@ class Relay:
         me: subscriber.Me,
         content: mirror.Content,
         shelf: encoding.BodyCache,
-        check: intake.Check,
+        check: object_verifier.Check,
         floor: names.Version = names.NO_VERSION,
     ) -> None:
         """Start from the signed objects in `content`, which were loaded from disk. `floor` is the oldest version to
         accept. It is set if the document of a previously accepted version was lost.
         """
-        self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor)
-        self.intake.relays = True
-        self.intake.hold()
-        self.subscriber = subscriber.Subscriber(me, self.intake, boot=0)
+        self.verifier = object_verifier.Verifier(content, shelf, me.cluster, check, floor=floor)
+        self.verifier.relays = True
+        self.verifier.hold()
+        self.subscriber = subscriber.Subscriber(me, self.verifier, boot=0)
         self.publisher = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize)
         self.asks = requests.Asks()
         self.asks.timeouts_s = {name: row.timeout_s for name, row in operations.TABLE.items()}
@@ -103,16 +103,16 @@ class Relay:
         """Return the relay's copy of the coordinator's signed objects. Only objects that are already on disk are
         included.
         """
-        return self.intake.content
+        return self.verifier.content
 
     def _authorize(
         self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof
     ) -> authorization.Verdict:
-        content = self.intake.content
+        content = self.verifier.content
         own = content.admissions.get(self.subscriber.me.server_id)
         site = None if own is None else own.content.site
         # A relay's authorization does not depend on the document, and expanding it here would delay all children.
-        situation = authorization.Situation(content, self.intake.keyring, None, site)
+        situation = authorization.Situation(content, self.verifier.keyring, None, site)
         return authorization.authorize(authorization.IC, situation, peer, hello, proof)
 
     @property
@@ -245,7 +245,7 @@ class Relay:
         """Set the coordinator's addresses."""
         return tuple(self._process(self.subscriber.follow(parents, now), now))
 
-    def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
+    def imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
         """Pass the configuration from an imported bundle on to the relay's servers. `outputs` are the outputs that
         the relay's `Intake` returned for the bundle.
         """
@@ -292,7 +292,7 @@ class Relay:
         """
         if self._refusal:
             return f"its site relay {self._refusal}"
-        distrust = self.intake.distrust
+        distrust = self.verifier.distrust
         return f"its site relay receives objects that fail verification: {distrust}" if distrust else ""
 
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
@@ -322,7 +322,7 @@ class Relay:
 
     def _dispatch_internal(self, output: _Inner, now: float) -> tuple[_Inner, ...]:
         match output:
-            case intake.Changed():
+            case object_verifier.Changed():
                 self._refusal = ""
                 before, content = self.publisher.content, self.content
                 if content.target is not before.target:
@@ -340,10 +340,10 @@ class Relay:
                 child = self.publisher.children[link]
                 self.table.remarked(child.peer, child.warning, now)
             case publisher.UpwardOffer(link, offer):
-                return self.intake.offered(link, offer, below=True)
+                return self.verifier.offered(link, offer, below=True)
             case publisher.UpwardChunk(link, chunk):
-                return self.intake.piece(link, chunk)
-            case intake.Refused(version, digest, refusal):
+                return self.verifier.piece(link, chunk)
+            case object_verifier.Refused(version, digest, refusal):
                 self._refusal = f"rejected {version}: {refusal.code}: {refusal.detail}"
                 facts = {
                     "version": str(version),
@@ -402,7 +402,7 @@ class Relay:
             case publisher.ChildUp(link):
                 self._child_up(self.publisher.children[link], now)
             case publisher.ChildDown(child):
-                self.intake.gone(child.link)  # the child may have been sending newer objects
+                self.verifier.gone(child.link)  # the child may have been sending newer objects
                 self._unanswered.discard(child.peer)
                 self.table.unlinked(child.peer, now)
 
@@ -453,7 +453,7 @@ class Relay:
                 return self._process(self.asks.answer(request.link, request.id, "", response), now)
             return self._process(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
         if not request.server and request.verb == operations.CHECK.name:
-            data = operations.CHECK.encode_response(self.intake.holding.status())
+            data = operations.CHECK.encode_response(self.verifier.holding.status())
             return self._process(self.asks.answer(request.link, request.id, "", data), now)
         if not request.server and request.verb == operations.INTERIM.name:
             return self._process(self._deliver(request), now)
@@ -499,7 +499,7 @@ class Relay:
             wanted = operations.PERMIT.decode_request(request.data)
         except errors.UsageError:
             return errors.ProtocolError.code, b""
-        if (body := self.intake.bodies.get(wanted.digest)) is None:
+        if (body := self.verifier.bodies.get(wanted.digest)) is None:
             return errors.NotFoundError.code, b""
         expanded = site_reader.read(body, child.admit.server)
 

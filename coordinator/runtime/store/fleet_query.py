@@ -18,7 +18,7 @@ from coordinator import effects, limits, names
 from coordinator.hop import driver
 from coordinator.host import durations
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
@@ -109,7 +109,7 @@ async def _query(
 ) -> QueryResult | None:
     content = msgspec.structs.replace(local_state.content, target=None, record=None)
     body_cache = encoding.BodyCache()
-    config_intake = intake.Intake(
+    verifier = object_verifier.Verifier(
         content,
         body_cache,
         local_state.identity.cluster,
@@ -119,7 +119,7 @@ async def _query(
     me = subscriber.Me(
         local_state.identity.cluster, messages.ChildKind.SHELL, "", local_state.identity.server_id
     )
-    machine = _RecordingSubscriber(subscriber.Subscriber(me, config_intake, boot=0))
+    machine = _RecordingSubscriber(subscriber.Subscriber(me, verifier, boot=0))
     finished = anyio.Event()
 
     def perform(output: object) -> None:
@@ -138,9 +138,9 @@ async def _query(
             await query_driver.close("query finished")
     if not machine.shown:
         return None
-    own = mirror.verify(machine.shown, config_intake.keyring)
+    own = mirror.verify(machine.shown, verifier.keyring)
     assert isinstance(own, mirror.SignedAdmission), (
         "a subscriber only accepts a parent that has a membership record"
     )
-    body = body_cache.get(config_intake.content.digest) if config_intake.content.target is not None else None
-    return QueryResult(own.content.name, config_intake.content, body, own)
+    body = body_cache.get(verifier.content.digest) if verifier.content.target is not None else None
+    return QueryResult(own.content.name, verifier.content, body, own)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from coordinator import effects, names
 from coordinator.hop import bundle_forwarder, driver
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import messages
 from coordinator.support import job_messages
 from nodeagent.servershell import core
@@ -33,7 +33,7 @@ class Imported:
         receiver = bundle_forwarder.Receiver(
             NAME,
             shell.me.server_id,
-            lambda: shell.intake,
+            lambda: shell.verifier,
             self._perform,
             self._rows,
             adopt_keys,
@@ -53,7 +53,7 @@ class Imported:
     async def _job_report(self, _server: names.ServerId) -> job_messages.Report:
         return await self._jobs.report(job_messages.ReportRequest())
 
-    def _perform(self, outputs: list[intake.Output]) -> None:
+    def _perform(self, outputs: list[object_verifier.Output]) -> None:
         self._links.act(self._shell.imported(outputs, self._clock.monotonic()))
 
     def _rows(self) -> tuple[messages.Row, ...]:

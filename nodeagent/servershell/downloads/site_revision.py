@@ -166,7 +166,7 @@ class SiteRevision:
             _fail("the coordinator's response cannot be read")
 
     def _unpack(self, package: bytes) -> revision_package.Unpacked | None:
-        return revision_package.unpack(package, self._machine.content, self._machine.intake.keyring)
+        return revision_package.unpack(package, self._machine.content, self._machine.verifier.keyring)
 
     async def _stored(self, found: revision_package.Unpacked | None) -> revision_package.Unpacked | None:
         """Store the document, so that the server still has it after a reboot."""

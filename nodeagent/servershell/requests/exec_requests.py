@@ -69,7 +69,7 @@ class AcceptedTerms:
 
     def __call__(self) -> Terms | None:
         own, digest = self._shell.admission, self._shell.content.digest
-        if own is None or (body := self._shell.intake.bodies.get(digest)) is None:
+        if own is None or (body := self._shell.verifier.bodies.get(digest)) is None:
             return None
         if self._read_for != (digest, own):
             expanded = site_reader.read(body, own.name, own.site)

@@ -23,7 +23,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.config import applications, expansion, model, release_labels, secret_references
 from coordinator.propagation import mirror, needs, revision_package
-from coordinator.propagation.child import intake, prepared_body
+from coordinator.propagation.child import object_verifier, prepared_body
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
 from nodeagent.servershell.restarts import (
     data_guard,
@@ -53,7 +53,7 @@ class Running:
     def __init__(
         self,
         server: names.ServerId,
-        accepted: intake.Intake,
+        accepted: object_verifier.Verifier,
         floor: names.Version,
         application: str = applications.DEFAULT,
         documents: site_documents.Documents | None = None,
@@ -65,7 +65,7 @@ class Running:
         self.documents = documents or site_documents.Documents(accepted.bodies.get)
         self._floor = floor
         self._server = server
-        self._intake = accepted
+        self._verifier = accepted
         self.revert_timer = revert_timer.RevertTimer(accepted.content.target)
         self.deferral = deferral.Deferral()
         self.data_guard = data_guard.Guard(accepted.bodies.get, self.documents, application)
@@ -98,14 +98,14 @@ class Running:
         """The signed objects that the server has accepted. Their `version` and `digest` identify the revision that
         the server runs.
         """
-        self.refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
+        self.refused: tuple[names.Version, names.Digest, object_verifier.Refusal] | None = None
         """The version, digest and reason for the rejection if the server cannot run a revision that it was instructed
         to run ahead of its activation.
         """
 
     def sibling(self, application: str) -> "Running":
         """Return a tracker for another application, which shares what concerns the whole server."""
-        other = Running(self._server, self._intake, self._floor, application, self.documents)
+        other = Running(self._server, self._verifier, self._floor, application, self.documents)
         other.revert_timer, other.stock, other.data_guard.records = (
             self.revert_timer,
             self.stock,
@@ -136,7 +136,7 @@ class Running:
 
         The worker processes keep running until the document has been fetched again.
         """
-        content = self._intake.content
+        content = self._verifier.content
         own = content.admissions.get(self._server)
         may_run = own is None or own.content.state is objects.AdmissionState.PLACED
         is_lost = may_run and content.target is None and self._floor != names.NO_VERSION
@@ -155,7 +155,7 @@ class Running:
         """Resume the auto-revert timer of an unconfirmed revision after a restart of the server agent. `began` is
         the stored start time, and `machine` is the id of the current boot.
         """
-        target = self._intake.content.target
+        target = self._verifier.content.target
         self.revert_timer.resume(None if target is None else target.content, began, machine)
 
     def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
@@ -165,19 +165,19 @@ class Running:
         `kept` is the record that `to_keep` returned before the restart. If the record is outdated or cannot be
         read, the server runs the revision that the coordinator specifies.
         """
-        accepted = self._intake.content
+        accepted = self._verifier.content
         if accepted.target is None:
             return
         try:
-            signed = tuple(mirror.verify(raw, self._intake.keyring) for raw in kept.signed)
+            signed = tuple(mirror.verify(raw, self._verifier.keyring) for raw in kept.signed)
         except errors.SignatureError:
             return
         content = accepted.take_all(signed).running(kept.runs)
         body = stored_body(content.digest)
         if body is not None and kept.under >= accepted.target.content.serial:
-            self._intake.bodies.add(content.digest, body)
+            self._verifier.bodies.add(content.digest, body)
             self.content, self._kept = content, kept
-            self._intake.in_use |= {content.digest}
+            self._verifier.in_use |= {content.digest}
             self.roles_from, self.is_guess = kept.roles_from, kept.is_guess
 
     def note_start(self) -> None:
@@ -193,9 +193,9 @@ class Running:
         self.is_guess = is_guess
         self.is_lost = self.is_looking_up = False
         if site is not None:
-            self._intake.bodies.add(site.content.digest, site.body)
+            self._verifier.bodies.add(site.content.digest, site.body)
             self.content = site.content
-            self._intake.in_use |= {site.content.digest}
+            self._verifier.in_use |= {site.content.digest}
 
     def to_keep(self, others: Sequence["Running"] = ()) -> effective.Kept | None:
         """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
@@ -207,8 +207,8 @@ class Running:
         - before a new signed target from the coordinator is stored,
         - before the server switches to the revision that `choose` has selected.
         """
-        accepted, everyone = self._intake.content.target, (self, *others)
-        newest = self._intake.storing_target or (None if accepted is None else accepted.content)
+        accepted, everyone = self._verifier.content.target, (self, *others)
+        newest = self._verifier.storing_target or (None if accepted is None else accepted.content)
         if newest is None:
             return None
         is_kept = self._kept is not None and self._kept.under >= newest.serial
@@ -234,16 +234,16 @@ class Running:
 
         Return True if this call has started the auto-revert timer of an unconfirmed revision.
         """
-        target = self._intake.content.target
+        target = self._verifier.content.target
         timer_starts = target is not None and self.revert_timer.follow(target.content, now)
         due = self.consider(own, now)
         self.conclude(own, None if due is None or self.deferral.renews_permit(now) else due, now)
-        self._intake.in_use = frozenset({self.content.digest})
+        self._verifier.in_use = frozenset({self.content.digest})
         return timer_starts
 
     def consider(self, own: objects.Admission | None, now: float) -> mirror.Content | None:
         """Return the revision that may start now, or None. This is the first half of `choose`."""
-        accepted, self.refused = self._intake.content, None
+        accepted, self.refused = self._verifier.content, None
         wanted, current = self.wanted(own), self.content
         if self._must_look_up(own, wanted):
             self.content = msgspec.structs.replace(accepted, target=None, record=None, runs=None)
@@ -299,7 +299,7 @@ class Running:
         self._conflict = _Conflict(due.version.revision, conflict, since) if due and conflict else None
         if due is None or conflict:
             self.content = msgspec.structs.replace(
-                self._intake.content, target=current.target, record=current.record, runs=current.runs
+                self._verifier.content, target=current.target, record=current.record, runs=current.runs
             )
         else:
             self.deferral.follow(None, now)
@@ -340,7 +340,7 @@ class Running:
     def _must_look_up(self, own: objects.Admission | None, wanted: mirror.Content) -> bool:
         is_placed = own is not None and own.state is objects.AdmissionState.PLACED
         if self.is_lost and own is not None and is_placed and wanted.target is not None:
-            body = self._intake.bodies.get(wanted.target.content.active.digest)
+            body = self._verifier.bodies.get(wanted.target.content.active.digest)
             self.is_lost = body is not None and joining.may_wait(self.view(wanted.target.content), body, own)
         self.is_looking_up = self.is_lost and is_placed and wanted.target is not None
         return self.is_looking_up
@@ -358,13 +358,13 @@ class Running:
         """Return the configuration that this server should run, ignoring any maintenance window. During a staged
         rollout or after an auto-revert, this may not be the configuration of the active revision.
         """
-        content = self._intake.content
+        content = self._verifier.content
         target = None if content.target is None else self.view(content.target.content)
         if target is None or (target.early is None and target.unconfirmed is None):
             return content
         site = names.SiteName("") if own is None else own.site
         pointer = effective.running(target, self._server, site, expired=self.revert_timer.expired)
-        is_stored = pointer is not target.active and pointer.digest in self._intake.bodies
+        is_stored = pointer is not target.active and pointer.digest in self._verifier.bodies
         if pointer is target.prepared and not is_stored:
             self.refused = self._refusal(target, pointer)
         return content.running(pointer if is_stored else None)
@@ -421,7 +421,7 @@ class Running:
         """Return whether this server is a canary whose rollout has got a new revision that has not arrived yet. The
         server must not start the active revision in the meantime, even if it is still waiting to start the staged one.
         """
-        target = self._intake.content.target
+        target = self._verifier.content.target
         if target is None or self.content.target is None or not self._lacks_prepared(own):
             return False
         # An urgent change takes a waiting release along, but never an upgrade of Tiercast.
@@ -430,12 +430,12 @@ class Running:
 
     def _lacks_prepared(self, own: objects.Admission | None) -> bool:
         """Return whether this server should run the prepared revision, and is still fetching its document."""
-        target = self._intake.content.target
+        target = self._verifier.content.target
         if own is None or target is None or self.refused or self.revert_timer.expired:
             return False
         prepared = target.content.prepared
         is_early = effective.is_early(self.view(target.content), self._server, own.site)
-        return is_early and prepared is not None and prepared.digest not in self._intake.bodies
+        return is_early and prepared is not None and prepared.digest not in self._verifier.bodies
 
     def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> planning.Schedule | None:
         """Return when the `wanted` revision may start, or None if the revision may start now."""
@@ -449,7 +449,7 @@ class Running:
             target = owed_changes.with_all_changes(target, wanted.target.content)
         if wanted.digest == self.content.digest or (target.window is None and not self.revert_timer.expired):
             return None
-        active_body, new_body = map(self._intake.bodies.get, (target.active.digest, wanted.digest))
+        active_body, new_body = map(self._verifier.bodies.get, (target.active.digest, wanted.digest))
         old, new = self.part(self.content.digest, own), self.part(wanted.digest, own)
         active = self.documents.site(target.active.digest, own)
         if not (old and new and active and active_body and new_body) or self._awaits_document(own):
@@ -487,8 +487,8 @@ class Running:
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer
-    ) -> tuple[names.Version, names.Digest, intake.Refusal] | None:
-        prepared = self._intake.holding
+    ) -> tuple[names.Version, names.Digest, object_verifier.Refusal] | None:
+        prepared = self._verifier.holding
         if prepared.stage is not prepared_body.Stage.REFUSED or prepared.refusal is None:
             return None
         return effective.version(target, pointer), pointer.digest, prepared.refusal

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from coordinator import names
 from coordinator.config import applications, expansion, topology
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.failover import departures, records
 from coordinator.propagation.protocol import by_application, effective, objects
 from nodeagent.servershell.restarts import conflicts, running, site_documents
@@ -22,8 +22,10 @@ from nodeagent.servershell.restarts import conflicts, running, site_documents
 class RunningSet:
     """Tracks which revision each application runs."""
 
-    def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
-        self._intake = accepted
+    def __init__(
+        self, server: names.ServerId, accepted: object_verifier.Verifier, floor: names.Version
+    ) -> None:
+        self._verifier = accepted
         self.default = running.Running(server, accepted, floor)
         self.documents = self.default.documents
         self.by_name = {applications.DEFAULT: self.default}
@@ -81,7 +83,7 @@ class RunningSet:
 
     def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
         """Restore the revision of each application; see `Running.restore`."""
-        target = self._intake.content.target
+        target = self._verifier.content.target
         if target is None or kept.under < target.content.serial:
             return
         self.documents.owners = kept.owners
@@ -105,7 +107,7 @@ class RunningSet:
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
         """Decide which revision each application runs; see `Running.choose`."""
-        target = self._intake.content.target
+        target = self._verifier.content.target
         timer_starts = target is not None and self.default.revert_timer.follow(target.content, now)
         self._add_and_drop(own)
         due = {name: wanted for name, one in self.by_name.items() if (wanted := one.consider(own, now))}
@@ -121,13 +123,13 @@ class RunningSet:
             self._add_and_drop(
                 own
             )  # a switch may have ended the difference that kept a role with its application
-        self._intake.in_use = frozenset(self.digests.values())
+        self._verifier.in_use = frozenset(self.digests.values())
         named = () if target is None else (target.content.active, *effective.others(target.content))
-        self.documents.keep(self._intake.in_use.union(pointer.digest for pointer in named))
+        self.documents.keep(self._verifier.in_use.union(pointer.digest for pointer in named))
         return timer_starts
 
     def _add_and_drop(self, own: objects.Admission | None) -> None:
-        if (target := self._intake.content.target) is None:
+        if (target := self._verifier.content.target) is None:
             return
         listed, active = by_application.listed(target.content), target.content.active.digest
         unlisted = sorted(self.by_name.keys() - {applications.DEFAULT, *listed})

@@ -139,7 +139,7 @@ class Failover:
         else:
             is_known = revision is not None and revision.expanded is expanded and revision.server == own.name
             known = revision.own_site if revision is not None and is_known else _site(expanded, own.name)
-            own_site = msgspec.structs.replace(known, revoked=machine.intake.keyring.revoked)
+            own_site = msgspec.structs.replace(known, revoked=machine.verifier.keyring.revoked)
             number = machine.running.content.version.revision
             owners, revisions = machine.revisions.documents.owners, machine.revisions
             numbers = {role: revisions.of(name).content.version.revision for role, name in owners.items()}
@@ -217,7 +217,7 @@ class Failover:
         )
 
     def _check(self, server: names.ServerId) -> None:
-        if server in self._machine.intake.keyring.revoked:
+        if server in self._machine.verifier.keyring.revoked:
             raise errors.IdentityError(
                 "cannot exchange failover reports with a server whose identity has been revoked"
             )

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from coordinator import names
 from coordinator.config import applications
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import authorization, publisher
 from coordinator.propagation.protocol import events, messages, objects
 from nodeagent.servershell.workers import node, node_set, worker_excerpts
@@ -22,12 +22,17 @@ class WorkerLinks:
     def __init__(
         self,
         me: subscriber.Me,
-        accepted: intake.Intake,
+        accepted: object_verifier.Verifier,
         workers: node_set.WorkerSet,
         excerpts: worker_excerpts.Excerpts,
         admission: Callable[[], objects.Admission | None],
     ) -> None:
-        self._intake, self._workers, self._excerpts, self._admission = accepted, workers, excerpts, admission
+        self._verifier, self._workers, self._excerpts, self._admission = (
+            accepted,
+            workers,
+            excerpts,
+            admission,
+        )
         self._nothing = mirror.Content(accepted.content.trust)
         self._published: dict[str, mirror.Content] = {}
         self._owners: Mapping[names.NodeName, str] = {}
@@ -81,7 +86,7 @@ class WorkerLinks:
                 if item is not None and item.link == link:
                     item.update_ack(state)
             case publisher.ChildDown(child):
-                self._intake.gone(child.link)
+                self._verifier.gone(child.link)
                 item = self._node_of(child)
                 if item is not None and item.link == child.link:
                     item.unlinked()

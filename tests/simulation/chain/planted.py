@@ -16,7 +16,7 @@ from coordinator.mic.request import rollout
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import decide, policy, situation, starting, strategy
 from coordinator.propagation import expected, needs, role_states
-from coordinator.propagation.child import freshness, intake
+from coordinator.propagation.child import freshness, object_verifier
 from coordinator.propagation.failover import copies, electorate, placements, protection
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects, restarts
@@ -83,7 +83,7 @@ def agent_restart_extends_the_deadline():
 
 @bug("branch name=b1 servers=2 shops=2; release options='--stages 1'; wait seconds=8")
 def workers_run_the_active_revision():
-    replace(intake.Intake, "_choose", returning(None))
+    replace(object_verifier.Verifier, "_choose", returning(None))
 
 
 @bug("branch name=b1 servers=2 shops=2; release options='--stages 1'; wait seconds=8")

@@ -97,7 +97,7 @@ class Member:
         self._notes = commit_notes.Notes(opened.committed, alone=self.alone)
         self.room = room.Room(opened.writer, alone=self.alone)
         self._inputs: deque[messages.Input] = deque()
-        self._proposals = proposal_queue.Intake()
+        self._proposals = proposal_queue.ProposalQueue()
         self._wake = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = 0.0

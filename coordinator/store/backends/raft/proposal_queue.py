@@ -16,7 +16,7 @@ QUEUE_BYTES: Final = 128 * 1024 * 1024  # limit on queued commands; further call
 ENTRY_BYTES: Final = 64  # overhead of a record per entry
 
 
-class Intake:
+class ProposalQueue:
     """One member's queue of commands that are waiting to enter the log."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ from coordinator.apitypes import base, upgrades
 from coordinator.config import model, release_labels
 from coordinator.mic.upgrades import interim_revisions
 from coordinator.propagation import interim, mirror, operations, site_reader
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages, server_status
 from coordinator.propagation.transfer import encoding
 from nodeagent.servershell.restarts import running
@@ -61,7 +61,7 @@ def receive(system, name, held, frames, revision=None):
     """Pass the frames to a server that holds the state `held`, and return its verifier and what it then runs."""
     bodies, server = encoding.BodyCache(), system.agents[name].id
     bodies.add(held.content.digest, held.body)
-    taking = intake.Intake(held.content, bodies, mic_world.CLUSTER, site_reader.unreadable)
+    taking = object_verifier.Verifier(held.content, bodies, mic_world.CLUSTER, site_reader.unreadable)
     chooser = running.Running(server, taking, names.NO_VERSION)
     if revision is not None:
         chooser.content = held.content.running(

@@ -8,7 +8,7 @@ import pytest
 from coordinator import errors, limits, names
 from coordinator.mic.programs import active_roles
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import failover_polls, publisher
 from coordinator.propagation.protocol import activity, events, messages, objects, orders
 from coordinator.propagation.transfer import encoding
@@ -25,7 +25,7 @@ class Pair:
         content = mirror.Content(mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ())))
         admit = publisher.Admit(publisher.Scope.NODE, "n1")
         self.parent = publisher.Publisher(CLUSTER, "n1", content, encoding.BodyCache(), lambda *_: admit)
-        taking = intake.Intake(content, encoding.BodyCache(), CLUSTER, lambda _body: None)
+        taking = object_verifier.Verifier(content, encoding.BodyCache(), CLUSTER, lambda _body: None)
         self.child = subscriber.Subscriber(
             subscriber.Me(CLUSTER, messages.ChildKind.NODE, "w", ""), taking, 1
         )

@@ -4,7 +4,7 @@ import pytest
 
 from coordinator import errors, names
 from coordinator.propagation import bundles, mirror
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import authority, signing
@@ -25,7 +25,7 @@ def test_the_error_shows_what_differs(version: names.Version, message: str) -> N
     trust = mirror.SignedTrust(raw, signing.Keyring.trusting(raw, CLUSTER).body)
     target = objects.Target(2, 9, objects.Pointer(5, names.Digest("d")), None, names.RolloutId("r"), 1)
     content = mirror.Content(trust, mirror.SignedTarget(b"", target))
-    receiver = intake.Intake(content, encoding.BodyCache(), CLUSTER, lambda _body: None)
+    receiver = object_verifier.Verifier(content, encoding.BodyCache(), CLUSTER, lambda _body: None)
     serial, servers = names.Serial(version.generation, 7), {SERVER: names.ServerName("n1")}
     bundle = bundles.Bundle(names.SiteName("b001"), version, serial, (), (), servers)
     with pytest.raises(errors.RefusedError, match=message):

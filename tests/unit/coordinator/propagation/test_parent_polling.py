@@ -4,7 +4,7 @@ import pytest
 
 from coordinator import limits, names
 from coordinator.propagation import mirror
-from coordinator.propagation.child import freshness, intake, subscriber
+from coordinator.propagation.child import freshness, object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
@@ -18,7 +18,9 @@ class Child:
 
     def __init__(self, peer: str, theirs: int) -> None:
         trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-        taking = intake.Intake(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
+        taking = object_verifier.Verifier(
+            mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None
+        )
         me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "hello1", names.ServerId("n1"))
         self.machine = subscriber.Subscriber(me, taking, 1)
         self.numbers = objects.Numbers(names.Serial(1, theirs) if theirs else names.NO_SERIAL)

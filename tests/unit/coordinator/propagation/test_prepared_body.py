@@ -6,7 +6,7 @@ import random
 import msgspec
 
 from coordinator import limits, names
-from coordinator.propagation.child import intake, prepared_body
+from coordinator.propagation.child import object_verifier, prepared_body
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
 from tests.security import cluster
@@ -33,8 +33,8 @@ class Tier:
         self.validations: list[events.Validate] | None = None
         """The pending validation requests, for a test that responds to them itself."""
         self.parent = encoding.BodyCache()
-        self.intake = intake.Intake(MADE.content, bodies, cluster.CLUSTER, lambda _body: None)
-        self.intake.hold()
+        self.verifier = object_verifier.Verifier(MADE.content, bodies, cluster.CLUSTER, lambda _body: None)
+        self.verifier.hold()
         assert MADE.content.target is not None
         self.target = MADE.content.target.content
 
@@ -44,8 +44,8 @@ class Tier:
         return self.offer(MADE.sign(objects.Kind.TARGET, self.target))
 
     def offer(self, *raws: bytes) -> messages.Offer:
-        assert self.intake.content.record is not None
-        return messages.Offer((self.intake.content.record.raw, *raws), None)
+        assert self.verifier.content.record is not None
+        return messages.Offer((self.verifier.content.record.raw, *raws), None)
 
     def pointer(self, text: str, revision: int) -> objects.Pointer:
         data = body(text)
@@ -60,51 +60,51 @@ class Tier:
         signed = MADE.sign(objects.Kind.RECORD, record), MADE.sign(objects.Kind.TARGET, self.target)
         return messages.Offer(signed, None)
 
-    def settle(self, outputs: tuple[intake.Output, ...]) -> None:
+    def settle(self, outputs: tuple[object_verifier.Output, ...]) -> None:
         """Process all resulting outputs until none is left."""
         todo = list(outputs)
         while todo:
             match todo.pop(0):
                 case events.Store(ticket, spare=True) as store if not self.room:
                     self.stores.append(store)
-                    todo += self.intake.stored(ticket, "no space left")
+                    todo += self.verifier.stored(ticket, "no space left")
                 case events.Validate() as validation if self.validations is not None:
                     self.validations.append(validation)
                 case events.Validate(digest, found, check):
-                    todo += self.intake.on_validated(digest, check(found))
+                    todo += self.verifier.on_validated(digest, check(found))
                 case events.Store(ticket, _raws, stored, keep) as store:
                     self.stores.append(store)
                     self.disk = {one for one in self.disk if one in keep}
                     self.disk |= set() if stored is None else {stored[0]}
-                    todo += self.intake.stored(ticket)
+                    todo += self.verifier.stored(ticket)
                 case events.Send(_links, messages.Pull() as pull):
                     chunk = self.parent.chunk(names.Digest(pull.digest), "", pull.offset)
-                    todo += () if chunk is None else self.intake.piece(PARENT, chunk)
+                    todo += () if chunk is None else self.verifier.piece(PARENT, chunk)
                 case _:
                     pass
 
     def takes(self, offer: messages.Offer) -> None:
-        self.settle(self.intake.offered(PARENT, offer))
+        self.settle(self.verifier.offered(PARENT, offer))
 
 
 def test_a_late_body_is_not_mistaken_for_that_of_a_newer_prepared_revision() -> None:
     tier = Tier()
     first, second = tier.pointer("first", 2), tier.pointer("second", 3)
-    outputs = tier.intake.offered(PARENT, tier.moves(prepared=first))
+    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=first))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
-    outputs = tier.intake.stored(store.ticket)
+    outputs = tier.verifier.stored(store.ticket)
     assert [type(one.frame) for one in outputs if isinstance(one, events.Send)] == [messages.Pull]
-    outputs = tier.intake.offered(PARENT, tier.moves(prepared=second))
+    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=second))
     for offset in (0, limits.CHUNK_BYTES):
         chunk = tier.parent.chunk(first.digest, "", offset)
         assert chunk is not None
-        tier.intake.piece(PARENT, chunk)
+        tier.verifier.piece(PARENT, chunk)
     tier.settle(outputs)
-    assert (tier.intake.holding.digest, tier.intake.holding.stage) == (
+    assert (tier.verifier.holding.digest, tier.verifier.holding.stage) == (
         second.digest,
         prepared_body.Stage.HELD,
     )
-    assert second.digest in tier.intake.bodies
+    assert second.digest in tier.verifier.bodies
     assert second.digest in tier.disk
 
 
@@ -115,32 +115,32 @@ def test_a_cached_body_is_on_the_disk() -> None:
     tier.takes(tier.activates(first))
     tier.takes(tier.moves(rollout=names.RolloutId("again")))
     tier.takes(tier.activates(objects.Pointer(3, MADE.digest, len(MADE.body))))
-    assert tier.intake.content.digest == MADE.digest
+    assert tier.verifier.content.digest == MADE.digest
     assert MADE.digest in tier.disk
 
 
 def test_a_chunk_that_never_fits_is_requested_by_the_heartbeat_and_not_at_once() -> None:
     tier = Tier()
     first = tier.pointer("first", 2)
-    outputs = tier.intake.offered(PARENT, tier.moves(prepared=first))
+    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=first))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
-    tier.intake.stored(store.ticket)
+    tier.verifier.stored(store.ticket)
     bad = messages.Chunk(first.digest, "", 0, 10, first.size_bytes + 1, b"0123456789")
-    pulls = [len(tier.intake.piece(PARENT, bad)) for _ in range(5)]
+    pulls = [len(tier.verifier.piece(PARENT, bad)) for _ in range(5)]
     assert pulls == [1, 0, 0, 0, 0]
-    assert tier.intake.nudge(PARENT) == ()
-    tier.settle(tier.intake.nudge(PARENT))
-    assert tier.intake.holding.stage is prepared_body.Stage.HELD
+    assert tier.verifier.nudge(PARENT) == ()
+    tier.settle(tier.verifier.nudge(PARENT))
+    assert tier.verifier.holding.stage is prepared_body.Stage.HELD
 
 
 def holding_status(tier: Tier) -> tuple[str, list[str]]:
-    status = tier.intake.holding.status()
+    status = tier.verifier.holding.status()
     return status.stage, [problem.code for problem in status.troubles]
 
 
 def beats(tier: Tier, count: int) -> None:
     for _ in range(count):
-        tier.settle(tier.intake.nudge(PARENT))
+        tier.settle(tier.verifier.nudge(PARENT))
 
 
 def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted_once_space_is_free() -> None:
@@ -149,7 +149,7 @@ def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted
     tier.room = False
     tier.takes(tier.moves(prepared=first))
     assert holding_status(tier) == ("refused", [prepared_body.NO_ROOM])
-    assert first.digest not in tier.intake.bodies, "what is on the shelf is on the disk"
+    assert first.digest not in tier.verifier.bodies, "what is on the shelf is on the disk"
     assert [(bool(one.objects), one.spare) for one in tier.stores] == [(True, False), (False, True)]
     beats(tier, prepared_body.AGAIN_BEATS)
     assert holding_status(tier) == ("refused", [prepared_body.NO_ROOM])
@@ -158,7 +158,7 @@ def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted
     assert len(tier.stores) == 3, "not asked for with every heartbeat"
     beats(tier, 4)
     assert holding_status(tier) == ("held", [])
-    assert first.digest in tier.intake.bodies
+    assert first.digest in tier.verifier.bodies
 
 
 def test_a_body_that_did_not_fit_on_disk_is_pulled_again_when_its_revision_becomes_active() -> None:
@@ -167,7 +167,7 @@ def test_a_body_that_did_not_fit_on_disk_is_pulled_again_when_its_revision_becom
     tier.room = False
     tier.takes(tier.moves(prepared=first))
     tier.takes(tier.activates(first))
-    assert tier.intake.content.digest == first.digest
+    assert tier.verifier.content.digest == first.digest
     assert first.digest in tier.disk
 
 
@@ -178,12 +178,14 @@ def test_a_large_body_is_validated_in_a_thread_and_a_late_verdict_is_ignored() -
     tier.takes(tier.moves(prepared=first))
     assert (holding_status(tier), len(tier.validations)) == (("coming", []), 1)
     tier.takes(tier.moves(prepared=second))
-    tier.settle(tier.intake.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here")))
+    tier.settle(
+        tier.verifier.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here"))
+    )
     assert holding_status(tier) == ("coming", [])
-    tier.settle(tier.intake.on_validated(second.digest, None))
+    tier.settle(tier.verifier.on_validated(second.digest, None))
     assert holding_status(tier) == ("held", [])
     tier.settle(
-        tier.intake.on_validated(second.digest, prepared_body.Refusal("invalid_document", "said twice"))
+        tier.verifier.on_validated(second.digest, prepared_body.Refusal("invalid_document", "said twice"))
     )
     assert holding_status(tier) == ("held", [])
 
@@ -193,12 +195,14 @@ def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
     tier.validations = []
     first = tier.pointer("first", 2)
     tier.takes(tier.moves(prepared=first))
-    tier.settle(tier.intake.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here")))
+    tier.settle(
+        tier.verifier.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here"))
+    )
     beats(tier, 2 * prepared_body.AGAIN_BEATS)
     assert holding_status(tier) == ("refused", ["invalid_document"])
-    tier.intake.again()
+    tier.verifier.again()
     beats(tier, 2)
-    tier.settle(tier.intake.on_validated(first.digest, None))
+    tier.settle(tier.verifier.on_validated(first.digest, None))
     assert holding_status(tier) == ("held", [])
 
 
@@ -206,16 +210,16 @@ def test_an_oversized_body_and_a_mismatching_body_are_reported() -> None:
     tier = Tier()
     tier.takes(tier.moves(prepared=objects.Pointer(2, names.Digest("a" * 64), limits.DOCUMENT_BYTES + 1)))
     assert holding_status(tier) == ("refused", ["too_large"])
-    tier.intake.again()
+    tier.verifier.again()
     assert holding_status(tier) == ("refused", ["too_large"])
     first = tier.pointer("first", 3)
-    outputs = tier.intake.offered(PARENT, tier.moves(prepared=first))
+    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=first))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
-    tier.intake.stored(store.ticket)
+    tier.verifier.stored(store.ticket)
     bad = messages.Chunk(first.digest, "", 0, 10, first.size_bytes + 1, b"0123456789")
-    tier.intake.piece(PARENT, bad)
+    tier.verifier.piece(PARENT, bad)
     assert holding_status(tier) == ("coming", [])
-    tier.intake.piece(PARENT, bad)
+    tier.verifier.piece(PARENT, bad)
     assert holding_status(tier) == ("coming", [prepared_body.DIFFERS])
     beats(tier, 2)
     assert holding_status(tier) == ("held", [])
@@ -224,29 +228,31 @@ def test_an_oversized_body_and_a_mismatching_body_are_reported() -> None:
 def test_a_full_disk_rejects_the_active_revision_with_a_reason_and_accepts_it_once_space_is_free() -> None:
     """A server that exited because of a full disk would be offline, and could not report the reason."""
     tier = Tier()
-    tier.intake.patient = True
+    tier.verifier.patient = True
     tier.room = False
     offer = tier.activates(tier.pointer("first", 2))
     (store, *_) = [one for one in pulled(tier, offer) if isinstance(one, events.Store)]
-    (refused,) = [one for one in tier.intake.stored(store.ticket, "full") if isinstance(one, intake.Refused)]
+    (refused,) = [
+        one for one in tier.verifier.stored(store.ticket, "full") if isinstance(one, object_verifier.Refused)
+    ]
     assert (refused.version.revision, refused.refusal.code) == (2, prepared_body.DISK_FULL)
-    assert tier.intake.content.version.revision == 1
-    assert tier.target.active.digest not in tier.intake.bodies, "what is on the shelf is on the disk"
-    assert tier.intake.refusing(tier.target.serial)
-    beats(tier, intake.ROOM_BEATS)
-    assert not tier.intake.refusing(tier.target.serial)
+    assert tier.verifier.content.version.revision == 1
+    assert tier.target.active.digest not in tier.verifier.bodies, "what is on the shelf is on the disk"
+    assert tier.verifier.refusing(tier.target.serial)
+    beats(tier, object_verifier.ROOM_BEATS)
+    assert not tier.verifier.refusing(tier.target.serial)
     tier.room = True
     tier.takes(offer)
-    assert tier.intake.content.version.revision == 2
+    assert tier.verifier.content.version.revision == 2
     assert tier.target.active.digest in tier.disk
 
 
 def pulled(tier: Tier, offer: messages.Offer) -> list[object]:
     """Return the outputs that follow once the whole document has arrived."""
-    outputs: list[object] = list(tier.intake.offered(PARENT, offer))
+    outputs: list[object] = list(tier.verifier.offered(PARENT, offer))
     for one in outputs:
         if isinstance(one, events.Send) and isinstance(one.frame, messages.Pull):
             chunk = tier.parent.chunk(names.Digest(one.frame.digest), "", one.frame.offset)
             assert chunk is not None
-            outputs += tier.intake.piece(PARENT, chunk)
+            outputs += tier.verifier.piece(PARENT, chunk)
     return outputs

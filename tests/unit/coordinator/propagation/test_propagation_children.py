@@ -2,7 +2,7 @@
 
 from coordinator import names
 from coordinator.propagation import mirror
-from coordinator.propagation.child import intake, parent_search, subscriber
+from coordinator.propagation.child import object_verifier, parent_search, subscriber
 from coordinator.propagation.parent import missing_objects, publisher
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
@@ -107,7 +107,9 @@ def test_many_children_that_reconnect_occasionally_are_not_duplicates() -> None:
 
 def test_a_dial_that_gets_no_response_is_followed_by_another() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-    taking = intake.Intake(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
+    taking = object_verifier.Verifier(
+        mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None
+    )
     me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "hello1", names.ServerId(""))
     one = subscriber.Subscriber(me, taking, 1)
     (first,) = one.follow((events.Parent(names.ServerName("s1"), "socket", 0),), 0.0)
@@ -122,7 +124,9 @@ def test_a_dial_that_gets_no_response_is_followed_by_another() -> None:
 
 def test_a_parent_that_closes_without_a_greeting_is_reported_as_refusing() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-    taking = intake.Intake(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
+    taking = object_verifier.Verifier(
+        mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None
+    )
     me = subscriber.Me(CLUSTER, messages.ChildKind.SHELL, "", names.ServerId("s1"))
     one = subscriber.Subscriber(me, taking, 1)
     (first,) = one.follow((events.Parent(names.ServerName("c1"), "10.0.0.1", 7401),), 0.0)

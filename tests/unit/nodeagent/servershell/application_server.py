@@ -95,11 +95,11 @@ class Server:
         self._take(tuple(one.raw for one in signed), body)
         if staged:
             chunk = self._chunk(staged[1])
-            self._perform(self.shell.imported(self.shell.intake.piece(names.LinkId(0), chunk), self.now))
+            self._perform(self.shell.imported(self.shell.verifier.piece(names.LinkId(0), chunk), self.now))
         self.wait()
 
     def _take(self, raws, body):
-        outputs = self.shell.intake.offered(names.LinkId(0), messages.Offer(raws, self._chunk(body)))
+        outputs = self.shell.verifier.offered(names.LinkId(0), messages.Offer(raws, self._chunk(body)))
         self._perform(self.shell.imported(outputs, self.now))
 
     def _chunk(self, body):

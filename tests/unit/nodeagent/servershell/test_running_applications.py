@@ -211,4 +211,4 @@ def test_the_server_holds_only_the_documents_that_it_may_need(server):
     for revision in range(3, 8):
         server.receive(revision, document(shop="2", signs=str(revision)), owed(2, "shop"))
     expected = (document(), document(shop="2", signs="6"), document(shop="2", signs="7"))
-    assert set(server.shell.intake.bodies.digests) == set(map(model.digest, expected))
+    assert set(server.shell.verifier.bodies.digests) == set(map(model.digest, expected))

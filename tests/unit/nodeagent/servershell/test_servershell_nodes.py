@@ -54,8 +54,8 @@ def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, sp
     shell = made.shell()
     shell.handle(shell_events.NodeStarted(cluster.NODE, PROCESS), 1.0)
     cluster.come(shell, LINK, "process 100", made.hello(cluster.KINDS.NODE, cluster.NODE, speaks=speaks), 1.0)
-    shell.intake.bodies.add(model.digest(body), body)
-    shell.intake.content = shell.content.take_all((record, target))
+    shell.verifier.bodies.add(model.digest(body), body)
+    shell.verifier.content = shell.content.take_all((record, target))
     outputs = (*shell._changed(2.0), *shell.handle(events.Tick(), 2.0))
     verdict = shell._verdict()
     assert bool(cluster.sent_frames(outputs, messages.Offer)) is is_offered
@@ -159,8 +159,8 @@ def test_nodes_go_on_while_the_document_that_wants_them_is_lost(made: cluster.Cl
     outputs = [*shell.handle(shell_events.Begin(), 0.0), *ticking(shell, 0.0, 30.0)]
     assert signals(outputs) == []
     assert (shell.status(30.0).state, "is damaged" in shell.status(30.0).detail) == ("placed", True)
-    shell.intake.bodies.add(made.digest, made.body)
-    shell.intake.content = made.own("n1")
+    shell.verifier.bodies.add(made.digest, made.body)
+    shell.verifier.content = made.own("n1")
     outputs = [*shell._changed(31.0), *ticking(shell, 31.0, 40.0)]
     assert signals(outputs) == []
     assert shell.nodes[cluster.NODE].planned is not None

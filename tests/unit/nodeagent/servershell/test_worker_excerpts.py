@@ -36,9 +36,9 @@ class Pair:
         )
         body = model.canonical(msgspec.structs.replace(document, roles={**document.roles, role: changed}))
         self.revision, self.received = self.revision + 1, []
-        self.shell.intake.bodies.add(model.digest(body), body)
+        self.shell.verifier.bodies.add(model.digest(body), body)
         signed = self.made.pair(self.revision, model.digest(body), len(body))
-        self.shell.intake.content = self.shell.content.take_all(signed)
+        self.shell.verifier.content = self.shell.content.take_all(signed)
         self._from_shell((*self.shell._changed(1.0), *self.shell.handle(events.Tick(), 1.0)))
         assert self.configured[-1].view.digest == model.digest(body)
         assert self.notes == []

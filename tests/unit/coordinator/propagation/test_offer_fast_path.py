@@ -7,7 +7,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.child import intake
+from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
@@ -35,13 +35,15 @@ FAULTS = {
 }
 
 
-class General(intake.Intake):
+class General(object_verifier.Verifier):
     def _is_idle(self):
         return False
 
 
 def check(body):
-    return intake.Refusal("invalid", "the document is invalid") if body.endswith(b"invalid") else None
+    return (
+        object_verifier.Refusal("invalid", "the document is invalid") if body.endswith(b"invalid") else None
+    )
 
 
 def offer(rng, revision, bodies, base):
@@ -67,7 +69,7 @@ def test_the_shortcut_and_the_general_path_agree():
         floor = rng.choice((names.NO_VERSION, names.Version(1, 3)))
         both = [
             kind(mirror.Content(TRUST), encoding.BodyCache(), CLUSTER, check, floor=floor)
-            for kind in (intake.Intake, General)
+            for kind in (object_verifier.Verifier, General)
         ]
         for machine in both:
             machine.hold()

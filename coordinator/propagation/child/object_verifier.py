@@ -49,7 +49,7 @@ class Refused(msgspec.Struct, frozen=True):
 
 class Changed(msgspec.Struct, frozen=True):
     """Tells the caller that newer signed objects or documents have been stored durably. The objects are now in
-    `Intake.content`, and the documents are in the document cache.
+    `Verifier.content`, and the documents are in the document cache.
     """
 
 
@@ -73,7 +73,7 @@ def _always() -> bool:
     return True
 
 
-class Intake:
+class Verifier:
     """The state machine with which a process verifies, stores and accepts the signed objects and documents that it
     receives.
     """
