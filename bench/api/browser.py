@@ -91,7 +91,7 @@ async def _chromium() -> AsyncIterator[Any]:
 
 
 async def _measure(servers: int, sites: int, changes: int, runs: int) -> dict[str, float]:
-    async with stand.standing_mic(stand.document(sites, servers)) as system, stand.serving(system) as client:
+    async with stand.running_mic(stand.document(sites, servers)) as system, stand.serving(system) as client:
         system.everyone(linked=True)
         async with client() as session, _chromium() as browser:
             async with session.post("/session/link") as response:

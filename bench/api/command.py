@@ -106,9 +106,9 @@ def _measures(row: Row, foreign: float) -> list[measures.Measure]:
 
 async def _measure_api(servers: int, sites: int, sizes: tuple[int, int, int]) -> list[Row]:
     document, viewers, runs = sizes
-    async with stand.standing_mic(stand.document(sites, servers)) as large:
+    async with stand.running_mic(stand.document(sites, servers)) as large:
         rows = [*await _status(large, servers, runs), await _events(large, viewers, runs)]
-    async with stand.standing_mic(stand.document(min(sites, document), document)) as changed:
+    async with stand.running_mic(stand.document(min(sites, document), document)) as changed:
         return [*await _documents(changed, (document, min(sites, document)), max(1, runs // 4)), *rows]
 
 

@@ -60,7 +60,7 @@ async def _measure(servers: int) -> tuple[float, float]:
     template = model.Template(type=references.JOB, params={"command": ["df"]})
     roles = [name for name, role in document.roles.items() if role.like]
     samples = []
-    async with stand.standing_mic(
+    async with stand.running_mic(
         msgspec.structs.replace(document, templates={"service": template})
     ) as system:
         system.everyone(linked=True)

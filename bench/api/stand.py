@@ -167,7 +167,7 @@ def _discard(outputs: Iterable[object]) -> None:
 
 
 @contextlib.asynccontextmanager
-async def standing_mic(active: model.Document) -> AsyncIterator[Stand]:
+async def running_mic(active: model.Document) -> AsyncIterator[Stand]:
     """Start a coordinator that has this document as its active revision."""
     issuer = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)

@@ -112,7 +112,7 @@ class RaftMachine:
         self._give(messages.Tick())
         for other in self._members[1 : len(self._members) // 2 + 1]:
             self._hear(other, messages.Voted(self.core.term + 1, granted=True, pre=True))
-        assert self.core.standing is core.Standing.CANDIDATE
+        assert self.core.raft_state is core.RaftState.CANDIDATE
 
     def voted(self, voter: str) -> None:
         self._hear(voter, messages.Voted(self.core.term, granted=True))

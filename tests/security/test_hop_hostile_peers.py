@@ -131,7 +131,7 @@ async def read_frame(reader: asyncio.StreamReader) -> messages.AnyFrame:
 
 
 @contextlib.asynccontextmanager
-async def standing(made: cluster.Cluster, kind: str) -> AsyncIterator[Stage]:
+async def listening_stage(made: cluster.Cluster, kind: str) -> AsyncIterator[Stage]:
     makers: dict[str, Callable[[], cluster.Machine]] = {"mic": made.mic, "ic": made.ic, "shell": made.shell}
     machine = makers[kind]()
     stage = Stage(made, machine, "c1" if kind == "mic" else "n1")
@@ -468,7 +468,7 @@ def test_hostile_peers_are_disconnected_and_a_good_client_keeps_working(
     async def main() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(str(context)))
         files = open_files()
-        async with standing(made, kind) as stage, undisturbed(stage):
+        async with listening_stage(made, kind) as stage, undisturbed(stage):
             tasks_before = len(asyncio.all_tasks())
             async with asyncio.TaskGroup() as group:
                 for number, (name, attack) in enumerate(ATTACKS.items()):
@@ -490,7 +490,7 @@ def served(stage: Stage) -> int:
 def test_two_thousand_connections_do_not_disturb_a_good_client(made: cluster.Cluster) -> None:
     async def main() -> None:
         files = open_files()
-        async with standing(made, "ic") as stage, undisturbed(stage):
+        async with listening_stage(made, "ic") as stage, undisturbed(stage):
             flood = [await stage.raw() for _ in range(FLOOD_SIZE)]
             async with soon(CLOSED_S + limits.HELLO_S):
                 await asyncio.gather(*(reader.read() for reader, _ in flood), return_exceptions=True)

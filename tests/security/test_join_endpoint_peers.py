@@ -122,7 +122,7 @@ def ends(connected: socket.socket) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def standing(**changes: Any) -> AsyncIterator[Stage]:
+async def listening_stage(**changes: Any) -> AsyncIterator[Stage]:
     stage = Stage()
     stage.answer = changes.get("answer", stage.answer)
     own = credentials.Credentials(stage.identity, clock.SystemClock())
@@ -141,7 +141,7 @@ def played(act: Callable[[Stage], object], **changes: Any) -> Stage:
     """Run `act` in a thread, because the unauthenticated clients here use blocking calls."""
 
     async def main() -> Stage:
-        async with standing(**changes) as stage:
+        async with listening_stage(**changes) as stage:
             await anyio.to_thread.run_sync(act, stage)
             return stage
 
@@ -226,7 +226,7 @@ def test_any_other_message_closes_the_connection_and_is_not_forwarded(
         async def one(stage: Stage, name: str) -> None:
             closed[name] = await anyio.to_thread.run_sync(speak, stage, name)
 
-        async with standing() as stage:
+        async with listening_stage() as stage:
             async with anyio.create_task_group() as tasks:
                 for name in SPEECHES:
                     tasks.start_soon(one, stage, name)
@@ -255,7 +255,7 @@ def test_a_source_that_comes_too_often_is_turned_away_and_others_are_not() -> No
 
 def test_no_more_than_so_many_are_inside_at_once_however_many_sources_they_have() -> None:
     async def main() -> None:
-        async with standing(clock=Slow()) as stage:
+        async with listening_stage(clock=Slow()) as stage:
             stage.wait = anyio.Event()
             codes: list[str] = []
 
@@ -305,7 +305,7 @@ def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None
                 received.append(problem.message)
 
         async with anyio.create_task_group() as tasks:
-            async with standing() as stage:
+            async with listening_stage() as stage:
                 stage.wait = anyio.Event()
                 tasks.start_soon(anyio.to_thread.run_sync, come, stage)
                 with anyio.fail_after(CLOSED_S):

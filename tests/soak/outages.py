@@ -120,7 +120,7 @@ def flapping(system: outage_system.System, rng: random.Random) -> None:
     system.network.plug(name)
 
 
-def standing_still(system: outage_system.System, _rng: random.Random) -> None:
+def frozen_agent(system: outage_system.System, _rng: random.Random) -> None:
     """A ServerShell does nothing during an apply, and its programs go on with the revision before."""
     shell = system.world.shells["n2"]
     conditions.stopped([shell.pid])
@@ -140,7 +140,7 @@ FAULTS: tuple[tuple[str, Faults], ...] = (
     ("majority cut off", majority_cut_off),
     ("flapping MICs", flapping),
 )
-CONTROL: tuple[tuple[str, Faults], ...] = (("standing still", standing_still),)
+CONTROL: tuple[tuple[str, Faults], ...] = (("standing still", frozen_agent),)
 
 
 def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Round:

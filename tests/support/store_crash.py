@@ -96,7 +96,7 @@ class Place:
 
     # --- checks -----------------------------------------------------------------------------------------------------
 
-    def standing(self, name: str) -> str:
+    def server_state(self, name: str) -> str:
         """The state of one server: `old`, `ended`, `between` or `new`; asserts that it is one of them."""
         layout = self.env(name).layout
         following = member_setup.next_to(layout.store)
@@ -172,7 +172,7 @@ def _acted(place: Place, what: str, stop_at: int) -> int:
 
 
 def _looked(place: Place, name: str) -> int:
-    place.standing(name)
+    place.server_state(name)
     return 0
 
 

@@ -37,4 +37,4 @@ def refused(made: transition.Plan, found: steps.MigrationPlan) -> transition.Pla
     """Update the rule violations in the plan `made` for a change that runs as a migration. Violations that the
     migration resolves are dropped. `found` is the planned migration.
     """
-    return msgspec.structs.replace(made, refusals=steps.standing(found, made.refusals))
+    return msgspec.structs.replace(made, refusals=steps.permanent_obstacles(found, made.refusals))

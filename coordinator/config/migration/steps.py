@@ -145,7 +145,9 @@ def _reduced(
     return left_out, msgspec.structs.replace(observed, live=live, abandoned=abandoned, skipped=skipped)
 
 
-def standing(way: MigrationPlan, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
+def permanent_obstacles(
+    way: MigrationPlan, refusals: tuple[transition.Refusal, ...]
+) -> tuple[transition.Refusal, ...]:
     """Return the reasons why a change is impossible even as a migration.
 
     `refusals` are the rules that the change would violate if it were made in a single step, and `way` is the

@@ -477,7 +477,7 @@ async def _revert_in_steps(
         raise request.RuledOutError(refusals, "apply the earlier document, which needs a migration")
     migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
     if migration_plan.refusals or not migration_plan.steps:
-        raise request.RuledOutError(steps.standing(migration_plan, refusals) or refusals)
+        raise request.RuledOutError(steps.permanent_obstacles(migration_plan, refusals) or refusals)
     txn.announce(record, State.ABORTED, reason)
     record = rollout_record.aborted(record, reason)
     txn.summarise(record)

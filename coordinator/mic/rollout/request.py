@@ -154,7 +154,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         """
         migration_plan, refusals = self.way, self.plan.refusals
         return (
-            steps.standing(migration_plan, refusals)
+            steps.permanent_obstacles(migration_plan, refusals)
             if migration_plan and migration_plan.refusals
             else refusals
         )

@@ -106,7 +106,7 @@ class MicRole:
         self._relays: frozenset[names.ServerId] = frozenset()
         """The servers whose site relays were connected when this instance was last the leader."""
         self._reopened = anyio.Event()
-        self._standing = anyio.Lock()
+        self._campaign_lock = anyio.Lock()
         self._over = False
 
     # --- the host -------------------------------------------------------------------------------------------------
@@ -189,7 +189,7 @@ class MicRole:
         """
         self._over = True
         async with (
-            self._standing
+            self._campaign_lock
         ):  # a MIC that is becoming active finishes that first, and none becomes active after it
             running, self._running = self._running, None
         if running is not None and running.mic.fallen is None and not running.driver.failed.done():
@@ -537,7 +537,7 @@ class MicRole:
                 else:
                     await takeover.until_change(self._store, POLL_INTERVAL_S)
                 stop_error = None
-                async with self._standing:
+                async with self._campaign_lock:
                     if not self._over:
                         await self._stand()
                 continue

@@ -31,7 +31,7 @@ TERMS_APART: Final = 1000
 FULL_WAITS: Final = 2.0
 
 
-class Standing(enum.Enum):
+class RaftState(enum.Enum):
     FOLLOWER = "follower"
     ASKING = "asking"  # pre-candidate: requests pre-votes without incrementing the term
     CANDIDATE = "candidate"
@@ -59,7 +59,7 @@ class Core:
         self.log = held
         self.term, self._vote = office
         self._jitter = jitter
-        self.standing = Standing.FOLLOWER
+        self.raft_state = RaftState.FOLLOWER
         self.leader: str | None = None
         self.commit = held.prev.index
         self.known = held.prev.index
@@ -145,13 +145,13 @@ class Core:
         outputs = self._set_leader(None)
         if not self._others:
             return outputs + self._campaign(now)
-        self.standing = Standing.ASKING
+        self.raft_state = RaftState.ASKING
         self._wait_for_election(now)
         ask = messages.Vote(self.term + 1, self.log.last, pre=True)
         return outputs + [messages.Send(other, ask) for other in self._others]
 
     def _campaign(self, now: float, *, bidden: bool = False) -> list[messages.Output]:
-        self.standing = Standing.CANDIDATE
+        self.raft_state = RaftState.CANDIDATE
         # The term grows by a random step. Two groups that started from copies of the same disks must not use the same
         # term number, or their different logs would appear to match.
         self.term, self._vote = self.term + 1 + int(self._jitter() * 1e6) % TERMS_APART, self.member
@@ -172,7 +172,7 @@ class Core:
         return [*outputs, *self._set_leader(None), *self._campaign(now, bidden=True)]
 
     def _win(self, now: float) -> list[messages.Output]:
-        self.standing, self.leader = Standing.LEADER, self.member
+        self.raft_state, self.leader = RaftState.LEADER, self.member
         self.lead = leadership.Leading(self._others, self.log, self.term, now)
         self.lead.greeted = self.greeted
         for member, conflict in self.apart.items():
@@ -215,9 +215,9 @@ class Core:
     def _voted(self, sender: str, answer: messages.Voted, now: float) -> list[messages.Output]:
         if not answer.granted and answer.term > self.term:
             return self._follow(answer.term, None, now)
-        is_expected = (self.standing is Standing.ASKING and answer.pre and answer.term == self.term + 1) or (
-            self.standing is Standing.CANDIDATE and not answer.pre and answer.term == self.term
-        )
+        is_expected = (
+            self.raft_state is RaftState.ASKING and answer.pre and answer.term == self.term + 1
+        ) or (self.raft_state is RaftState.CANDIDATE and not answer.pre and answer.term == self.term)
         if not (is_expected and answer.granted):
             return []
         self._granted[sender] = True
@@ -232,7 +232,7 @@ class Core:
             self.term, self._vote = term, None
             outputs.append(messages.Persist(self.term, self._vote))
         self.lead = None
-        self.standing = Standing.FOLLOWER
+        self.raft_state = RaftState.FOLLOWER
         self._wait_for_election(now)
         return outputs + self._set_leader(leader)
 
@@ -256,7 +256,7 @@ class Core:
             return None
         assert not (term == self.term and self.lead), "a term must not have two leaders"
         self._last_leader_contact = now
-        if term == self.term and self.leader == sender and self.standing is Standing.FOLLOWER:
+        if term == self.term and self.leader == sender and self.raft_state is RaftState.FOLLOWER:
             self._wait_for_election(now)
             return []
         return self._follow(term, sender, now)

@@ -120,7 +120,7 @@ def test_a_new_server_with_the_address_of_a_removed_one_gets_a_migration_plan() 
     before, goal = system(), system(renamed("10.2.0.12"))
     found = offline.plan_migration(before, goal, CATALOGUE, world.TODAY)
     made = transition.plan((transition.Live(None, before),), goal, CATALOGUE)
-    (refusal,) = steps.standing(found, made.refusals)
+    (refusal,) = steps.permanent_obstacles(found, made.refusals)
     assert refusal.steps == ("give n8 an address that no server has, and apply", "then apply this document")
     between = system(renamed("10.2.0.88"))
     for old, new in ((before, between), (between, goal)):

@@ -113,9 +113,9 @@ def test_a_program_does_not_begin_anew_in_steps_where_its_server_is_lost_with_th
     (refusal,) = steps.plan_migration(old, goal, lost).refusals
     assert refusal.rule == "D4"
     assert refusal.steps[1].startswith("or override D4 and D10")
-    standing_by = steps.plan_migration(old, goal, seen(old)).steps[0].document
+    with_standby = steps.plan_migration(old, goal, seen(old)).steps[0].document
     assert not steps.plan_migration(
-        standing_by, goal, msgspec.structs.replace(lost, live=seen(standing_by).live)
+        with_standby, goal, msgspec.structs.replace(lost, live=seen(with_standby).live)
     ).refusals
 
 

@@ -81,7 +81,7 @@ def test_a_member_that_lost_entries_is_notified_and_cannot_vote_until_it_has_cau
     ask = messages.Vote(5, log.Position(2, 2))
     assert not any(one.granted for _to, one in sent(got(returned, THREE, ask, 99.0)))
     returned.handle(messages.Tick(), 199.0)
-    assert returned.standing is core.Standing.FOLLOWER
+    assert returned.raft_state is core.RaftState.FOLLOWER
     returned.handle(messages.CaughtUp(), 199.0)
     assert any(
         one.granted for _to, one in sent(got(returned, THREE, msgspec.structs.replace(ask, term=6), 299.0))
