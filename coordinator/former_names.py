@@ -181,6 +181,7 @@ BY_MODULE: dict[str, str] = {
     ),
     "nodeagent.roles.programs.data_watch": "DataWatch.setback_s=regression_s",
     "nodeagent.roles.programs.file_check": "judge=validate_files",
+    "nodeagent.roles.programs.mode_tracker": "Duty=ModeTracker",
     "nodeagent.roles.programs.program_files": "Files.trial=scratch_directory",
     "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES",
     "nodeagent.roles.programs.secret_files": "SecretFiles.trial=scratch_directory",

@@ -382,6 +382,7 @@ MODULES = {
     "nodeagent.roles.program": "nodeagent.roles.programs.program",
     "nodeagent.roles.program_files": "nodeagent.roles.programs.program_files",
     "nodeagent.roles.programs.accounts": "nodeagent.supervision.accounts",
+    "nodeagent.roles.programs.duty": "nodeagent.roles.programs.mode_tracker",
     "nodeagent.roles.programs.judging": "nodeagent.roles.programs.file_check",
     "nodeagent.roles.run_record": "nodeagent.roles.programs.run_record",
     "nodeagent.roles.server_order": "nodeagent.roles.programs.server_order",

@@ -23,9 +23,9 @@ from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import (
     activity,
     captured,
-    duty,
     file_check,
     finished,
+    mode_tracker,
     own_address,
     probes,
     process_tree,
@@ -100,7 +100,7 @@ class ProcessRole:
         context.background(self._supervisor.run)
         context.background(self._watch_drift)
         if params.standby is not None:
-            instance = self._create_activity(duty.STOPPED)
+            instance = self._create_activity(mode_tracker.STOPPED)
             await instance.inspect()
             context.background(instance.run)
             if not instance.first():
@@ -141,7 +141,7 @@ class ProcessRole:
             return role.Refused(refusal.code, refusal.detail)
         self._program, self._drifted = wanted, ()
         if new.standby is not None and self._activity is None:
-            instance = self._create_activity(duty.ACTIVE)
+            instance = self._create_activity(mode_tracker.ACTIVE)
             current.context.background(instance.run)
             if self._watch.machine.process is not None:
                 instance.spawned(self._watch.machine.process)
@@ -231,7 +231,7 @@ class ProcessRole:
 
     # --- active or standby -----------------------------------------------------------------------------------------
 
-    def _create_activity(self, present: duty.Part) -> activity.Activity:
+    def _create_activity(self, present: mode_tracker.Part) -> activity.Activity:
         context = self._program.context
         control = activity.ProgramControl(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed,
@@ -248,7 +248,7 @@ class ProcessRole:
         """
         return (
             self._activity is not None
-            and self._activity.present != duty.ACTIVE
+            and self._activity.present != mode_tracker.ACTIVE
             and old.standby != new.standby
         )
 
@@ -452,7 +452,7 @@ class ProcessRole:
                 if self._wanted is machine.Wanted.STOPPED:
                     self._tree.begin_stop(process)
                     return
-                standby = self._activity is not None and self._activity.present != duty.ACTIVE
+                standby = self._activity is not None and self._activity.present != mode_tracker.ACTIVE
                 self._watch.handle(readiness.Spawned(process, standby))
             case machine.ReportDown(wanted=False, detail=detail, retry_in_s=retry_in_s):
                 self._record.end(exits.CRASH, None, detail)  # only has an effect if it could not be started

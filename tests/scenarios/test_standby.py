@@ -48,7 +48,7 @@ def retold(written: str) -> str:
             lines.append(line.rstrip())
             continue
         happen(world, event)
-        states = ", ".join(f"{one.server.name} {one.duty.present.mode}" for one in world.programs())
+        states = ", ".join(f"{one.server.name} {one.modes.present.mode}" for one in world.programs())
         (mic,) = world.mic.participants.values()
         waits = (
             explanations.waits(mic.record, mic.view(world.now), succession.NO_INTENT) if world.mic_up else ""

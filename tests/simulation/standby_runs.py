@@ -7,7 +7,7 @@ import sys
 import time
 
 from coordinator.propagation.failover import copies, holders, succession
-from nodeagent.roles.programs import duty
+from nodeagent.roles.programs import mode_tracker
 from tests.simulation import standby_world
 from tests.simulation.standby_world import MIC, ViolationError
 
@@ -145,7 +145,7 @@ def _lose_disk(world, rng, lose):
     server = _server(world, rng)
     if not _has_other_copy(world, server):
         return
-    world.floor = min(one.data for one in world.programs() if one.duty.present != duty.STOPPED)
+    world.floor = min(one.data for one in world.programs() if one.modes.present != mode_tracker.STOPPED)
     world.is_excused, everyone = True, rng.random() < 0.5
     for name in world.servers if everyone else [server.name]:
         world.power(name, on=False)

@@ -27,7 +27,7 @@ from coordinator.propagation.failover import (
     voting,
 )
 from coordinator.propagation.protocol import activity
-from nodeagent.roles.programs import duty
+from nodeagent.roles.programs import mode_tracker
 from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode
 from tests.support import builders
@@ -108,67 +108,67 @@ class Program:
         self.restart_host()
 
     def restart_host(self):
-        self.duty = duty.Duty(duty.STOPPED, self.server.boot_id, self.marker)
+        self.modes = mode_tracker.ModeTracker(mode_tracker.STOPPED, self.server.boot_id, self.marker)
         self.stops_at, self.synced_at, self.connected_at = None, None, -math.inf
         self.stop_problem = "" if self.marker is None else active_state.INTERRUPTED
         self.marking, self.must_stop = copies.Marking(), False
 
     @property
     def is_active(self):
-        return self.duty.present == duty.ACTIVE
+        return self.modes.present == mode_tracker.ACTIVE
 
     def host(self, world):
         """Run one periodic check of the role host."""
         placed = self.server.roles.get(self.instance.role)
-        self.duty.take(self.grant)
-        wanted = duty.STOPPED
-        self.must_stop = self.must_stop and self.duty.present != duty.STOPPED
+        self.modes.take(self.grant)
+        wanted = mode_tracker.STOPPED
+        self.must_stop = self.must_stop and self.modes.present != mode_tracker.STOPPED
         if placed is not None and not self.must_stop and not self.server.is_leaving:
             stop_s = leases.seconds(placed.params["stop"]["timeout"], STOP_S)
-            wanted = self.duty.wanted(world.now, stop_s, has_rivals=bool(placed.lease))
+            wanted = self.modes.wanted(world.now, stop_s, has_rivals=bool(placed.lease))
         required = None if self.grant is None else self.grant.marker
         if (
-            wanted == duty.ACTIVE
+            wanted == mode_tracker.ACTIVE
             and not self.is_active
             and required
             and not self.data_marker.continues(required)
         ):
-            wanted = duty.STOPPED
-        if self.is_active and (wanted != duty.ACTIVE or self.stops_at is not None):
+            wanted = mode_tracker.STOPPED
+        if self.is_active and (wanted != mode_tracker.ACTIVE or self.stops_at is not None):
             self._stop(world)
         elif self.is_active and self.is_damaged:
             self.crash(loses_data=False)
-        elif wanted != self.duty.present:
-            self.duty.enter(wanted)
+        elif wanted != self.modes.present:
+            self.modes.enter(wanted)
             self.synced_at, self.connected_at, self.stop_problem = None, -math.inf, ""
             self.was_active, self.marker = (
-                wanted == duty.ACTIVE or (self.was_active and wanted == duty.STOPPED),
+                wanted == mode_tracker.ACTIVE or (self.was_active and wanted == mode_tracker.STOPPED),
                 None,
             )
-            if wanted != duty.STOPPED:
+            if wanted != mode_tracker.STOPPED:
                 self.has_run, self.planned = True, self.planned if self.is_damaged else None
-            if wanted == duty.ACTIVE:
+            if wanted == mode_tracker.ACTIVE:
                 self.marker = 0 if self.grant is None else self.grant.fence
                 if not self.is_damaged:
                     world.activated(self)
 
     def _stop(self, world):
-        followers = [one for one in world.programs() if one.duty.present.active == self.server.address]
+        followers = [one for one in world.programs() if one.modes.present.active == self.server.address]
         if self.stops_at is None:
             is_slow = any(
                 one.calls_itself_synced(world) and not world.replicates(self, one) for one in followers
             )
-            patience_s = STOP_S + duty.HANDOVER_GRACE_S if self.duty.in_handover else STOP_S
+            patience_s = STOP_S + mode_tracker.HANDOVER_GRACE_S if self.modes.in_handover else STOP_S
             self.stops_at = world.now + min(SLOW_STOP_S if is_slow else 1.0, patience_s)
             # Some programs exit promptly whether or not their standby has everything. Only `position` reveals that.
             self.stops_at = world.now + 1.0 if world.position else self.stops_at
             self.stop_problem = "too slow" if self.stops_at > world.now + STOP_S else ""
             self._flush(world, followers)
-        if world.now >= min(self.stops_at, self.duty.lease_s - duty.MARGIN_S):
+        if world.now >= min(self.stops_at, self.modes.lease_s - mode_tracker.MARGIN_S):
             self.stops_at, self.marker = None, None
             if self.must_stop or self.server.is_leaving or self.instance.role not in self.server.roles:
                 self.planned = (self.stop_problem, self.data.bit_length() if world.position else None)
-            self.duty.enter(duty.STOPPED)
+            self.modes.enter(mode_tracker.STOPPED)
 
     def _flush(self, world, followers):
         for one in followers:
@@ -182,12 +182,12 @@ class Program:
 
     def crash(self, *, loses_data):
         self.data = 0 if loses_data else self.data
-        if self.stops_at is not None or self.duty.crash():
+        if self.stops_at is not None or self.modes.crash():
             self.stops_at, self.stop_problem = None, "it crashed"
-            self.duty.enter(duty.STOPPED)
+            self.modes.enter(mode_tracker.STOPPED)
 
     def report(self, world):
-        present = self.duty.present
+        present = self.modes.present
         problem, position = self.planned or (
             self.stop_problem,
             self.data.bit_length() if world.position else None,
@@ -197,7 +197,7 @@ class Program:
             activity.UNKNOWN if self.stops_at is not None else present.mode.value,
             -1.0 if self.synced_at is None else world.now - self.synced_at,
             "",
-            self.duty.has_crashed and present == duty.STOPPED,
+            self.modes.has_crashed and present == mode_tracker.STOPPED,
             problem,
             position,
             self.was_active,
@@ -209,7 +209,7 @@ class Program:
         placed, server = self.server.roles.get(self.instance.role), self.server
         reported = replace(
             self.report(world), marker=self.data_marker, has_run=self.has_run, planned=self.planned is not None,
-            starting=self.is_active and self.is_damaged, failing=self.duty.keeps_crashing and self.is_damaged,
+            starting=self.is_active and self.is_damaged, failing=self.modes.keeps_crashing and self.is_damaged,
         )  # fmt: skip
         if server.drops_markers:
             return self.report(world)
@@ -528,7 +528,7 @@ class World:
             self._check_availability()
 
     def _has_left(self, server):
-        if any(one.duty.present != duty.STOPPED for one in server.programs.values()):
+        if any(one.modes.present != mode_tracker.STOPPED for one in server.programs.values()):
             return False
         may_exit = all(site.may_exit(one, self.now) for one in server.participants.values())
         return may_exit or self.now >= server.is_leaving + STOP_S + 14.0
@@ -545,13 +545,13 @@ class World:
         for program in self.programs():
             if program.server.acts:
                 program.host(self)
-            elif program.is_active and self.kernel_enforces and self.now >= program.duty.lease_s:
+            elif program.is_active and self.kernel_enforces and self.now >= program.modes.lease_s:
                 program.restart_host()
 
     def _serve(self):
         programs, active = self.programs(), self.active()
         for program in programs:
-            if program.duty.present.mode is Mode.STANDBY:
+            if program.modes.present.mode is Mode.STANDBY:
                 self._replicate(program, programs)
         if active is not None and active.stops_at is None:
             active.data |= 1 << self.writes
@@ -562,9 +562,9 @@ class World:
                 self.synced_for_certain = set()
 
     def _replicate(self, program, programs):
-        sources = (one for one in programs if one.server.address == program.duty.present.active)
+        sources = (one for one in programs if one.server.address == program.modes.present.active)
         source = next((one for one in sources if one.is_active and not one.is_damaged), None)
-        followed = next(one for one in self.servers.values() if one.address == program.duty.present.active)
+        followed = next(one for one in self.servers.values() if one.address == program.modes.present.active)
         pair = frozenset((followed.name, program.server.name))
         if source is not None and self.replicates(source, program):
             program.data, program.connected_at = source.data, self.now

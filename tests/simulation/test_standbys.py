@@ -18,7 +18,7 @@ from coordinator.propagation.failover import (
     succession,
     voting,
 )
-from nodeagent.roles.programs import duty
+from nodeagent.roles.programs import mode_tracker
 from tests.simulation import standby_runs, standby_world
 from tests.support import builders, world_seeds
 
@@ -62,7 +62,7 @@ def only_the_role_host_enforces_the_lease(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def crashed_program_restarts_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(duty.Duty, "crash", lambda _self: False)
+    monkeypatch.setattr(mode_tracker.ModeTracker, "crash", lambda _self: False)
 
 
 def restart_forgets_who_was_synced(monkeypatch: pytest.MonkeyPatch) -> None:

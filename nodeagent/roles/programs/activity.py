@@ -1,6 +1,6 @@
 """Runs a program as the active instance or as a standby, as the server agent instructs.
 
-The agent's instruction is a file called the *grant*. The module `duty` decides what a grant requires, and this
+The agent's instruction is a file called the *grant*. The module `mode_tracker` decides what a grant requires, and this
 module carries out the decision.
 
 Invariants:
@@ -27,8 +27,8 @@ from coordinator.config import standby
 from coordinator.host import compatibility, logs, procfs, safe_files, ticks
 from coordinator.support import redaction, units
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import captured, data_watch, duty, program, watching
-from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
+from nodeagent.roles.programs import captured, data_watch, mode_tracker, program, watching
+from nodeagent.roles.programs.mode_tracker import ACTIVE, STOPPED, Part
 from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine, renewals
 from nodeagent.supervision.active_state import Mode
 
@@ -83,13 +83,13 @@ class Activity:
         self._directory = pathlib.Path(hands.now().context.state_directory)
         self._node = pathlib.Path(hands.now().context.node_directory)
         interrupted = None if present == ACTIVE else self._read_interrupted_fence()
-        self._duty = duty.Duty(present, procfs.boot_id(), interrupted)
+        self._tracker = mode_tracker.ModeTracker(present, procfs.boot_id(), interrupted)
         self._timer = timer or lease_timer.LeaseTimer()
         self._may_be_active = present == ACTIVE
         self._group = 0
         """The process group of the running program."""
         self._marked: int | None = None
-        self._replication = duty.Replication(active_state.now_s())
+        self._replication = mode_tracker.Replication(active_state.now_s())
         self._spawned_s = self._ready_s = 0.0
         """When the running program was started, and when it first became ready."""
         self._is_interrupted = interrupted is not None
@@ -109,7 +109,7 @@ class Activity:
         """
         self._detail = ""
         self._stop_problem = "" if interrupted is None else active_state.INTERRUPTED
-        self._position = duty.UNKNOWN_POSITION
+        self._position = mode_tracker.UNKNOWN_POSITION
         self._failed = 0
         self._reported: role.Report | None = None
         self._channel = renewals.Channel(pathlib.Path(context.server_directory), self._node)
@@ -119,7 +119,7 @@ class Activity:
 
     @property
     def present(self) -> Part:
-        return self._duty.present
+        return self._tracker.present
 
     @property
     def synced(self) -> bool:
@@ -171,13 +171,13 @@ class Activity:
         return role.Report(role.Health.HEALTHY, "standby", f"{follows}, not synced")
 
     def _excuse(self) -> str:
-        return "" if self._duty.grant is None else self._duty.grant.excuse
+        return "" if self._tracker.grant is None else self._tracker.grant.excuse
 
     def _lacks_data(self) -> bool:
         """Return whether the instance has been chosen as the active one, but no longer has the data for which it was
         chosen.
         """
-        grant = self._duty.grant
+        grant = self._tracker.grant
         if grant is None or grant.marker is None:
             return False
         return not self._data().marker().continues(grant.marker)
@@ -188,7 +188,7 @@ class Activity:
 
     def _is_doubted(self) -> bool:
         """Return whether the data of the chosen instance has regressed, and has not been found current since."""
-        grant = self._duty.grant
+        grant = self._tracker.grant
         if not self._regression_s or grant is None or grant.marker is None:
             return False
         return math.isinf(self._regression_s) or grant.cleared is False
@@ -274,8 +274,8 @@ class Activity:
         its probe had failed.
         """
         self._wake.set()
-        self._group, self._ready_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
-        self._replication = duty.Replication(active_state.now_s())
+        self._group, self._ready_s, self._position = 0, 0.0, mode_tracker.UNKNOWN_POSITION
+        self._replication = mode_tracker.Replication(active_state.now_s())
         self._is_ending, self._is_hanging = requested and not is_hung, False
         if self.present != ACTIVE:
             return False
@@ -285,9 +285,9 @@ class Activity:
         is_clean = requested and (status in {0, -number, 128 + number} or bool(is_tolerated))
         self._stop_problem = "" if is_clean else f"the program {machine.describe(status)}"
         self._is_interrupted = not is_clean and (is_hung or not requested)
-        if not self._is_interrupted and not self._duty.keeps_crashing:
+        if not self._is_interrupted and not self._tracker.keeps_crashing:
             self._forget_planned_stop()  # this stop is the more recent one
-        return self._is_interrupted and self._duty.crash()
+        return self._is_interrupted and self._tracker.crash()
 
     def end(self) -> None:
         """Stop reacting to the server agent's instructions (grants). The kernel still kills the program when its
@@ -310,9 +310,9 @@ class Activity:
         self._mark_stopped()
         if was_active and self._planned is None and not self._regression_s:
             words = self._control.now().params.position
-            self._record_planned_stop(None if words is None else duty.UNKNOWN_POSITION)
+            self._record_planned_stop(None if words is None else mode_tracker.UNKNOWN_POSITION)
             if words is not None:
-                with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S - stop_s - duty.MARGIN_S):
+                with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S - stop_s - mode_tracker.MARGIN_S):
                     await self._measure(words)
                     self._record_planned_stop(self._position)
         self._write_state(Mode.STOPPED)
@@ -343,7 +343,7 @@ class Activity:
                 if wanted == ACTIVE:
                     self._prepare(wanted)  # a program that was already running gets its fencing number here
                     self._note_readiness()
-                elif self._duty.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
+                elif self._tracker.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
                     checked_s = active_state.now_s()
                     await self._check_unless_changed()
                 if self._write_state(wanted.mode) and self._is_settled():
@@ -353,14 +353,14 @@ class Activity:
 
     def _is_settled(self) -> bool:
         """Return whether the program runs in its mode, and neither a handover nor the end of its lease is near."""
-        if self.problem or not self._group or self._duty.in_handover or self._duty.has_crashed:
+        if self.problem or not self._group or self._tracker.in_handover or self._tracker.has_crashed:
             return False
         if self.present != ACTIVE:
             return self.present != STOPPED
         stop_s = units.seconds(self._control.now().params.stop.timeout)
         return bool(
             self._ready_s
-        ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._duty.stop_at_s(stop_s)
+        ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._tracker.stop_at_s(stop_s)
 
     async def _rest(self, until_s: float) -> None:
         """Sleep until `until_s`, but wake up if the grant or the program changes."""
@@ -387,8 +387,8 @@ class Activity:
         ):
             self._ready_s = now_s
             self._forget_planned_stop()
-        if self._ready_s and now_s - self._ready_s >= duty.RECOVERED_S:
-            self._duty.recovered()
+        if self._ready_s and now_s - self._ready_s >= mode_tracker.RECOVERED_S:
+            self._tracker.recovered()
 
     async def _enforce_lease(self) -> None:
         """Make sure that the active program never outlives its lease.
@@ -401,7 +401,7 @@ class Activity:
             while True:
                 self._read_grant()
                 self._set_timer()
-                left_s = self._duty.lease_s - duty.MARGIN_S - active_state.now_s()
+                left_s = self._tracker.lease_s - mode_tracker.MARGIN_S - active_state.now_s()
                 pause_s = (
                     RENEWAL_POLLS if self._may_be_active and left_s < math.inf else SETTLED_POLL_FACTOR
                 ) * POLL_INTERVAL_S
@@ -414,7 +414,7 @@ class Activity:
 
     def _set_timer(self) -> None:
         try:
-            self._timer.set(self._duty.lease_s if self._may_be_active else math.inf, self._group)
+            self._timer.set(self._tracker.lease_s if self._may_be_active else math.inf, self._group)
         except OSError as error:
             name = self._control.now().context.role
             _LOG.warning("the kernel cannot enforce the lease", role=name, reason=redaction.reason(error))
@@ -429,15 +429,15 @@ class Activity:
             grant = self._channel.read_grant(self._identity)
         except OSError:
             return  # such as too many open files: the last grant applies until it expires
-        if not self._duty.is_only_renewed_by(grant):
+        if not self._tracker.is_only_renewed_by(grant):
             self._wake.set()
-        self._duty.take(grant)
+        self._tracker.take(grant)
 
     def _wanted(self) -> Part:
         self._read_grant()
         params = self._control.now().params
         stop_s = units.seconds(params.stop.timeout)
-        wanted = self._duty.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
+        wanted = self._tracker.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
         is_running = self._may_be_active and self._group
         if wanted == ACTIVE and not is_running and (self._lacks_data() or self._is_doubted()):
             return STOPPED
@@ -492,10 +492,10 @@ class Activity:
         params, began_s = self._control.now().params, active_state.now_s()
         timeout_s, is_handover = (
             units.seconds(params.stop.timeout),
-            self.present == ACTIVE and self._duty.in_handover,
+            self.present == ACTIVE and self._tracker.in_handover,
         )
         self._sample_files()
-        await self._control.stop(timeout_s + duty.HANDOVER_GRACE_S if is_handover else timeout_s)
+        await self._control.stop(timeout_s + mode_tracker.HANDOVER_GRACE_S if is_handover else timeout_s)
         # Without a position, a slow stop is the only sign that the program could not send its last writes.
         if is_handover and params.position is None and active_state.now_s() - began_s > timeout_s:
             self._stop_problem = (
@@ -517,9 +517,12 @@ class Activity:
         self._enter(STOPPED)
 
     def _enter(self, part: Part) -> None:
-        self._duty.enter(part)
+        self._tracker.enter(part)
         self.problem, self._detail, self._failed = "", "", 0
-        self._replication, self._position = duty.Replication(active_state.now_s()), duty.UNKNOWN_POSITION
+        self._replication, self._position = (
+            mode_tracker.Replication(active_state.now_s()),
+            mode_tracker.UNKNOWN_POSITION,
+        )
         if part != STOPPED:
             self._stop_problem, self._is_interrupted = "", False
         if part.mode is Mode.STANDBY or (part == ACTIVE and math.isinf(self._regression_s)):
@@ -555,7 +558,7 @@ class Activity:
         return True
 
     def _fence(self) -> int:
-        return 0 if self._duty.grant is None else self._duty.grant.fence
+        return 0 if self._tracker.grant is None else self._tracker.grant.fence
 
     def _read_interrupted_fence(self) -> int | None:
         try:
@@ -596,8 +599,8 @@ class Activity:
             )
         if self.present == STOPPED and self._is_doubted():
             await self.inspect()
-        elif not self._duty.in_handover and not is_unchecked:
-            self._position = duty.UNKNOWN_POSITION
+        elif not self._tracker.in_handover and not is_unchecked:
+            self._position = mode_tracker.UNKNOWN_POSITION
         elif params.position is not None and (is_standby or self._position < 0) and self._planned is None:
             await self._measure(params.position)
         report = self.report(role.Report(role.Health.HEALTHY))
@@ -607,7 +610,7 @@ class Activity:
 
     async def _measure(self, words: tuple[str, ...]) -> None:
         problem, output = await self._run(words)
-        self._position = duty.UNKNOWN_POSITION if problem else duty.parse_position(output)
+        self._position = mode_tracker.UNKNOWN_POSITION if problem else mode_tracker.parse_position(output)
         if self._position < 0:
             self._detail = (
                 problem or f"the `position` command printed no number and exited with status 0: {output}"
@@ -639,10 +642,10 @@ class Activity:
         stop = self._planned or instance_data.PlannedStop(self._stop_problem, position)
         state = active_state.State(
             mode, self._process, self._replication.synced_s, (self.problem or self._detail)[:200],
-            self.present.active, self._duty.has_crashed and self.present == STOPPED, stop.problem, stop.position,
+            self.present.active, self._tracker.has_crashed and self.present == STOPPED, stop.problem, stop.position,
             current.params.directory, planned=self._planned is not None,
             starting=self.present == ACTIVE and (not self._ready_s or self._is_hanging),
-            failing=self._duty.keeps_crashing and not self._ready_s,
+            failing=self._tracker.keeps_crashing and not self._ready_s,
             data_directory=current.data_directory, is_idle=not self._group,
             setback_s=0.0 if math.isinf(self._regression_s) else self._regression_s,
             is_outdated=math.isinf(self._regression_s), blocked_s=self._blocked_s,

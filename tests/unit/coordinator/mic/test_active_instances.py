@@ -11,7 +11,7 @@ from coordinator.host import procfs, settings
 from coordinator.propagation.protocol import activity as protocol
 from coordinator.propagation.protocol import orders
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import duty
+from nodeagent.roles.programs import mode_tracker
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode, State
@@ -30,9 +30,9 @@ def nodes(tmp_path: pathlib.Path) -> pathlib.Path:
 
 
 def wanted(
-    grant: Grant | None, params: process_params.ProcessParams, present: duty.Part, now_s: float
-) -> duty.Part:
-    machine = duty.Duty(present, procfs.boot_id())
+    grant: Grant | None, params: process_params.ProcessParams, present: mode_tracker.Part, now_s: float
+) -> mode_tracker.Part:
+    machine = mode_tracker.ModeTracker(present, procfs.boot_id())
     machine.take(grant)
     return machine.wanted(now_s, 10.0, has_rivals=params.lease is not None)
 
@@ -84,10 +84,10 @@ def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pat
     grant = active_state.read_grant(nodes / NODE, REDIS)
     assert grant is not None
     assert grant.until_s == 130.0
-    assert wanted(grant, CONTENDS, duty.ACTIVE, 118.9) == duty.ACTIVE
-    assert wanted(grant, CONTENDS, duty.ACTIVE, 119.0) == duty.STOPPED, "it takes 10 s to end"
+    assert wanted(grant, CONTENDS, mode_tracker.ACTIVE, 118.9) == mode_tracker.ACTIVE
+    assert wanted(grant, CONTENDS, mode_tracker.ACTIVE, 119.0) == mode_tracker.STOPPED, "it takes 10 s to end"
     earlier = msgspec.structs.replace(grant, boot_id="before")
-    assert wanted(earlier, CONTENDS, duty.ACTIVE, 101.0) == duty.STOPPED
+    assert wanted(earlier, CONTENDS, mode_tracker.ACTIVE, 101.0) == mode_tracker.STOPPED
 
 
 def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathlib.Path) -> None:
@@ -101,13 +101,13 @@ def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathl
 @pytest.mark.parametrize(
     ("lease", "present", "part"),
     [
-        ("30s", duty.STOPPED, duty.STOPPED),
-        ("30s", duty.ACTIVE, duty.ACTIVE),
-        (None, duty.STOPPED, duty.ACTIVE),
+        ("30s", mode_tracker.STOPPED, mode_tracker.STOPPED),
+        ("30s", mode_tracker.ACTIVE, mode_tracker.ACTIVE),
+        (None, mode_tracker.STOPPED, mode_tracker.ACTIVE),
     ],
 )
 def test_without_a_decision_one_with_rivals_does_not_start(
-    lease: str | None, present: duty.Part, part: duty.Part
+    lease: str | None, present: mode_tracker.Part, part: mode_tracker.Part
 ) -> None:
     params = msgspec.structs.replace(CONTENDS, lease=lease)
     assert wanted(None, params, present, 5.0) == part

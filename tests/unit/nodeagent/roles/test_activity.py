@@ -16,7 +16,7 @@ from coordinator import effects, role
 from coordinator.config import standby
 from coordinator.host import procfs
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import activity, captured, data_watch, duty
+from nodeagent.roles.programs import activity, captured, data_watch, mode_tracker
 from nodeagent.supervision import active_state, data_files, instance_data, memory_directory
 from nodeagent.supervision.active_state import Grant, Mode
 
@@ -76,7 +76,7 @@ class World:
         control = activity.ProgramControl(
             lambda: now, self._start, self._stop, lambda: self.acts.append("kill"), lambda: None
         )
-        return activity.Activity(control, duty.STOPPED, timer)
+        return activity.Activity(control, mode_tracker.STOPPED, timer)
 
     def _start(self) -> None:
         self.acts.append(" ".join(self.activity.command(PARAMS).argv))
@@ -223,7 +223,7 @@ async def test_a_handover_reports_how_the_program_stopped_and_its_position(
                 await anyio.sleep(0.001)
         tasks.cancel_scope.cancel()
     assert (state.stop_problem, state.position) == (problem, position)
-    assert ("stop", 10.0 + duty.HANDOVER_GRACE_S) in world.acts
+    assert ("stop", 10.0 + mode_tracker.HANDOVER_GRACE_S) in world.acts
 
 
 @pytest.mark.parametrize("has_spare", [True, False])
@@ -265,7 +265,7 @@ async def test_a_decision_that_cannot_be_read_for_a_moment_ends_nothing(
             while len(tries) < 5:  # noqa: ASYNC110 a list sends no event
                 await anyio.sleep(0.001)
         tasks.cancel_scope.cancel()
-    assert world.activity.present == duty.ACTIVE
+    assert world.activity.present == mode_tracker.ACTIVE
     assert world.acts[-1] == "run"
 
 
@@ -282,7 +282,9 @@ async def test_a_standby_that_has_everything_is_ready_though_it_serves_no_one(
     world: World, monkeypatch: pytest.MonkeyPatch, mode: Mode, synced: bool, health: role.Health
 ) -> None:
     monkeypatch.setattr(activity, "SYNCED_EVERY_S", 60.0)
-    world.activity._duty.present = duty.ACTIVE if mode is Mode.ACTIVE else duty.Part(mode, "10.2.0.12")
+    world.activity._tracker.present = (
+        mode_tracker.ACTIVE if mode is Mode.ACTIVE else mode_tracker.Part(mode, "10.2.0.12")
+    )
     world.activity._replication.synced_s = active_state.now_s() if synced else 0.0
     silent = role.Report(role.Health.PROGRESSING, "not_ready", "connection refused")
     assert world.activity.report(silent).health is health
@@ -342,7 +344,7 @@ async def test_the_role_host_does_not_start_an_instance_without_its_marker(world
 
 
 def test_a_standby_is_synced_only_after_several_checks_in_a_row() -> None:
-    replication, seen = duty.Replication(0.0), []
+    replication, seen = mode_tracker.Replication(0.0), []
     for now_s, succeeded in enumerate((True, True, False, True, True, True, False, True), 1):
         replication.checked(now_s, succeeded=succeeded)
         seen.append(replication.synced_s)

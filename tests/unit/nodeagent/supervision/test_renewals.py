@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from coordinator.host import procfs, settings
 from coordinator.propagation.failover import voting
-from nodeagent.roles.programs import duty
+from nodeagent.roles.programs import mode_tracker
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state, memory_directory, renewals
 from nodeagent.supervision.active_state import Mode, State
@@ -100,9 +100,11 @@ def test_no_lease_and_no_state_is_valid_after_a_power_cut(server, monkeypatch, i
     if is_memory_lost:
         memory_directory.remove_all(server.layout.root)
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
-    instance = duty.Duty(duty.STOPPED, procfs.boot_id())
+    instance = mode_tracker.ModeTracker(mode_tracker.STOPPED, procfs.boot_id())
     instance.take(renewals.Channel(server.layout.root, server.node).read_grant("db"))
-    assert [instance.wanted(now_s, 5.0, has_rivals=False) for now_s in (1.0, 60.0)] == [duty.STOPPED] * 2
+    assert [instance.wanted(now_s, 5.0, has_rivals=False) for now_s in (1.0, 60.0)] == [
+        mode_tracker.STOPPED
+    ] * 2
     assert server.synced_s() == []
 
 

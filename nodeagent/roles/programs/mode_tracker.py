@@ -46,7 +46,7 @@ class Part(msgspec.Struct, frozen=True):
 ACTIVE, STOPPED = Part(Mode.ACTIVE), Part(Mode.STOPPED)
 
 
-class Duty:
+class ModeTracker:
     """Tracks the current mode of one instance (active, standby or stopped), and the latest instruction (grant) from
     the server agent.
     """
