@@ -151,7 +151,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.store.backends.raft.machine": "Machine.took_office=on_leader_changed",
     "coordinator.store.backends.raft.member": "Member.heard=record_contact Member.keeper=compactor",
     "coordinator.store.backends.raft.messages": "Office=LeaderChanged",
-    "coordinator.store.backends.raft.pending": "InDoubtError=OutcomeUnknownError Pending.doubt=fail_in_flight",
+    "coordinator.store.backends.raft.pending": "InDoubtError=OutcomeUnknownError OvertakenError=OverwrittenError Pending.doubt=fail_in_flight",
     "coordinator.store.backends.raft.proposal_queue": "Intake=ProposalQueue",
     "coordinator.store.backends.raft.room": "LOOK_S=RETRY_INTERVAL_S",
     "coordinator.store.backends.raft.transport": "LOOK_S=CERT_CHECK_INTERVAL_S",

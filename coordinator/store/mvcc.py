@@ -214,7 +214,7 @@ def _recorded_result(state: State, request: commands.RequestId) -> Result | None
     if position < len(session.outcomes) and session.outcomes[position].number == request.number:
         outcome = session.outcomes[position]
         return Applied(port.TxnResult(outcome.succeeded, outcome.revision, repeated=True))
-    if request.number < max(session.settled, request.settled) or _overtaken(session, request.number):
+    if request.number < max(session.settled, request.settled) or _is_evicted(session, request.number):
         return Rejected("request_forgotten", "the store no longer remembers the outcome of this request")
     return None
 
@@ -226,7 +226,7 @@ def _place(outcomes: tuple[Outcome, ...], number: int) -> int:
     return bisect.bisect_left(outcomes, number, key=_NUMBER)
 
 
-def _overtaken(session: Session, number: int) -> bool:
+def _is_evicted(session: Session, number: int) -> bool:
     return len(session.outcomes) >= limits.STORE_REQUESTS and number < session.outcomes[0].number
 
 

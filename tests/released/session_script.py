@@ -152,10 +152,10 @@ def failures(player: session_player.Player) -> None:
     marker = player.system.root / "slow.started"
     slow = {"command": ["sh", "-c", f"touch {marker}; exec sleep 9999"], "ready": {"after": "200s"}}
     player.write("slow.json", document(player.address, slow={"params": slow}))
-    overtaken = player.system.background("apply", "", "apply", "slow.json", "-y")
+    superseded = player.system.background("apply", "", "apply", "slow.json", "-y")
     system.until(marker.exists, "the slow program has started")
     player.command("apply base.json -y")
-    player.record("apply that another one supersedes", {"exit": overtaken.wait(system.COMMAND_S)})
+    player.record("apply that another one supersedes", {"exit": superseded.wait(system.COMMAND_S)})
 
 
 def sites(player: session_player.Player) -> None:

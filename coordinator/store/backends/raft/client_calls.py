@@ -48,7 +48,7 @@ class AloneCalls:
         await proposal.accepted
         try:
             return await proposal.result
-        except pending.OvertakenError as error:
+        except pending.OverwrittenError as error:
             raise errors.NoQuorumError(
                 "the command was not applied, because another entry replaced it in the store's log"
             ) from error
@@ -133,7 +133,7 @@ class GroupCalls:
         while True:
             try:
                 return await self._route.carry(data), doubtful
-            except (errors.NoQuorumError, pending.OvertakenError):
+            except (errors.NoQuorumError, pending.OverwrittenError):
                 pass
             except pending.OutcomeUnknownError:
                 doubtful = True

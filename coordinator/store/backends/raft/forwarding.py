@@ -62,7 +62,7 @@ class Forwarding:
     async def carry(self, data: bytes) -> mvcc.Result:
         """Apply a command. If this member is not the leader, the command is forwarded to the leader.
 
-        Raises `NoQuorumError`, `NoSpaceError` or `OvertakenError` if the command was not applied, and
+        Raises `NoQuorumError`, `NoSpaceError` or `OverwrittenError` if the command was not applied, and
         `OutcomeUnknownError` if it may have been applied.
         """
         if self._member.core.lead is not None:
@@ -223,7 +223,7 @@ class Forwarding:
         self._reply(sender, messages.Forwarded(request.ticket, position, reason, detail))
         if position is not None and self._origin.came(sender):
             with contextlib.suppress(
-                errors.TiercastError, pending.OutcomeUnknownError, pending.OvertakenError
+                errors.TiercastError, pending.OutcomeUnknownError, pending.OverwrittenError
             ):
                 await self._member.applied_to(position.index)
                 self._member.hand_to(sender)

@@ -141,7 +141,7 @@ class Member:
 
     async def result_at(self, position: log.Position) -> mvcc.Result:
         """Wait until a command that was forwarded to the leader is applied locally, and return its result.
-        `position` is where the leader put the command in the log. Raises `OvertakenError` if another entry has
+        `position` is where the leader put the command in the log. Raises `OverwrittenError` if another entry has
         taken that position, and `OutcomeUnknownError` if the result is unknown.
         """
         self.check()

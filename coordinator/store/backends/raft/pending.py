@@ -34,7 +34,7 @@ class OutcomeUnknownError(Exception):
     """
 
 
-class OvertakenError(Exception):
+class OverwrittenError(Exception):
     """Another entry has taken the command's position in the log, so the command was not applied and never will be."""
 
 
@@ -112,7 +112,7 @@ class Pending:
         if waiting.term == entry.term:
             waiting.result.set_result(result)
         else:
-            refuse(waiting.result, OvertakenError())
+            refuse(waiting.result, OverwrittenError())
 
     def result_at(self, position: log.Position, applied: int) -> "asyncio.Future[mvcc.Result]":
         """Return a future for the result of a command that was forwarded to the leader. `position` is where the

@@ -349,7 +349,7 @@ def test_a_rollout_that_was_reached_stays_so_after_a_restart_of_mic_and_in_the_h
     anyio.run(main)
 
 
-def test_an_overtaken_rollout_is_superseded_and_waiting_on_it_ends() -> None:
+def test_a_replaced_rollout_is_superseded_and_waiting_on_it_ends() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()

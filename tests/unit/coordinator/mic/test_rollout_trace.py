@@ -207,14 +207,14 @@ async def test_a_rollout_that_is_reached_says_how_long_that_took_and_not_since_w
         assert view["elapsed_s"] == 86_402.0
         shown = msgspec.convert(view, base.RolloutView)
         assert ", 2000 ms (1/2 servers ready, 1 not installed)" in rollouts.closing(shown)
-        overtaken = msgspec.structs.replace(shown, state="superseded")
-        assert ", 2000 ms (" in rollouts.closing(overtaken)
+        superseded = msgspec.structs.replace(shown, state="superseded")
+        assert ", 2000 ms (" in rollouts.closing(superseded)
         again = msgspec.structs.replace(shown, state="running", outcome="")
         assert ", 86402000 ms (" in rollouts.closing(again)
 
 
 @pytest.mark.anyio
-async def test_a_revision_that_was_overtaken_or_applied_before_has_no_trace() -> None:
+async def test_a_superseded_or_earlier_revision_has_no_trace() -> None:
     world = mic_world.World()
     served, _ = await world.open()
     code, problem = await world.ask(served, Verb.TRACE, traces.Trace(rollout="1"))

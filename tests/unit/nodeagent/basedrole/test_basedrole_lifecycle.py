@@ -245,7 +245,7 @@ def test_only_an_obsolete_start_is_cancelled_and_the_newest_parameters_start_nex
     assert node.says() == (3, "accepted", "ok", "")
 
 
-def test_a_refusal_of_overtaken_parameters_is_not_held_against_the_wanted_ones() -> None:
+def test_a_refusal_of_superseded_parameters_does_not_count_against_the_desired_ones() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)), configured(3, wanted(a=3)))
     assert node.feed(events.RoleRefused(ONE, "params", "no")) == [events.Apply(ONE, wanted(a=1), wanted(a=3))]
