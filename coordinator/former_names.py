@@ -96,8 +96,8 @@ BY_MODULE: dict[str, str] = {
     "coordinator.propagation.child.prepared_body": "Told=PrepareStatus Trouble=Problem",
     "coordinator.propagation.child.subscriber": "Subscriber.intake=verifier",
     "coordinator.propagation.convergence": (
-        "Asked=TargetServer Convergence.asked=targets Convergence.identity_remark=identity_warning "
-        "Convergence.remark=warning"
+        "Asked=TargetServer Convergence.asked=targets Convergence.excused=in_maintenance "
+        "Convergence.identity_remark=identity_warning Convergence.remark=warning"
     ),
     "coordinator.propagation.failover.comparison": "judge_holder=evaluate_holder",
     "coordinator.propagation.failover.site": "strangers=unidentified_contacts",

@@ -66,7 +66,7 @@ class Convergence:
         self.converged_at: float | None = None
         self.index = 0
         """A counter that increases with every visible change to the rollout status."""
-        self.excused: frozenset[names.ServerId] = frozenset()
+        self.in_maintenance: frozenset[names.ServerId] = frozenset()
         """The servers in maintenance. Unless they have converged, they count as offline whatever their actual
         state.
         """
@@ -130,9 +130,9 @@ class Convergence:
         """Set the servers that are in maintenance. If a server is still disconnected when its maintenance ends, it
         counts as offline instead of `lost`.
         """
-        if servers == self.excused:
+        if servers == self.in_maintenance:
             return
-        self.excused = servers
+        self.in_maintenance = servers
         for server in servers & self.facts.keys():
             self._clear_obligation(server, self.facts[server])
         self._recount(now)
@@ -177,7 +177,7 @@ class Convergence:
                 last = max(item.last, before) if item.linked else item.last
                 facts.ack, facts.since = item.ack, now - max(0.0, wall - last)
                 facts.oldest = item.oldest
-                if item.owes and item.owes == self.rollout and server not in self.excused:
+                if item.owes and item.owes == self.rollout and server not in self.in_maintenance:
                     facts.latched = True
                     self._grace[server] = now + _grace_s(facts.ack)
         self._recount(now, keep_since=True)
@@ -341,14 +341,14 @@ class Convergence:
         the progress of all servers is reset, so servers that had finished must finish again.
         """
         counts, reachable = dict.fromkeys(WORST_FIRST, 0), 0
-        version, applying, staged, excused = self.version, 0, bool(self.expected), self.excused
+        version, applying, staged, in_maintenance = self.version, 0, bool(self.expected), self.in_maintenance
         for server, facts in self.facts.items():
             if anew:
                 facts.latched, facts.done, facts.silent = bool(facts.links), False, False
             before, expectation, ack = facts.sync, facts.asked, facts.ack
             if (  # fast path for the usual case after an activation; the result equals that of `_sync`
                 not staged
-                and server not in excused
+                and server not in in_maintenance
                 and ack is not None
                 and facts.links
                 and expectation is not None
@@ -383,7 +383,7 @@ class Convergence:
         before, was_reachable = facts.sync, facts.reachable
         if facts.links:
             facts.latched = True
-        elif server in self.excused:
+        elif server in self.in_maintenance:
             self._clear_obligation(server, facts)
         elif facts.latched and not facts.done and server not in self._grace and before is not Sync.LOST:
             self._grace[server] = now + _grace_s(facts.ack)
@@ -419,7 +419,7 @@ class Convergence:
         sync = self._actual_sync(server, facts, request, now)
         if sync is Sync.STALE and self.keeps_newer(server):
             self._newer.add(server)
-        return Sync.MAINTENANCE if server in self.excused and sync is not Sync.CONVERGED else sync
+        return Sync.MAINTENANCE if server in self.in_maintenance and sync is not Sync.CONVERGED else sync
 
     def _actual_sync(self, server: names.ServerId, facts: Facts, request: TargetServer, now: float) -> Sync:
         reached = self._reached(server, facts.ack, leaving=request.leaving)

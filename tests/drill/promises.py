@@ -45,26 +45,28 @@ def check(chain):
     return violations
 
 
-def _excused(periods, start, end=None):
+def _is_exempt(periods, start, end=None):
     return any(period.overlaps(start, end or start) for period in periods)
 
 
 def _database(chain, name):
     site, writer, clock = chain.record.sites[name], chain.writers[name], chain.record.clock
-    lost = [moment for moment in writer.lost.values() if not _excused(site.losses, moment)]
+    lost = [moment for moment in writer.lost.values() if not _is_exempt(site.losses, moment)]
     if lost:
         yield f"P1: {name} lost {len(lost)} of {len(writer.acknowledged)} acknowledged writes, the first from {clock(min(lost))}"
     pauses = [period for period in site.losses if period.reason == "pause"]
-    for moment in [moment for moment in writer.two_active if not _excused(pauses, moment)][:1]:
+    for moment in [moment for moment in writer.two_active if not _is_exempt(pauses, moment)][:1]:
         yield f"P1: both instances at {name} accepted writes at {clock(moment)}"
     now = time.monotonic()
-    if now > writer.last_write + TAKEOVER_S and not _excused(site.database_faults, writer.last_write, now):
+    if now > writer.last_write + TAKEOVER_S and not _is_exempt(site.database_faults, writer.last_write, now):
         yield f"P3: the database at {name} has been down since {clock(writer.last_write)}, although nothing failed"
 
 
 def _keep(chain, name):
     outages = chain.record.sites[name].outages
-    failed = [moment for moment in chain.clients[name].failures if not _excused(outages, moment, moment + 2)]
+    failed = [
+        moment for moment in chain.clients[name].failures if not _is_exempt(outages, moment, moment + 2)
+    ]
     if failed:
         yield f"P2: {len(failed)} requests at {name} found no replica, the first at {chain.record.clock(failed[0])}"
 
@@ -73,13 +75,13 @@ def _customer(chain, name):
     faults = [period for period in chain.record.sites[name].outages if period.reason == "fault"]
     for rejection in list(chain.customers[name].rejections):
         end = min(rejection.end, time.monotonic())
-        if end > rejection.start + NOTICE_S and not _excused(faults, end - NOTICE_S, end):
+        if end > rejection.start + NOTICE_S and not _is_exempt(faults, end - NOTICE_S, end):
             yield f"P10: the shop on {rejection.reason} has lacked the database's password since {chain.record.clock(rejection.start)}"
 
 
 def _windows(record, name, server):
     for moment, release, _ in record.starts(server):
-        if _excused(
+        if _is_exempt(
             [window for window in record.sites[name].closed_windows if window.reason == release], moment
         ):
             yield f"P2: {server} started release {release} at {record.clock(moment)}, outside its window"
@@ -91,7 +93,7 @@ def _restarts(record, name, server):
         requested = any(
             before < at <= moment and value in new for at, value in (*site.releases, *site.passwords)
         )
-        failed = old[0].endswith("-broken") or _excused(record.failures[server], before, moment)
+        failed = old[0].endswith("-broken") or _is_exempt(record.failures[server], before, moment)
         if old == new and not requested and not failed:
             yield f"P3: the shop on {server} restarted at {record.clock(moment)} without a change or a failure"
     for column, noun, history in ((1, "release", site.releases), (2, "password", site.passwords)):

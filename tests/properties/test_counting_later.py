@@ -116,8 +116,10 @@ class History:
             )
             for name in sorted(step["asked"] | step["leaving"])
         }
-        excused = frozenset(map(cluster.sid, step["excused"]))
-        self.served = master.Served(content, documents()[step["other"]], target.rollout, request, excused)
+        in_maintenance = frozenset(map(cluster.sid, step["excused"]))
+        self.served = master.Served(
+            content, documents()[step["other"]], target.rollout, request, in_maintenance
+        )
         return self.served
 
     @staticmethod

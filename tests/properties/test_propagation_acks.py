@@ -160,7 +160,7 @@ def check_counts(observed: convergence.Convergence) -> None:
         )
         ready += well
         linked = bool(facts.links) or (facts.latched and not facts.done)
-        reachable += well if server in observed.excused else linked
+        reachable += well if server in observed.in_maintenance else linked
     assert (summary.ready, summary.reachable, summary.asked) == (ready, reachable, len(observed.targets))
     assert summary.ready <= summary.reachable <= summary.asked
     assert (summary.state is convergence.RolloutState.CONVERGED) == (0 < ready == summary.asked)
@@ -281,7 +281,7 @@ def test_a_rollup_gives_the_same_state_as_its_rows_one_by_one(steps: list[object
                     observed.tick(now)
             case str():
                 for observed in (together, single):
-                    observed.excuse(observed.excused ^ {names.ServerId(step)}, now)
+                    observed.excuse(observed.in_maintenance ^ {names.ServerId(step)}, now)
             case (int() as link, list() as reported):
                 rows = [messages.Row(*row) for row in reported]
                 for row in check_taken(together, names.LinkId(link), rows, now):

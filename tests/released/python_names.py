@@ -56,8 +56,8 @@ def find(place: str) -> object | None:
 
 def missing() -> list[str]:
     """Return the names that can no longer be imported and were not retired."""
-    excused = retired()
-    return [place for place in promised() if place not in excused and find(place) is None]
+    exempt = retired()
+    return [place for place in promised() if place not in exempt and find(place) is None]
 
 
 def _lines(pattern: str) -> list[str]:

@@ -27,7 +27,7 @@ def happen(world: standby_world.World, event: str) -> None:
             world.power(server, on=verb == "start")
         case ["expel", server]:
             world.revoked.add(server)
-            world.is_excused = True
+            world.is_exempt = True
         case ["switch", server]:
             world.request(standby.Instance(server, f"r{server[1]}"))
         case ["mic", "ends"]:

@@ -222,7 +222,7 @@ class Checks:
             linked = bool(facts.links) or (facts.latched and not facts.done)
             numbers = recounted[version != observed.version]
             numbers[0] += there
-            numbers[1] += there if server in observed.excused else linked
+            numbers[1] += there if server in observed.in_maintenance else linked
             numbers[2] += 1
         for ahead, summary in ((False, observed.summary), (True, observed.expected.ahead)):
             found = [summary.ready, summary.reachable, summary.asked]

@@ -69,7 +69,7 @@ def crash(world, _rng):
     is_healthy = world.now - max(world.faulty_at, world.changed_at) > 20.0 and not world.replication_cuts
     is_switching = world.is_moving or world.record.successor is not None or active.stops_at is not None
     is_protected = is_healthy and spares and not is_switching and not active.server.is_older
-    world.is_excused = True
+    world.is_exempt = True
     active.crash(loses_data=is_protected)
     if is_protected:
         world.floor = min(one.data for one in spares)
@@ -113,7 +113,7 @@ def force(world, rng):
         return
     to = rng.choice(others)
     world.power(holder.server, on=False)
-    world.is_excused, world.synced_for_certain = True, set()
+    world.is_exempt, world.synced_for_certain = True, set()
     is_local = bool(world.servers[to.server].participants) and rng.random() < 0.5
     world.mic_up = not is_local
     world.run(6)
@@ -146,7 +146,7 @@ def _lose_disk(world, rng, lose):
     if not _has_other_copy(world, server):
         return
     world.floor = min(one.data for one in world.programs() if one.modes.present != mode_tracker.STOPPED)
-    world.is_excused, everyone = True, rng.random() < 0.5
+    world.is_exempt, everyone = True, rng.random() < 0.5
     for name in world.servers if everyone else [server.name]:
         world.power(name, on=False)
     world.run(rng.choice((1, 5, 40)))

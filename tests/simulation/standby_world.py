@@ -346,7 +346,7 @@ class World:
         self.writes = self.required = self.floor = self.fence = self.switchovers = 0
         self.last_active, self.synced_for_certain = None, set()
         self.faulty_at = self.changed_at = self.active_at = self.now
-        self.is_excused = self.was_stopped = False
+        self.is_exempt = self.was_stopped = False
 
     # --- the network ------------------------------------------------------------------------------------------------
 
@@ -585,7 +585,7 @@ class World:
         if program.is_stale and self.writes and cause != holders.FORCED:
             raise ViolationError(f"{program.instance} became active by {cause} without its data")
         program.is_stale = False
-        is_unplanned = self.is_excused or (cause in UNPLANNED and self.faulty_at >= self.active_at - LEASE_S)
+        is_unplanned = self.is_exempt or (cause in UNPLANNED and self.faulty_at >= self.active_at - LEASE_S)
         if (self.floor | (0 if is_unplanned else self.required)) & ~program.data:
             raise ViolationError(f"acknowledged writes are lost: {program.instance} became active by {cause}")
         if (
@@ -602,7 +602,7 @@ class World:
             raise ViolationError(f"the fencing number {fence} of {program.instance} has not risen")
         self.fence, self.required, self.floor = max(fence, self.fence), program.data, 0
         self.changed_at = self.now
-        self.last_active, self.is_excused, self.synced_for_certain = program.instance, False, set()
+        self.last_active, self.is_exempt, self.synced_for_certain = program.instance, False, set()
         self.was_stopped = False
 
     def _check_availability(self):

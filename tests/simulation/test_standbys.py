@@ -179,7 +179,7 @@ def test_the_last_of_two_servers_waits_for_a_promotion_which_the_coordinator_ado
     world.power("n1", on=False)
     world.run(120)
     assert active(world) is None
-    world.is_excused = True
+    world.is_exempt = True
     world.promote(R2)
     world.run(2)
     assert active(world) == "n2"
@@ -343,7 +343,7 @@ def lose(world: standby_world.World, how: str) -> None:
     image = program.image()
     world.servers["n1"].program("r1").marking = copies.Marking()  # as after a restart of the agent
     world.run(5)
-    world.is_excused = True
+    world.is_exempt = True
     for name in ("n1", "n2"):
         world.power(name, on=False)
     if how == "replaced":
@@ -396,7 +396,7 @@ def test_a_holder_that_keeps_crashing_after_a_power_cut_is_replaced() -> None:
     for on in (False, True):
         for name in world.servers:
             world.power(name, on=on)
-    world.servers["n1"].program("r1").is_damaged = world.is_excused = True
+    world.servers["n1"].program("r1").is_damaged = world.is_exempt = True
     world.run(55)
     assert (active(world), world.record.cause) == ("n2", holders.CRASH)
 
@@ -529,7 +529,7 @@ def test_a_group_on_agents_of_release_0_3_settles_and_is_protected_from_a_replac
     serial = world.record.serial
     world.run(20)
     assert (world.record.serial, state(world)) == (serial, "protected")
-    world.is_excused = True
+    world.is_exempt = True
     world.replace("n1")
     world.servers["n1"].drops_markers = True
     world.run(45)

@@ -43,7 +43,7 @@ def test_a_shop_must_not_lack_the_password_of_its_database(chain):
     assert [violation[:3] for violation in promises.check(chain)] == ["P10"]
 
 
-def test_a_lost_write_is_excused_only_shortly_before_a_failure(chain):
+def test_a_lost_write_is_exempt_only_shortly_before_a_failure(chain):
     chain.record.interrupt(SERVER, loses_writes_s=3)
     chain.writers["north"].lost = {"recent": time.monotonic()}
     assert broken(chain) == []

@@ -52,8 +52,8 @@ class Survey:
         self._changing_groups: set[str] = set()
         """The groups whose missing protection a planned change excuses."""
         self._reports: dict[names.ServerName, tuple[names.ServerId, messages.AckState]] = {}
-        self._excused = {
-            item.name for one in self._observed.excused if (item := self._observed.targets.get(one))
+        self._in_maintenance = {
+            item.name for one in self._observed.in_maintenance if (item := self._observed.targets.get(one))
         }
         sites: dict[str, list[names.ServerId]] = {}
         for server, item in self._observed.targets.items():
@@ -91,7 +91,7 @@ class Survey:
             self._offline_sites.add(site)
             yield self._offline_site(site, offline)
             return
-        self._incomplete_sites.update([site] if not self._observed.excused.issuperset(offline) else ())
+        self._incomplete_sites.update([site] if not self._observed.in_maintenance.issuperset(offline) else ())
         yield from map(self._offline_server, offline)
         acks = {self._observed.targets[one].name: ack for one in online if (ack := _current_ack(facts[one]))}
         roles = of_roles.Site(self._ctx, acks)
@@ -103,7 +103,7 @@ class Survey:
                 yield self._at(of_outbox, item.site, item.name)
 
     def _at(self, problem: _Problem, site: str, server: str) -> _Problem:
-        is_silenced, owners = server in self._excused, self._applications(names.RoleName(problem.role))
+        is_silenced, owners = server in self._in_maintenance, self._applications(names.RoleName(problem.role))
         return msgspec.structs.replace(
             problem, site=site, server=server, silenced=is_silenced, applications=owners
         )
@@ -143,7 +143,7 @@ class Survey:
             f"tiercast status --site {site}",
             site,
             since=self._last_contact(servers),
-            silenced=self._observed.excused.issuperset(servers),
+            silenced=self._observed.in_maintenance.issuperset(servers),
         )
 
     def _offline_server(self, server: names.ServerId) -> _Problem:
@@ -281,7 +281,7 @@ class Survey:
             elif group.state != group_states.PROTECTED and group.site not in self._offline_sites:
                 is_down = group.state == group_states.NO_ACTIVE
                 instances = failover_state.sets[key][0].instances if key in failover_state.sets else ()
-                excused = [one.server in self._excused for one in instances]
+                in_maintenance = [one.server in self._in_maintenance for one in instances]
                 severity = problems.CRITICAL if is_down else problems.WARNING
                 if not is_down and self._is_changing(one.server for one in instances):
                     self._changing_groups.add(identifier)
@@ -296,7 +296,7 @@ class Survey:
                     if group.active
                     else f"tiercast roles{group.site and f' --site {group.site}'}",
                     group.site,
-                    silenced=any(excused) and (all(excused) or not is_down),
+                    silenced=any(in_maintenance) and (all(in_maintenance) or not is_down),
                     applications=self._applications(instances[0].role) if instances else (),
                 )
 

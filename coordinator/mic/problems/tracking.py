@@ -70,9 +70,14 @@ def current(
 def still_open(ctx: context.RequestContext) -> list[problems.OpenProblem]:
     """Observe the system, and return all open problems, including those whose subject cannot be observed now."""
     listed, observed = current(ctx), ctx.master.convergence
-    excused = {observed.targets[server].name for server in observed.excused if server in observed.targets}
+    in_maintenance = {
+        observed.targets[server].name for server in observed.in_maintenance if server in observed.targets
+    }
     unlisted = (one.problem for one in ctx.component(Tracker).register.entries.values() if not one.is_listed)
-    return [*listed, *(msgspec.structs.replace(one, silenced=one.server in excused) for one in unlisted)]
+    return [
+        *listed,
+        *(msgspec.structs.replace(one, silenced=one.server in in_maintenance) for one in unlisted),
+    ]
 
 
 async def reconcile(ctx: context.RequestContext) -> float:

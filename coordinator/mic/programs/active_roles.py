@@ -244,9 +244,11 @@ class ActiveRoles:
         for server in [server for server, can_vote in self._machine.can_vote.items() if not can_vote]:
             if self._boot(server, self._fleet[2]) not in {None, self._boots.get(server)}:
                 del self._machine.can_vote[server]  # its agent has restarted, possibly with a newer release
-        excused, known = self._ctx.master.convergence.excused, self._fleet[2].contacts
+        in_maintenance, known = self._ctx.master.convergence.in_maintenance, self._fleet[2].contacts
         maintenance = {
-            name for name in self._machine.sets_of if name in known and known[name].server_id in excused
+            name
+            for name in self._machine.sets_of
+            if name in known and known[name].server_id in in_maintenance
         }
         return msgspec.structs.replace(self._fleet[2], maintenance=maintenance)
 

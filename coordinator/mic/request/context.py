@@ -260,8 +260,8 @@ class RequestContext:
             if current.content.target is not None
             else {}
         )
-        excused = holds.maintained(current.holds, request, self.clock.wall())
-        return master.Served(current.content, current.expanded, current.rollout, request, excused)
+        in_maintenance = holds.maintained(current.holds, request, self.clock.wall())
+        return master.Served(current.content, current.expanded, current.rollout, request, in_maintenance)
 
     async def document(self, revision: int) -> model.Document | None:
         """Return the document of a revision, or None if it has been pruned."""

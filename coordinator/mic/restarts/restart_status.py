@@ -124,7 +124,7 @@ def scheduled(ctx: context.RequestContext) -> int:
     view, count = ctx.master.convergence, 0
     for server, restart in pending.owing(ctx).items():
         facts, owed = view.facts[server], restart.conditions
-        is_counted = facts.links and server not in view.excused and not view.expected.is_ahead(server)
+        is_counted = facts.links and server not in view.in_maintenance and not view.expected.is_ahead(server)
         if is_counted and facts.ack is not None and restarts.awaited_revision(facts.ack) == restart.revision:
             is_closed = owed.period and facts.ack.code == messages.WINDOW_CLOSED
             count += bool(is_closed) or restarts.Reason.FREEZE in _reasons(ctx, restart, server)
@@ -161,7 +161,7 @@ def interrupted(ctx: context.RequestContext) -> list[names.ServerName]:
         facts, owed = view.facts[server], restart.conditions
         if facts.links or facts.ack is None or not view.defers(server):
             continue
-        if server in view.excused or view.expected.is_ahead(server):
+        if server in view.in_maintenance or view.expected.is_ahead(server):
             continue
         has_revision = restarts.awaited_revision(facts.ack) == restart.revision
         # A new coordinator knows only from the ack that the server was connected after the activation.

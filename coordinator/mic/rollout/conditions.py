@@ -341,7 +341,9 @@ def _restarting_in_turn(
         return ()
     if not change.is_gradual:
         return frozenset(servers if is_active else ())
-    sites = {view.targets[one].site for one in servers if one in view.excused and _is_serving(ctx, one)}
+    sites = {
+        view.targets[one].site for one in servers if one in view.in_maintenance and _is_serving(ctx, one)
+    }
     sites |= {view.targets[one].site for one in servers if view.targets[one].name in sharing}
     if is_active:
         sites |= {

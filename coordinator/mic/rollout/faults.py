@@ -74,7 +74,7 @@ class Attribution:
         self._dependents: dict[names.ServerId, tuple[names.ServerId, messages.RoleAck]] = {
             cause: (server, role)
             for server, role in self._failing
-            if view.facts[server].links and server not in view.excused and self._is_new(role)
+            if view.facts[server].links and server not in view.in_maintenance and self._is_new(role)
             for cause in self._causes(server, role.role)
             if cause != server
         }

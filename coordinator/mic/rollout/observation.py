@@ -109,11 +109,11 @@ class Observer:
         on_probation = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.targets.__contains__, record.servers):
             entry, facts = view.targets[server], view.facts[server]
-            is_excused = server in skipped or entry.site in frozen
+            is_exempt = server in skipped or entry.site in frozen
             actual = _verdict(
                 view, server, attribution, now
             )  # a skipped or frozen server can still prove its stage
-            health = _Health.MAINTENANCE if is_excused else actual.health
+            health = _Health.MAINTENANCE if is_exempt else actual.health
             released = is_released(ctx, record, server)
             is_exposed = released and server in on_probation and not view.defers(server)
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
@@ -248,7 +248,7 @@ def _verdict(
     view: convergence.Convergence, server: names.ServerId, attribution: faults.Attribution, now: float
 ) -> faults.Verdict:
     facts = view.facts[server]
-    if server in view.excused or view.keeps_newer(server):
+    if server in view.in_maintenance or view.keeps_newer(server):
         return faults.Verdict(_Health.MAINTENANCE)
     if facts.links and view.defers(
         server

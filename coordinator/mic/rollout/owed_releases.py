@@ -172,7 +172,11 @@ class Watcher:
         for server in (one for one, entry in view.targets.items() if entry.name in listed):
             if not attribution.has_started(server):
                 waiting.append(server)
-            elif view.facts[server].links and server not in view.excused and server not in record.skipped:
+            elif (
+                view.facts[server].links
+                and server not in view.in_maintenance
+                and server not in record.skipped
+            ):
                 verdict = attribution.verdict(server, now)
                 if not self._has_finished(record, server, verdict.health, now):
                     watched.append(server)

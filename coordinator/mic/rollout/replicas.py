@@ -89,7 +89,7 @@ def census(
                     names.SiteName(role.site or ""),
                     _Health.OFFLINE if is_missing else state,
                     is_installed,
-                    server in view.excused,
+                    server in view.in_maintenance,
                 )
                 for one in _counted_in(expanded, role)
                 if one in sets and role.running
@@ -100,7 +100,7 @@ def census(
 def is_offline(view: convergence.Convergence, server: names.ServerId) -> bool:
     """Return whether a server is in maintenance, or is disconnected for another reason than its own restart."""
     facts = view.facts[server]
-    return server in view.excused or not (facts.links or facts.sync is convergence.Sync.APPLYING)
+    return server in view.in_maintenance or not (facts.links or facts.sync is convergence.Sync.APPLYING)
 
 
 def budget(

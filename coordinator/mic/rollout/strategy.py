@@ -286,7 +286,7 @@ def affected(
             server,
             entry.name,
             entry.site,
-            online=bool(convergence.facts[server].links) and server not in convergence.excused,
+            online=bool(convergence.facts[server].links) and server not in convergence.in_maintenance,
             last=entry.name in coordinators,
             labels=_labels(
                 document if entry.name in document.servers else ctx.state.document, entry.name, entry.site

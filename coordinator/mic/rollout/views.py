@@ -242,7 +242,9 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
         for server in servers
         if runs and observation.is_released(ctx, record, server) and _is_updated(observed, record, server)
     ]
-    online = sum(bool(observed.facts[server].links) and server not in observed.excused for server in servers)
+    online = sum(
+        bool(observed.facts[server].links) and server not in observed.in_maintenance for server in servers
+    )
     total = len(servers if state is State.DONE else step.servers)  # a removed server is not offline
     planned = sum(not health.is_installed(ctx, server) for server in servers)
     return stages.Stage(

@@ -42,7 +42,7 @@ class Schedule:
         self.intervals_s: Mapping[names.ServerName, int] = {}
         """The configured interval for each server that runs a relay of a metered site."""
         self._announced: dict[names.LinkId, _Announced] = {}
-        self._excused_until: dict[names.LinkId, float] = {}
+        self._grace_until: dict[names.LinkId, float] = {}
         """For each relay whose heartbeat interval was shortened, the time by which the relay must have responded."""
         self._numbers: objects.Numbers | None = None
         self._active_until = 0.0
@@ -66,7 +66,7 @@ class Schedule:
             if last is not None and wanted_s == last.interval_s and now < last.sent_at + wanted_s:
                 continue
             if last is not None and wanted_s < last.interval_s:
-                self._excused_until[child.link] = min(now, child.heard + last.interval_s) + limits.SILENT_S
+                self._grace_until[child.link] = min(now, child.heard + last.interval_s) + limits.SILENT_S
             if wanted_s:
                 self._announced[child.link] = _Announced(wanted_s, now)
             else:
@@ -94,9 +94,9 @@ class Schedule:
         last = self._announced.get(child.link)
         if last is not None and now - child.heard <= last.interval_s + limits.SILENT_S:
             return True
-        return now <= self._excused_until.get(child.link, 0.0)
+        return now <= self._grace_until.get(child.link, 0.0)
 
     def gone(self, link: names.LinkId) -> None:
         """Forget a connection that has closed."""
         self._announced.pop(link, None)
-        self._excused_until.pop(link, None)
+        self._grace_until.pop(link, None)

@@ -166,7 +166,7 @@ class Records:
         self.entries = []
         """The acknowledged outbox entries, in the order in which they were sent."""
         self.exemptions = collections.Counter()
-        self._excused = set()
+        self._exemptions = set()
 
     def excuse(self, limit, case=None):
         """Count a case that a check has passed over because of a limit of its promise, and return True.
@@ -174,8 +174,8 @@ class Records:
         `limit` is the promise's ID and a phrase from its section of docs/reference/promises.md. A check that evaluates
         the same case repeatedly passes `case`, so that the case counts once.
         """
-        if case is None or (limit, case) not in self._excused:
-            self._excused.add((limit, case))
+        if case is None or (limit, case) not in self._exemptions:
+            self._exemptions.add((limit, case))
             self.exemptions[limit] += 1
         return True
 

@@ -128,7 +128,7 @@ def check_stops(records):
             for run in others
             if run.previous is not None and run.previous.stopped_at <= now < run.ready_at < math.inf
         ]
-        if restarting and _promises_keep(records, stopped) and not _is_excused(records, stopped):
+        if restarting and _promises_keep(records, stopped) and not _is_exempt(records, stopped):
             raise BrokenPromiseError(
                 "P10",
                 f"{stopped.role} and {restarting[0].role} were closed together, although `keep` is in force",
@@ -151,7 +151,7 @@ def _listed(forecast):
     return {program["role"] for server in servers for program in server["programs"]}
 
 
-def _is_excused(records, stopped):
+def _is_exempt(records, stopped):
     now = stopped.stopped_at
     faults = records.disturbed(now - DOWN_S, site=stopped.site, ignoring={"line", "clock"})
     if any(one.began_at <= now for one in faults):

@@ -119,11 +119,11 @@ def missing(records, members, wall, outbox):
     return [
         f"P9: the entry {entry.id} of {entry.machine.name} is lost"
         for entry in records.entries
-        if not _is_booked(entry) and not _is_excused(records, entry, members, wall, outbox)
+        if not _is_booked(entry) and not _is_exempt(records, entry, members, wall, outbox)
     ]
 
 
-def _is_excused(records, entry, members, wall, outbox):
+def _is_exempt(records, entry, members, wall, outbox):
     is_restored = restores(records, entry.at)
     if (entry.rescuer or entry.machine) not in members and (is_restored or not entry.is_committed):
         return records.excuse("P9: if that disk is lost", entry.id)

@@ -121,9 +121,9 @@ async def test_it_is_in_the_store_and_can_be_ended_early() -> None:
         ("freeze", ""),
         ("maintenance", "n1"),
     ]
-    assert at.ctx.master.convergence.excused
+    assert at.ctx.master.convergence.in_maintenance
     await call(world, at, Verb.END_MAINTENANCE, holds.EndMaintenance(("n1",)))
-    assert not at.ctx.master.convergence.excused
+    assert not at.ctx.master.convergence.in_maintenance
     code, answer = await world.ask(at, Verb.END_MAINTENANCE, holds.EndMaintenance(("n1",)))
     assert (code, answer["detail"]) == ("not_found", "n1 is not in maintenance")
 

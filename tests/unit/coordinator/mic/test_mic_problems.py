@@ -130,7 +130,7 @@ def not_ready(chain, server, outage, code="not_ready", health="progressing"):
     report(chain, server, level=level, outcome=messages.Outcome.OK, roles=(shop,))
 
 
-async def test_a_planned_start_is_excused_while_another_replica_serves_or_the_start_is_normal():
+async def test_a_planned_start_is_exempt_while_another_replica_serves_or_the_start_is_normal():
     chain = await quiet_chain()
     not_ready(chain, "a1", messages.SLOW_START)
     assert await listed(chain) == {}

@@ -317,13 +317,13 @@ async def test_a_program_that_is_killed_for_its_probe_has_crashed(world: World) 
     assert not last_state(world).planned
 
 
-async def test_the_standbys_of_a_hanging_program_are_excused_while_it_is_stopped(world: World) -> None:
+async def test_the_standbys_of_a_hanging_program_are_exempt_while_it_is_stopped(world: World) -> None:
     world.decide(ACTIVE)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        for is_excused in (False, True):
+        for is_exempt in (False, True):
             with anyio.fail_after(20):
-                while (await world.until(Mode.ACTIVE)).starting != is_excused:  # noqa: ASYNC110 a file sends no event
+                while (await world.until(Mode.ACTIVE)).starting != is_exempt:  # noqa: ASYNC110 a file sends no event
                     await anyio.sleep(0.001)
             world.activity.hangs()
         tasks.cancel_scope.cancel()
