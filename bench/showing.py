@@ -38,7 +38,7 @@ class Showing:
     ) -> None:
         self.ended = False
         self._form, self._directory = form, directory
-        self._wanted, self._pages, self._tables = wanted, pages, tables
+        self._expected, self._pages, self._tables = wanted, pages, tables
         self._results: list[results.Result] = []
         self._missing: list[results.Missing] = []
         self._figures: list[measures.Measure] = []
@@ -70,7 +70,7 @@ class Showing:
         """
         self.ended = True
         partial = results.Partial(
-            partial=why, have=len(self._results) + len(self._figures), wanted=self._wanted
+            partial=why, have=len(self._results) + len(self._figures), wanted=self._expected
         )
         message("")
         if why:

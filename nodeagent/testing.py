@@ -220,7 +220,7 @@ class Node:
         version = names.Version(1, self._revision)
         whole = model.canonical(document(self.kind, params, address=self.address))
         view = role.View(version, model.digest(whole), whole, self._second_schema)
-        wanted = events.WantedRole(ROLE, self.kind.name, dict(params), SERVER, SITE, self.address)
+        wanted = events.DesiredRole(ROLE, self.kind.name, dict(params), SERVER, SITE, self.address)
         with self._ack_changed:
             self._ack = None
         # The portal waits for the event loop, which needs the lock in `_on_ack`, so the lock must be free here.
@@ -252,7 +252,7 @@ class Node:
     async def _create_host(self) -> host.Host:
         return host.Host({self.kind.name: self.kind}, self._context, self._on_ack, clock.SystemClock())
 
-    def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
+    def _context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
         self._starts += 1
         state = self.layout.state / wanted.identity
         state.mkdir(mode=0o700, exist_ok=True)

@@ -31,7 +31,7 @@ def places(count: int) -> list[addresses.Place]:
     return [addresses.Place(f"b{one}-a", f"b{one}", f"127.0.40.{one}") for one in range(1, count + 1)]
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class DesiredState(msgspec.Struct, frozen=True):
     """What the branches are to run."""
 
     first_tax: int = 0
@@ -56,12 +56,12 @@ class System(Protocol):
     name: str
 
     def start(self, release: pathlib.Path) -> None:
-        """Start all servers, and let them run `Wanted()` with the file `release`."""
+        """Start all servers, and let them run `DesiredState()` with the file `release`."""
 
     def upload(self, version: int, release: pathlib.Path) -> None:
         """Make a release available at the head office."""
 
-    def apply(self, wanted: Wanted, *, only_first: bool) -> None:
+    def apply(self, wanted: DesiredState, *, only_first: bool) -> None:
         """Make a change, and wait for every branch. `only_first` says that only the first branch is affected."""
 
     def files(self, branch: addresses.Place) -> tuple[pathlib.Path, pathlib.Path]:
@@ -77,7 +77,7 @@ class Day:
 
     def __init__(self, system: System, count: int, folder: pathlib.Path) -> None:
         self._system, self._places = system, places(count)
-        self._release, self._wanted = folder / RELEASE_FILE, Wanted()
+        self._release, self._desired = folder / RELEASE_FILE, DesiredState()
 
     def run(self, plan: Plan) -> Iterator[measures.Measure]:
         """Yield the figures. Raises `UnseenError` if a change has not reached the files of every branch."""
@@ -120,24 +120,24 @@ class Day:
         yield from self._figures("idle", idle | memory)
 
     def _change_one(self) -> None:
-        self._wanted = msgspec.structs.replace(self._wanted, first_tax=self._wanted.first_tax + 1)
-        self._system.apply(self._wanted, only_first=True)
+        self._desired = msgspec.structs.replace(self._desired, first_tax=self._desired.first_tax + 1)
+        self._system.apply(self._desired, only_first=True)
 
     def _change_all(self) -> None:
-        tax = self._wanted.first_tax + 1
-        self._wanted = Wanted(tax, tax, self._wanted.version)
-        self._system.apply(self._wanted, only_first=False)
+        tax = self._desired.first_tax + 1
+        self._desired = DesiredState(tax, tax, self._desired.version)
+        self._system.apply(self._desired, only_first=False)
 
     def _ship(self) -> None:
-        self._wanted = msgspec.structs.replace(self._wanted, version=self._wanted.version + 1)
+        self._desired = msgspec.structs.replace(self._desired, version=self._desired.version + 1)
         self._release.write_bytes(os.urandom(RELEASE_BYTES))
-        self._system.upload(self._wanted.version, self._release)
-        self._system.apply(self._wanted, only_first=False)
+        self._system.upload(self._desired.version, self._release)
+        self._system.apply(self._desired, only_first=False)
 
     def _check(self) -> None:
         release = self._release.read_bytes()
         for place in self._places:
-            tax = self._wanted.first_tax if place is self._places[0] else self._wanted.tax
+            tax = self._desired.first_tax if place is self._places[0] else self._desired.tax
             try:
                 settings, stored = (path.read_bytes() for path in self._system.files(place))
             except OSError:

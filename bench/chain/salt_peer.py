@@ -83,7 +83,7 @@ class Salt:
 
         servers.until(have_responded, "Salt's minions did not start", branches.COMMAND_S)
         self.upload(0, release)
-        self.apply(branches.Wanted(), only_first=False)
+        self.apply(branches.DesiredState(), only_first=False)
 
     def _await_minions(self, *, starting: int) -> None:
         """Wait until at most `starting` minions are not ready. Minions that all start together time out."""
@@ -137,7 +137,7 @@ class Salt:
     def upload(self, version: int, release: pathlib.Path) -> None:
         shutil.copyfile(release, self._states / f"shop-{version}.bin")
 
-    def apply(self, wanted: branches.Wanted, *, only_first: bool) -> None:
+    def apply(self, wanted: branches.DesiredState, *, only_first: bool) -> None:
         names = [place.name for place in self._places[: 1 if only_first else None]]
         values = {**msgspec.structs.asdict(wanted), "first": names[0]}
         (self._states / "wanted.json").write_text(json.dumps(values), encoding="utf-8")

@@ -19,7 +19,7 @@ _SHOP = {
 }
 
 
-def document(count: int, wanted: branches.Wanted) -> str:
+def document(count: int, wanted: branches.DesiredState) -> str:
     """Return the document of the chain."""
     places = branches.places(count)
     sites: dict[str, dict[str, object]] = {
@@ -52,7 +52,7 @@ class Tiercast:
     def start(self, release: pathlib.Path) -> None:
         servers.start_first_server(self._world, branches.HEAD_OFFICE)
         self.upload(0, release)
-        self._apply(branches.Wanted(), "reachable")
+        self._apply(branches.DesiredState(), "reachable")
         with concurrent.futures.ThreadPoolExecutor(os.cpu_count()) as pool:
             for place in pool.map(self._join, branches.places(self._count)):
                 self._world.start(place.name)
@@ -68,10 +68,10 @@ class Tiercast:
     def upload(self, version: int, release: pathlib.Path) -> None:
         story.good(self._world.run("artifact", "put", str(release), "--name", f"shop/{version}"))
 
-    def apply(self, wanted: branches.Wanted, *, only_first: bool) -> None:  # noqa: ARG002 Tiercast finds that out
+    def apply(self, wanted: branches.DesiredState, *, only_first: bool) -> None:  # noqa: ARG002 Tiercast finds that out
         self._apply(wanted, "all")
 
-    def _apply(self, wanted: branches.Wanted, wait: str) -> None:
+    def _apply(self, wanted: branches.DesiredState, wait: str) -> None:
         path = self._world.root / "chain.json"
         path.write_text(document(self._count, wanted), encoding="utf-8")
         timeout = f"{branches.COMMAND_S - 60:g}s"

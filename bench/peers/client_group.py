@@ -58,7 +58,7 @@ class Acks:
     """Counts the acknowledgements that a publisher receives for the current revision."""
 
     def __init__(self, wanted: int) -> None:
-        self.wanted = wanted
+        self.expected = wanted
         self.count = 0
         self._revision = -1
         self._all = asyncio.Event()
@@ -72,7 +72,7 @@ class Acks:
         if revision != self._revision:
             return
         self.count += acks
-        if self.count >= self.wanted:
+        if self.count >= self.expected:
             self._last_ack = time.monotonic()
             self._all.set()
 

@@ -87,7 +87,7 @@ class Agent(Reader):
     def __init__(self, number: int, wanted: int, receipts: client_group.Receipts) -> None:
         super().__init__()
         self._key = b"ack:%d" % number
-        self._wanted = wanted
+        self._expected = wanted
         self._receipts = receipts
         self._revision = 0
         self.subscribed = asyncio.Event()
@@ -98,7 +98,7 @@ class Agent(Reader):
 
     def value(self, value: object) -> None:
         if isinstance(value, int):
-            if value == self._wanted:
+            if value == self._expected:
                 self.transport.write(command(b"PUBLISH", DONE, b"%d" % self._revision))
         elif isinstance(value, list) and value[0] == b"message":
             self._take(value[2])
@@ -125,7 +125,7 @@ class Publisher(Reader):
 
     def value(self, value: object) -> None:
         if isinstance(value, list) and value[0] == b"message":
-            self._acks.add(int(value[2]), self._acks.wanted)
+            self._acks.add(int(value[2]), self._acks.expected)
         elif isinstance(value, list) and value[0] == b"subscribe":
             self.subscribed.set()
         elif value == b"OK":

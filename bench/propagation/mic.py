@@ -56,7 +56,7 @@ class Watched:
         self._ctx = ctx
         self.converged = asyncio.Event()
         self.converged_at = 0.0
-        self._wanted = ctx.state.version
+        self._target_version = ctx.state.version
 
     @property
     def deadline(self) -> float:
@@ -67,7 +67,7 @@ class Watched:
         tracker = self._ctx.master.convergence
         if (
             tracker.converged_at is not None
-            and tracker.version == self._wanted
+            and tracker.version == self._target_version
             and not self.converged.is_set()
         ):
             self.converged_at = drivers.CLOCK.monotonic()
@@ -79,7 +79,7 @@ class Watched:
 
     def want(self, version: names.Version) -> None:
         """Set the version to wait for."""
-        self._wanted = version
+        self._target_version = version
         self.converged.clear()
 
     async def until(self) -> None:

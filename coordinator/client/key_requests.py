@@ -47,20 +47,18 @@ class _Cursor:
     """Builds the requests for the pages of one read."""
 
     def __init__(self, wanted: dict[str, Any], limit: int | None = None, revision: int = 0) -> None:
-        self._wanted, self._left, self._revision = wanted, limit, revision
+        self._query, self._left, self._revision = wanted, limit, revision
         self.has_ended = False
 
     def request(self) -> api_client.Ask:
-        return get(
-            "keys", {"after": "", **self._wanted, "limit": self._left or 0, "revision": self._revision}
-        )
+        return get("keys", {"after": "", **self._query, "limit": self._left or 0, "revision": self._revision})
 
     def accept(self, answer: api_client.Answer) -> kv.Ranged:
         page = answer.as_(kv.Ranged)
         self._left = None if self._left is None else self._left - len(page.items)
         self.has_ended = not page.more or self._left == 0 or not page.items
         if not self.has_ended:
-            self._wanted, self._revision = _next_page_query(self._wanted, page.items[-1]), page.revision
+            self._query, self._revision = _next_page_query(self._query, page.items[-1]), page.revision
         return page
 
 

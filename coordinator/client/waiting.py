@@ -168,7 +168,7 @@ class Migration:
         """Follow the migration with the ID `wanted`, or the latest migration if `wanted` is empty. `first` is the
         first revision that the migration created.
         """
-        self._poller, self._addresses, self._wanted, self._first = poller, addresses, wanted, first
+        self._poller, self._addresses, self._migration_id, self._first = poller, addresses, wanted, first
         self.view: migration.MigrationView | None = None
         """The last known state."""
         self._was_returning: bool | None = None
@@ -192,7 +192,7 @@ class Migration:
     def is_running(self) -> bool:
         view = self.view
         return view is None or (
-            view.state == "running" and view.waiting_for != "confirmation" and self._is_wanted(view)
+            view.state == "running" and view.waiting_for != "confirmation" and self._is_watched(view)
         )
 
     @property
@@ -200,19 +200,19 @@ class Migration:
         """Whether the migration has been replaced or cancelled, or has turned back during the wait."""
         view = self.view
         return view is not None and (
-            not self._is_wanted(view)
+            not self._is_watched(view)
             or view.back != self._was_returning
             or (view.state == "cancelled") != view.back
         )
 
-    def _is_wanted(self, view: migration.MigrationView) -> bool:
-        return self._wanted in {"", view.id}
+    def _is_watched(self, view: migration.MigrationView) -> bool:
+        return self._migration_id in {"", view.id}
 
     def _poll_s(self) -> float:
         return TRY_S if self.view and self.view.asks else MIGRATION_POLL_S
 
     def _is_current(self, view: migration.MigrationView) -> bool:
-        return self._is_wanted(view) or view.version >= self._first
+        return self._is_watched(view) or view.version >= self._first
 
     def _switch_to(self, urls: tuple[str, ...]) -> None:
         """Start using the API's new addresses, for a migration that moves the API.

@@ -16,7 +16,7 @@ from coordinator.trust import signing
 PACKAGE_BYTES = 2 * limits.DOCUMENT_BYTES
 PIECE_BYTES = 64 * 1024  # of a response from the coordinator; 2 s at 256 kbit/s
 REQUEST = "revision"
-"""The name in the signed request (`secret_transfer.Wanted`) with which a server asks the coordinator for a package."""
+"""The name in the signed request (`secret_transfer.SecretQuery`) with which a server asks the coordinator for a package."""
 
 
 class Package(msgspec.Struct, frozen=True, array_like=True):

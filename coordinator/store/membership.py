@@ -52,7 +52,7 @@ def parse_members(members: Iterable[str]) -> tuple[MemberId, ...]:
     return tuple(member_id for member_id in result.values() if member_id is not None)
 
 
-def wanted(text: str) -> dict[names.ServerName, str]:
+def parse_addresses(text: str) -> dict[names.ServerName, str]:
     """Parse a list such as `c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13`, and return the addresses by server name.
     Raises `UsageError` if the list is malformed or does not have 1, 3 or 5 members.
     """

@@ -69,7 +69,7 @@ class Watcher:
         if self._reset:
             self._reset = False
             self.revision = max(self.revision, state.revision)
-            result = scan(state, Wanted(self.prefix))
+            result = scan(state, ScanQuery(self.prefix))
             return port.Batch(state.revision, reset=result, oldest=past.oldest)
         events, self._events, self._size_bytes = tuple(self._events), [], 0
         reached = self._behind - 1 if self._behind else state.revision
@@ -160,7 +160,7 @@ class Hub:
         self._lengths = tuple(sorted({len(prefix) for prefix in self._watchers}))
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class ScanQuery(msgspec.Struct, frozen=True):
     """A request for the keys that have the prefix and are greater than `after`. It returns at most `limit` keys
     (0: no limit).
     """
@@ -180,12 +180,12 @@ class Wanted(msgspec.Struct, frozen=True):
         )
 
 
-def scan(state: mvcc.State, wanted: Wanted) -> port.Scan:
+def scan(state: mvcc.State, wanted: ScanQuery) -> port.Scan:
     """Scan the current keys."""
     return scan_keys(state.keys, state.revision, wanted)
 
 
-def scan_keys(keys: tree.Tree[port.KeyValue], revision: int, wanted: Wanted) -> port.Scan:
+def scan_keys(keys: tree.Tree[port.KeyValue], revision: int, wanted: ScanQuery) -> port.Scan:
     """Scan `keys`, which are the store's keys as of `revision`."""
     start, end = wanted.bounds
     items, more = mvcc.select(keys, start, end, wanted.limit)

@@ -40,7 +40,7 @@ class NotTextError(errors.UsageError):
 
     def __init__(self, wanted: str, line: int, column: int, byte: int) -> None:
         super().__init__(f"not {wanted} (line {line}, column {column})", hint="save the file as UTF-8")
-        self.wanted = wanted
+        self.expected_encoding = wanted
         """The expected encoding: `UTF-8`, `UTF-16`, or `text` if the data contains NUL bytes."""
         self.line = line
         self.column = column

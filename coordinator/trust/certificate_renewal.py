@@ -43,7 +43,7 @@ class Renewed(msgspec.Struct, frozen=True):
     admission: bytes
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class VerifiedRequest(msgspec.Struct, frozen=True):
     """A certificate renewal request whose signatures have been verified."""
 
     server_id: names.ServerId
@@ -71,7 +71,7 @@ def request(
     return msgspec.msgpack.encode(renewal_request)
 
 
-def read(cluster: names.ClusterId, data: bytes) -> Wanted:
+def read(cluster: names.ClusterId, data: bytes) -> VerifiedRequest:
     """Decode and verify a certificate renewal request. Raises `UnauthenticatedError` if the request cannot be
     decoded, contains an unsupported key, or has an invalid signature. The caller must check that the key that
     signed the request belongs to the requesting server.
@@ -99,7 +99,7 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
         raise errors.UnauthenticatedError(
             "the certificate signing request is not signed with the new private key"
         )
-    return Wanted(request.server_id, public, digest, certificates.key_digest(signer), request.uses)
+    return VerifiedRequest(request.server_id, public, digest, certificates.key_digest(signer), request.uses)
 
 
 def _statement(cluster: names.ClusterId, server_id: names.ServerId, csr: bytes, *, uses: bool) -> bytes:

@@ -17,7 +17,7 @@ from coordinator.trust import authority, certificates, sealing, secret_values
 PIECE_BYTES = 64 * 1024  # 2 s at 256 kbit/s, so that a dozen servers can share such a line
 
 
-class Wanted(msgspec.Struct, frozen=True, array_like=True):
+class SecretQuery(msgspec.Struct, frozen=True, array_like=True):
     """The signed part of a server's request for a secret."""
 
     server_id: names.ServerId
@@ -37,7 +37,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
 class Request(msgspec.Struct, frozen=True, array_like=True):
     """A server's request for a secret, in the form in which it is sent."""
 
-    wanted: Wanted
+    wanted: SecretQuery
     signature: bytes
 
 
@@ -52,13 +52,13 @@ class Piece(msgspec.Struct, frozen=True):
 
 def signed(identity: authority.Identity, name: str, pin: str, offset: int) -> bytes:
     """Return a server's signed request for the chunk at `offset`."""
-    wanted = Wanted(identity.server_id, certificates.public_pem(identity.key_pem), name, pin, offset)
+    wanted = SecretQuery(identity.server_id, certificates.public_pem(identity.key_pem), name, pin, offset)
     key = certificates.private_key(identity.key_pem)
     signature = key.sign(_statement(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
     return msgspec.msgpack.encode(Request(wanted, signature))
 
 
-def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
+def read(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, str]:
     """Decode and verify a server's request for a secret. Return the request and the digest of the key that signed
     it. Raises `UnauthenticatedError` if the request cannot be decoded, contains an unsupported key, or has an
     invalid signature.
@@ -78,7 +78,7 @@ def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
     return request.wanted, certificates.key_digest(signer)
 
 
-def respond(wanted: Wanted, payload: bytes) -> Piece:
+def respond(wanted: SecretQuery, payload: bytes) -> Piece:
     """Encrypt the requested chunk of a secret's payload to the public key of the requesting server."""
     start = max(0, wanted.offset)
     return Piece(sealing.sealed(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient(wanted)))
@@ -109,7 +109,7 @@ class Download:
             ) from error
         if not piece.box:
             raise errors.NotFoundError(piece.problem[: limits.DETAIL_CHARACTERS])
-        data = sealing.opened(identity.key_pem, piece.box, _recipient(self._wanted(identity)))
+        data = sealing.opened(identity.key_pem, piece.box, _recipient(self._next_query(identity)))
         payload, self._received = self._received + data, b""
         if secret_values.pin_of(int(self._pin.partition("-")[0]), payload) == self._pin:
             return payload
@@ -120,16 +120,16 @@ class Download:
         self._received = payload
         return None
 
-    def _wanted(self, identity: authority.Identity) -> Wanted:
+    def _next_query(self, identity: authority.Identity) -> SecretQuery:
         public_pem = certificates.public_pem(identity.key_pem)
-        return Wanted(identity.server_id, public_pem, self._name, self._pin, len(self._received))
+        return SecretQuery(identity.server_id, public_pem, self._name, self._pin, len(self._received))
 
 
-def _statement(cluster: names.ClusterId, wanted: Wanted) -> bytes:
+def _statement(cluster: names.ClusterId, wanted: SecretQuery) -> bytes:
     return msgspec.msgpack.encode(("tiercast/1", "secret", cluster, wanted))
 
 
-def _recipient(wanted: Wanted) -> str:
+def _recipient(wanted: SecretQuery) -> str:
     """Return the recipient id that binds an encrypted chunk to its server, secret version and offset.
 
     The cluster's private keys are encrypted for a server in the same way, but with the plain server id as the

@@ -15,7 +15,7 @@ from nodeagent.basedrole import acks
 from nodeagent.supervision import stop_order
 
 
-class WantedRole(msgspec.Struct, frozen=True):
+class DesiredRole(msgspec.Struct, frozen=True):
     """A role that the configuration document places in this worker process, with its parameters, server, site and
     address.
     """
@@ -70,7 +70,7 @@ class Configured(msgspec.Struct, frozen=True):
     """The server has accepted a configuration. `roles` lists all roles of this worker process."""
 
     view: role.View
-    roles: tuple[WantedRole, ...]
+    roles: tuple[DesiredRole, ...]
     given_up: GivenUp | None = None
     awaiting: dict[names.RoleName, str] = msgspec.field(default_factory=dict)
     """Maps each role that cannot start yet to a code that says whether the server lacks its artifacts or its
@@ -93,8 +93,8 @@ class Recalled(msgspec.Struct, frozen=True):
     this input before the first configuration.
     """
 
-    roles: tuple[WantedRole, ...]
-    latest: tuple[WantedRole, ...] = ()
+    roles: tuple[DesiredRole, ...]
+    latest: tuple[DesiredRole, ...] = ()
     """The `latest` parameters of the roles that have them; see `Remember`."""
 
 
@@ -202,7 +202,7 @@ class Start(msgspec.Struct, frozen=True):
     """An output that tells the host to create and start an instance of the role's type."""
 
     name: names.RoleName
-    wanted: WantedRole
+    wanted: DesiredRole
 
 
 class Apply(msgspec.Struct, frozen=True):
@@ -211,8 +211,8 @@ class Apply(msgspec.Struct, frozen=True):
     """
 
     name: names.RoleName
-    old: WantedRole
-    new: WantedRole
+    old: DesiredRole
+    new: DesiredRole
 
 
 class Stop(msgspec.Struct, frozen=True):
@@ -246,15 +246,15 @@ class Remember(msgspec.Struct, frozen=True):
     """
 
     name: names.RoleName
-    good: WantedRole
-    latest: WantedRole | None = None
+    good: DesiredRole
+    latest: DesiredRole | None = None
     """Newer parameters with which the role has been healthy, although not long enough for them to be good."""
 
 
-class StoredRole(WantedRole, frozen=True, omit_defaults=True):
+class StoredRole(DesiredRole, frozen=True, omit_defaults=True):
     """The content of a `Remember` output, as stored on disk."""
 
-    latest: WantedRole | None = None
+    latest: DesiredRole | None = None
 
 
 class Acked(msgspec.Struct, frozen=True):

@@ -17,8 +17,8 @@ _FAILOVER = ("standby", "synced", "promote", "position")
 
 
 def updated(
-    earlier: events.WantedRole, wanted: events.WantedRole, addresses: Mapping[str, str]
-) -> events.WantedRole:
+    earlier: events.DesiredRole, wanted: events.DesiredRole, addresses: Mapping[str, str]
+) -> events.DesiredRole:
     """Return the parameters `earlier` with the references and the membership of `wanted`. `addresses` supplies the
     references that `wanted` no longer has.
     """
@@ -36,7 +36,7 @@ def updated(
     )
 
 
-def with_secrets(earlier: events.WantedRole, wanted: events.WantedRole) -> events.WantedRole:
+def with_secrets(earlier: events.DesiredRole, wanted: events.DesiredRole) -> events.DesiredRole:
     """Return the parameters `earlier` with the version of each secret that `wanted` uses."""
     pins = {name: pin for _key, name, pin in secret_references.entries(wanted.params) if pin}
     if earlier.type not in references.PROGRAMS or not pins:
@@ -48,7 +48,7 @@ def with_secrets(earlier: events.WantedRole, wanted: events.WantedRole) -> event
     )
 
 
-def keeps_data(wanted: events.WantedRole) -> bool:
+def keeps_data(wanted: events.DesiredRole) -> bool:
     """Return whether a program is declared to keep data."""
     return wanted.params.get("stateful") is True or "standby" in wanted.params
 

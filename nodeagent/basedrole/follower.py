@@ -29,7 +29,7 @@ class Configure(msgspec.Struct, frozen=True):
     """
 
     view: role.View
-    roles: tuple[events.WantedRole, ...]
+    roles: tuple[events.DesiredRole, ...]
 
 
 class Retry(msgspec.Struct, frozen=True):
@@ -249,29 +249,31 @@ class Follower:
         self.refers = bool(active_references.addresses(self.active)) or any(
             active_references.subjects(expanded, placed) for placed in _placed_roles(*place)
         )
-        return Configure(view, wanted_roles(*place, self.active, literal=self._compatible()))
+        return Configure(view, desired_roles(*place, self.active, literal=self._compatible()))
 
 
-def wanted_roles(
+def desired_roles(
     expanded: expansion.Expanded,
     server: names.ServerName,
     node: names.NodeName,
     active: active_references.Active = active_references.NOT_KNOWN,
     *,
     literal: bool = False,
-) -> tuple[events.WantedRole, ...]:
+) -> tuple[events.DesiredRole, ...]:
     """Return the roles of a worker process with their effective parameters. If `literal` is set, references to
     other roles are not resolved.
     """
     roles = _placed_roles(expanded, server, node)
     if literal:
         roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)
-    return tuple(_wanted(active_references.following(expanded, placed, active), server) for placed in roles)
+    return tuple(
+        _desired_role(active_references.following(expanded, placed, active), server) for placed in roles
+    )
 
 
-def _wanted(placed: expansion.PlacedRole, server: names.ServerName) -> events.WantedRole:
+def _desired_role(placed: expansion.PlacedRole, server: names.ServerName) -> events.DesiredRole:
     written = msgspec.structs.replace(placed, references={}).running_params
-    return events.WantedRole(
+    return events.DesiredRole(
         name=placed.name,
         type=placed.type,
         params=dict(placed.running_params),

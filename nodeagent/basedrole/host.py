@@ -30,7 +30,7 @@ class Host:
     def __init__(
         self,
         catalogue: role.Catalogue,
-        contexts: Callable[[events.WantedRole, role_runner.Hooks], role.Context],
+        contexts: Callable[[events.DesiredRole, role_runner.Hooks], role.Context],
         on_ack: Callable[[acks.NodeAck], None],
         clock: effects.Clock,
         memory: effects.Disk | None = None,
@@ -51,7 +51,7 @@ class Host:
         self._view = NO_VIEW
         self.releases: pathlib.Path | None = None
         """The folder of the server's artifacts."""
-        self._awaiting: tuple[events.WantedRole, ...] = ()
+        self._awaiting: tuple[events.DesiredRole, ...] = ()
         self._awaiting_since = 0.0
         self._lacking: dict[names.RoleName, str] = {}
         self._inbox: deque[events.Input] = deque()
@@ -63,7 +63,7 @@ class Host:
     def take(
         self,
         view: role.View,
-        roles: Iterable[events.WantedRole],
+        roles: Iterable[events.DesiredRole],
         given_up: events.GivenUp | None = None,
         addresses: dict[str, str] | None = None,
     ) -> None:
@@ -221,15 +221,15 @@ class Host:
         for name in self._memory.names(f"{role_runner.REMEMBERED}/"):
             try:
                 if data := self._memory.read(name):
-                    recalled.append(msgspec.json.decode(data, type=events.WantedRole))
+                    recalled.append(msgspec.json.decode(data, type=events.DesiredRole))
                     latest.append(msgspec.json.decode(data, type=events.StoredRole).latest)
             except (OSError, msgspec.DecodeError):
                 log.crashed("cannot read the last good parameters", file=name)
         self._inbox.appendleft(events.Recalled(tuple(recalled), tuple(filter(None, latest))))
 
 
-def _normalize(wanted: events.WantedRole) -> events.WantedRole:
+def _normalize(wanted: events.DesiredRole) -> events.DesiredRole:
     """Return a copy of the role after a round trip through JSON, so that its parameters compare equal to the same
     parameters read from disk.
     """
-    return msgspec.json.decode(msgspec.json.encode(wanted), type=events.WantedRole)
+    return msgspec.json.decode(msgspec.json.encode(wanted), type=events.DesiredRole)

@@ -31,8 +31,8 @@ class Machine:
         self.slots: dict[names.RoleName, role_state.Slot] = {}
         self._outages: dict[names.RoleName, outage.Outage] = {}
         self._view: role.View | None = None
-        self._recalled: dict[names.RoleName, events.WantedRole] = {}
-        self._latest: dict[names.RoleName, events.WantedRole] = {}
+        self._recalled: dict[names.RoleName, events.DesiredRole] = {}
+        self._latest: dict[names.RoleName, events.DesiredRole] = {}
         self._reported: acks.NodeAck | None = None
         self._ending = False
         self._delayed_stops: list[events.Stop] = []
@@ -95,7 +95,7 @@ class Machine:
         stopping = {
             name: slot.running.start_after
             for name, slot in self.slots.items()
-            if slot.running is not None and (slot.wanted is None or slot.phase is role_state.Phase.STOPPING)
+            if slot.running is not None and (slot.desired is None or slot.phase is role_state.Phase.STOPPING)
         }
         free = stop_order.first(stopping)
         self._delayed_stops = [
@@ -122,9 +122,9 @@ class Machine:
     def _report(self, now: float) -> tuple[events.Acked, ...]:
         if self._view is None:
             return ()
-        wanted = [slot for slot in self.slots.values() if slot.wanted is not None]
+        wanted = [slot for slot in self.slots.values() if slot.desired is not None]
         self._outages = {slot.name: self._outages.get(slot.name) or outage.Outage() for slot in wanted}
-        removed = [slot.ack() for slot in self.slots.values() if slot.wanted is None and slot.draining_s]
+        removed = [slot.ack() for slot in self.slots.values() if slot.desired is None and slot.draining_s]
         return self._report_roles([*(self._ack(slot, now) for slot in wanted), *removed])
 
     def _report_draining(self) -> tuple[events.Acked, ...]:

@@ -39,7 +39,7 @@ class Surroundings(msgspec.Struct, frozen=True):
     """The services that all roles of a worker process share."""
 
     catalogue: role.Catalogue
-    contexts: Callable[[events.WantedRole, Hooks], role.Context]
+    contexts: Callable[[events.DesiredRole, Hooks], role.Context]
     view: Callable[[], role.View]
     memory: effects.Disk | None
     tasks: anyio.abc.TaskGroup
@@ -153,11 +153,11 @@ class Lane:
             self._last_report = None
             self.poll_health()
 
-    def _operation_timeout_s(self, wanted: events.WantedRole) -> float:
+    def _operation_timeout_s(self, wanted: events.DesiredRole) -> float:
         """Return how many seconds starting or reconfiguring the role may take before the operation times out."""
         return max(START_TIMEOUT_S, self._patience_s(wanted))
 
-    def _patience_s(self, wanted: events.WantedRole) -> float:
+    def _patience_s(self, wanted: events.DesiredRole) -> float:
         """Return how many seconds the role may take to become healthy. If the parameters are invalid, return the
         default, and leave it to the start or change to report the error.
         """
@@ -170,7 +170,7 @@ class Lane:
             return limits.READY_TIMEOUT_S
 
     async def _attempt(
-        self, operation: Callable[[], Awaitable[events.RoleInput]], wanted: events.WantedRole
+        self, operation: Callable[[], Awaitable[events.RoleInput]], wanted: events.DesiredRole
     ) -> events.RoleInput:
         """Start or reconfigure the role, and return the result. If the role's type is cancellable, a `Cancel`
         output interrupts the operation. A start that only waits for the long stop of another program begins again.
@@ -212,7 +212,7 @@ class Lane:
             log.crashed("a role raised an exception", role=self.name)
             return events.RoleFailed(self.name, "exception", _describe_exception(error))
 
-    async def _start(self, wanted: events.WantedRole) -> events.RoleInput:
+    async def _start(self, wanted: events.DesiredRole) -> events.RoleInput:
         params = self._params(wanted)
         instance = self._around.catalogue[wanted.type].load()()
         life = Life(instance, wanted.long_stop_s)
@@ -236,7 +236,7 @@ class Lane:
         self._life = life
         return events.RoleStarted(self.name, self._patience_s(wanted))
 
-    async def _apply(self, old: events.WantedRole, new: events.WantedRole) -> events.RoleInput:
+    async def _apply(self, old: events.DesiredRole, new: events.DesiredRole) -> events.RoleInput:
         if self._life is None:
             return events.RoleRestartNeeded(self.name)
         params = self._params(new)
@@ -314,7 +314,7 @@ class Lane:
             if life.over and not life.scopes:
                 life.idle.set()
 
-    def _params(self, wanted: events.WantedRole) -> role.Params:
+    def _params(self, wanted: events.DesiredRole) -> role.Params:
         """Return the parsed parameters. Raises `RoleRefusedError` if the type is unknown or the parameters are
         invalid.
         """

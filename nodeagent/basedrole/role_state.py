@@ -110,22 +110,22 @@ class Slot:
     """The state machine of one role: its wanted, running and last good parameters, and the operation in progress."""
 
     def __init__(
-        self, name: names.RoleName, good: events.WantedRole | None, latest: events.WantedRole | None = None
+        self, name: names.RoleName, good: events.DesiredRole | None, latest: events.DesiredRole | None = None
     ) -> None:
         self.name = name
         self.phase = Phase.DOWN
-        self.wanted: events.WantedRole | None = None
-        self.running: events.WantedRole | None = None
+        self.desired: events.DesiredRole | None = None
+        self.running: events.DesiredRole | None = None
         self.good = good
         self.addresses: Mapping[str, str] = {}
         """The addresses of the active instances; see `events.Configured`."""
-        self._earlier: events.WantedRole | None = None
+        self._earlier: events.DesiredRole | None = None
         """The parameters that were replaced in place, for as long as the role may still be using them."""
         self._latest = latest
         self._remembered = good, latest
-        self._unconfirmed: tuple[events.WantedRole, ...] = ()
-        self._trying: events.WantedRole | None = None
-        self._rejected: tuple[events.WantedRole, ...] = ()
+        self._unconfirmed: tuple[events.DesiredRole, ...] = ()
+        self._trying: events.DesiredRole | None = None
+        self._rejected: tuple[events.DesiredRole, ...] = ()
         self._verdict: Verdict | None = None
         self._report = GONE
         self._awaits = ""
@@ -149,24 +149,24 @@ class Slot:
     @property
     def gone(self) -> bool:
         """Whether the role is neither wanted nor running."""
-        return self.phase is Phase.DOWN and self.wanted is None
+        return self.phase is Phase.DOWN and self.desired is None
 
     @property
     def draining_s(self) -> float:
         """The stop timeout of a role that is in a long stop, and otherwise 0."""
-        if self.phase is Phase.DOWN or (self.phase is not Phase.STOPPING and self.wanted is not None):
+        if self.phase is Phase.DOWN or (self.phase is not Phase.STOPPING and self.desired is not None):
             return 0.0
         in_use = (self._earlier, self.running or self._trying)
         return max((one.long_stop_s for one in in_use if one is not None), default=0.0)
 
     def note_confirmation(
-        self, wanted: events.WantedRole | None, *, is_unconfirmed: bool
+        self, wanted: events.DesiredRole | None, *, is_unconfirmed: bool
     ) -> tuple[events.RoleOutput, ...]:
         """Record whether the revision with the parameters `wanted` is unconfirmed. Call this method before `want`."""
-        in_use = (self.running, self._trying, self.wanted)
+        in_use = (self.running, self._trying, self.desired)
         self._unconfirmed = tuple(one for one in self._unconfirmed if one in in_use)
         if is_unconfirmed:
-            if wanted is not None and wanted != self.wanted:
+            if wanted is not None and wanted != self.desired:
                 self._unconfirmed += (wanted,)
         elif wanted in self._unconfirmed:
             self._unconfirmed = tuple(one for one in self._unconfirmed if one != wanted)
@@ -175,7 +175,7 @@ class Slot:
 
     def want(
         self,
-        wanted: events.WantedRole | None,
+        wanted: events.DesiredRole | None,
         given_up: events.GivenUp | None,
         now: float,
         *,
@@ -187,11 +187,11 @@ class Slot:
         running with its previous parameters until `supplied` reports that nothing is missing.
         """
         self._awaits = awaits
-        obsolete = self._trying is not None and wanted not in (self.wanted, self._trying)
-        if wanted != self.wanted:
+        obsolete = self._trying is not None and wanted not in (self.desired, self._trying)
+        if wanted != self.desired:
             self._rejected, self._verdict = (), None
             self._attempts, self._retry_at = 0, None
-        self.wanted = wanted
+        self.desired = wanted
         self.good = self.good and self._updated(self.good)
         self._latest = self._latest and self._updated(self._latest)
         if wanted is not None and given_up is not None and self.good not in (None, wanted):
@@ -214,9 +214,9 @@ class Slot:
         """Try again to use the parameters that were rejected. If the role is running but has failed, restart it."""
         self._rejected, self._retry_at, self._attempts = (), None, 0
         failed = self._report.health is role.Health.FAILED
-        if failed and self.phase is Phase.UP and self.running == self.wanted:
+        if failed and self.phase is Phase.UP and self.running == self.desired:
             return self._stop("request")
-        if self._report.code == role.DRIFT and self.phase is Phase.UP and self.running == self.wanted:
+        if self._report.code == role.DRIFT and self.phase is Phase.UP and self.running == self.desired:
             assert self.running is not None
             self.phase, self._trying = Phase.APPLYING, self.running
             return (events.Apply(self.name, self.running, self.running),)
@@ -255,7 +255,7 @@ class Slot:
                 return ()
             case Action.RUNS:
                 self._mark_running(event)
-            case Action.RESTART if self._trying in (self.wanted, self._stand_in()):
+            case Action.RESTART if self._trying in (self.desired, self._stand_in()):
                 return self._stop("change")
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
                 self.phase, self._trying = Phase.DOWN if self.running is None else Phase.UP, None
@@ -284,10 +284,10 @@ class Slot:
         if draining_s := self.draining_s:
             detail = f"waiting up to {durations.written(draining_s)} for the program to stop (stop.timeout)"
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING, detail)
-        if self._awaits and self.running != self.wanted:
+        if self._awaits and self.running != self.desired:
             pending = self._awaits, AWAITED[self._awaits]
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, *pending)
-        if self.phase is not Phase.UP or self.running != self.wanted:
+        if self.phase is not Phase.UP or self.running != self.desired:
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, "", "")
         report = self._report
         match report.health:
@@ -307,7 +307,7 @@ class Slot:
     def _make_ack(
         self, level: messages.Level, outcome: messages.Outcome, code: str, detail: str
     ) -> messages.RoleAck:
-        as_wanted = self._verdict is None and self.phase is Phase.UP and self.running == self.wanted
+        as_wanted = self._verdict is None and self.phase is Phase.UP and self.running == self.desired
         health = str(self._report.health) if as_wanted else ""
         in_use = [one for one in (self._earlier, self.running) if one is not None]
         artifacts = tuple(dict.fromkeys(str(artifact) for one in in_use for artifact in one.artifacts))
@@ -322,7 +322,7 @@ class Slot:
         """
         running, wanted = (
             secret_references.of_params({} if one is None else one.params)
-            for one in (self.running, self.wanted)
+            for one in (self.running, self.desired)
         )
         references = (*sorted(running - wanted), *sorted(running & wanted))
         return tuple(reference.pin for reference in references[: ack_bounds.PINS])
@@ -330,7 +330,7 @@ class Slot:
     def _describe_running(self) -> str:
         if self.running is None:
             return "the role is not running"
-        if self.running == self.wanted:
+        if self.running == self.desired:
             return (
                 "the role is being stopped"
                 if self.phase is Phase.STOPPING
@@ -353,14 +353,14 @@ class Slot:
 
     def _from_up(self) -> tuple[events.RoleOutput, ...]:
         assert self.running is not None
-        if self.wanted is None:
+        if self.desired is None:
             return self._stop("stop")
         if self._restart_requested:
             return self._stop("request")
-        if self.wanted == self.running:
+        if self.desired == self.running:
             return ()
-        outputs = () if self.wanted in self._rejected else self._keep_good()
-        target = self._stand_in() or self.wanted
+        outputs = () if self.desired in self._rejected else self._keep_good()
+        target = self._stand_in() or self.desired
         if target == self.running or target in self._rejected:
             return outputs
         if target.place != self.running.place:
@@ -368,33 +368,33 @@ class Slot:
         self.phase, self._trying = Phase.APPLYING, target
         return (*outputs, events.Apply(self.name, self.running, target))
 
-    def _stand_in(self) -> events.WantedRole | None:
+    def _stand_in(self) -> events.DesiredRole | None:
         """Return what the running role uses for as long as the wanted parameters are rejected or lack a download."""
-        if self.running is None or not (self._awaits or self.wanted in self._rejected):
+        if self.running is None or not (self._awaits or self.desired in self._rejected):
             return None
         running = self._updated(self.running)
         return self._with_new_secrets(running) or running
 
-    def _with_new_secrets(self, earlier: events.WantedRole | None) -> events.WantedRole | None:
+    def _with_new_secrets(self, earlier: events.DesiredRole | None) -> events.DesiredRole | None:
         """Return earlier parameters with the wanted secrets, or None if those are the same, missing or rejected."""
-        if earlier is None or self.wanted is None or self._awaits:
+        if earlier is None or self.desired is None or self._awaits:
             return None
-        renewed = fallback.with_secrets(earlier, self.wanted)
-        return None if renewed in (earlier, self.wanted, *self._rejected) else renewed
+        renewed = fallback.with_secrets(earlier, self.desired)
+        return None if renewed in (earlier, self.desired, *self._rejected) else renewed
 
-    def _updated(self, earlier: events.WantedRole) -> events.WantedRole:
-        return earlier if self.wanted is None else fallback.updated(earlier, self.wanted, self.addresses)
+    def _updated(self, earlier: events.DesiredRole) -> events.DesiredRole:
+        return earlier if self.desired is None else fallback.updated(earlier, self.desired, self.addresses)
 
     def _from_down(self, now: float) -> tuple[events.RoleOutput, ...]:
-        if self.wanted is None:
+        if self.desired is None:
             return ()
         first_fallback = self._latest if self._awaits else self._with_new_secrets(self.good)
-        for candidate in (self.wanted, first_fallback, self.good):
+        for candidate in (self.desired, first_fallback, self.good):
             if (
                 candidate is not None
-                and candidate.place == self.wanted.place
+                and candidate.place == self.desired.place
                 and candidate not in self._rejected
-                and not (self._awaits and candidate == self.wanted)
+                and not (self._awaits and candidate == self.desired)
             ):
                 self.phase, self._trying, self._retry_at = Phase.STARTING, candidate, None
                 return (events.Start(self.name, candidate),)
@@ -414,7 +414,7 @@ class Slot:
         self._earlier = self._earlier or self.running
         self.running, self._trying = self._trying, None
         self.phase, self._report, self._overdue = Phase.UP, STARTING, False
-        if self.running == self.wanted:
+        if self.running == self.desired:
             self._rejected, self._verdict = (), None
 
     def _stop(self, reason: str) -> tuple[events.RoleOutput, ...]:
@@ -438,9 +438,9 @@ class Slot:
         assert blamed is not None
         self._reject(blamed, outcome, event.code, event.detail)
 
-    def _reject(self, blamed: events.WantedRole, outcome: messages.Outcome, code: str, detail: str) -> None:
+    def _reject(self, blamed: events.DesiredRole, outcome: messages.Outcome, code: str, detail: str) -> None:
         self._rejected = (*self._rejected, blamed)
-        if blamed == self.wanted:
+        if blamed == self.desired:
             self._verdict = Verdict(outcome, code, detail)
 
     def _handle_report(self, event: events.RoleInput, now: float) -> tuple[events.RoleOutput, ...]:
@@ -448,7 +448,7 @@ class Slot:
         self._report = report = event.report
         if report.code != role.EARLIER_RUN:
             self._earlier = None
-        is_untried = self.running in (self.wanted, self._with_new_secrets(self.good))
+        is_untried = self.running in (self.desired, self._with_new_secrets(self.good))
         if (
             report.health is role.Health.FAILED
             and self.phase is Phase.UP
@@ -472,7 +472,7 @@ class Slot:
         database has a new password, the replicas that have not restarted cannot stand in for such a role.
         """
         is_client = (
-            self.wanted is not None and self.wanted.references and not fallback.keeps_data(self.wanted)
+            self.desired is not None and self.desired.references and not fallback.keeps_data(self.desired)
         )
         return bool(is_client and self._has_fallback() and self._with_new_secrets(self.good))
 
@@ -525,7 +525,7 @@ class Slot:
 
         Both timers run only while the role runs with the wanted parameters and no operation is in progress.
         """
-        if self.phase is not Phase.UP or self.running != self.wanted:
+        if self.phase is not Phase.UP or self.running != self.desired:
             self._ready_by, self._good_at, self._overdue = None, None, False
         elif self._report.health is role.Health.HEALTHY:
             self._ready_by, self._overdue = None, False

@@ -19,7 +19,7 @@ def poll_interval_s(waited_s: float) -> float:
 
 
 def awaiting(
-    releases: pathlib.Path | None, secrets: secret_cache.Cache | None, roles: Iterable[events.WantedRole]
+    releases: pathlib.Path | None, secrets: secret_cache.Cache | None, roles: Iterable[events.DesiredRole]
 ) -> dict[names.RoleName, str]:
     """Return the roles that cannot start yet, each with a code that says whether it lacks artifacts or secrets.
 

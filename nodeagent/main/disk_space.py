@@ -27,7 +27,7 @@ def full(problem: BaseException) -> bool:
 
 
 @contextlib.contextmanager
-def wanted(directory: pathlib.Path, again: str) -> Iterator[None]:
+def translate_full_disk(directory: pathlib.Path, again: str) -> Iterator[None]:
     """Raise `NoSpaceError` if the code in the `with` statement fails because the disk is full. `again` tells the
     user how to retry.
     """

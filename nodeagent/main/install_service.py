@@ -77,7 +77,7 @@ class Machine(msgspec.Struct, frozen=True):
 MACHINE = Machine()
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class InstallOptions(msgspec.Struct, frozen=True):
     """The options of `tiercast server install`."""
 
     layout: settings.Layout
@@ -87,7 +87,7 @@ class Wanted(msgspec.Struct, frozen=True):
     dry_run: bool = False
 
 
-def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]:
+def install(machine: Machine, wanted: InstallOptions, user: str | None) -> Iterator[str]:
     """Install the unit, and yield lines that report the progress. Raises `NotFoundError` if the server or systemd
     is missing, `InUseError` if the server or the unit's name is already in use, and `NotAllowedError`,
     `UsageError` or `RefusedError` if the unit cannot be installed as requested.
@@ -130,7 +130,7 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
         yield f"next     systemctl {'restart' if running else 'start'} {bare}"
 
 
-def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
+def uninstall(machine: Machine, wanted: InstallOptions) -> Iterator[str]:
     """Stop the server's systemd service and remove its unit. Yield lines that report the progress. Raises the same
     errors as `install`.
     """
@@ -230,7 +230,7 @@ def check_rights(machine: Machine) -> None:
         )
 
 
-def _check_free(machine: Machine, wanted: Wanted) -> None:
+def _check_free(machine: Machine, wanted: InstallOptions) -> None:
     """Raise `InUseError` if the unit's name or the server's directory is already used by another unit."""
     path, root = machine.units / wanted.name, str(wanted.layout.root)
     served = _server_directory(path)

@@ -97,7 +97,7 @@ def join(  # noqa: PLR0913 one parameter per option
 
     os.umask(0o077)  # all files created here are private to this user
     layout = _layout(directory)
-    wanted = join_server.Wanted(
+    wanted = join_server.JoinOptions(
         join_lines.parse(line),
         tuple(dict.fromkeys(join_client.place(place) for place in places)),
         durations.seconds(timeout),
@@ -106,7 +106,7 @@ def join(  # noqa: PLR0913 one parameter per option
         local_address=local_address,
     )
     dependencies = join_server.Means(clock.SystemClock(), clock.SystemRandom(), time.sleep, _print)
-    with disk_space.wanted(layout.root, "run the command again with the same join token"):
+    with disk_space.translate_full_disk(layout.root, "run the command again with the same join token"):
         joined = join_server.join(layout, wanted, dependencies)
     if output == "json":
         click.echo(join_server.as_json(joined))
@@ -166,7 +166,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
                 hint="confirm with --yes",
             )
         click.confirm("leave?", abort=True, err=True)
-    with disk_space.wanted(layout.root, "run the command again"):
+    with disk_space.translate_full_disk(layout.root, "run the command again"):
         leave_system.leave(layout, _print)
     click.echo(f"left  {report.name}")
     for path in leave_system.kept(layout):

@@ -43,7 +43,7 @@ _BY_CODE: dict[str, type[errors.TiercastError]] = {
 }
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class JoinOptions(msgspec.Struct, frozen=True):
     """The options of `tiercast server join`."""
 
     line: join_lines.Line
@@ -85,7 +85,7 @@ class _StandbyError(_TemporaryError):
     """A server of this system responded, but it could not reach an active coordinator."""
 
 
-def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
+def join(layout: settings.Layout, wanted: JoinOptions, means: Means) -> Joined:
     """Join this machine to the system, and create the server's directory.
 
     Raises `InUseError` if the directory is already in use, `IdentityError` if a server does not match the join
@@ -153,7 +153,7 @@ def _verify_membership(keyring: signing.Keyring, raw: bytes, server_id: names.Se
 
 
 def _granted(
-    wanted: Wanted, key_pem: bytes, dependencies: Means
+    wanted: JoinOptions, key_pem: bytes, dependencies: Means
 ) -> tuple[join_client.Place, names.ClusterId, join_messages.Grant]:
     """Send the join request to each address in turn, until one request succeeds or the timeout expires. Return that
     address, the cluster id and the new server's credentials. Raises the same errors as `join`.
@@ -184,7 +184,7 @@ def _granted(
 
 
 def _request_on_machine(
-    place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
+    place: join_client.Place, wanted: JoinOptions, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
     """Send the join request to one address. If a standby coordinator responds, send the request again to the server
     agent on the same machine. That agent can forward the request to the active coordinator.
@@ -200,7 +200,7 @@ def _request_on_machine(
 
 
 def _request_grant(
-    place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
+    place: join_client.Place, wanted: JoinOptions, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
     """Send one join request. Raises `_TemporaryError`, `IdentityError`, or the error with which the coordinator
     rejects the request.
@@ -223,7 +223,7 @@ def _request_grant(
 
 
 def _request(
-    wanted: Wanted, key_pem: bytes, cluster: names.ClusterId, clock: effects.Clock
+    wanted: JoinOptions, key_pem: bytes, cluster: names.ClusterId, clock: effects.Clock
 ) -> tuple[join_messages.Request, bytes]:
     csr = x509.load_pem_x509_csr(certificates.signing_request(key_pem, "joining"))
     public = csr.public_key().public_bytes(

@@ -183,7 +183,7 @@ class Node:
         reason = await self._host.postpones_restart(request.role)
         self._driver.act(self._follower.answer(request.link, request.id, "", reason.encode(errors="replace")))
 
-    def _configure(self, view: role.View, roles: tuple[events.WantedRole, ...]) -> None:
+    def _configure(self, view: role.View, roles: tuple[events.DesiredRole, ...]) -> None:
         if self._follower.refers:
             self._referring.set()
             if self._poll_active():
@@ -205,7 +205,7 @@ class Node:
         )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 
-    def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
+    def _context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
         state = state_links.create_directory(self._layout.state, wanted.identity)
         log_path = str(self._layout.logs / f"{wanted.name}.log")
         is_unchanged = wanted.identity not in self._started and hooks.view().version == self._spec.version

@@ -41,7 +41,7 @@ need nearly all of this code.
 DECODED_TYPES = (
     effects.Command,
     effects.ProcessId,
-    events.WantedRole,
+    events.DesiredRole,
     program_messages.History,
     process_params.ProcessParams,
     ready_marks.Progress,

@@ -42,7 +42,7 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 only this command needs them
 
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
-    wanted = install_service.Wanted(layout, systemd_unit.name(unit), now, dry_run)
+    wanted = install_service.InstallOptions(layout, systemd_unit.name(unit), now, dry_run)
     for line in install_service.install(install_service.MACHINE, wanted, user):
         click.echo(line)
 
@@ -87,7 +87,7 @@ def uninstall(
         return
     if delete_data:
         raise errors.UsageError("--delete-data requires --purge")
-    wanted = install_service.Wanted(layout, systemd_unit.name(unit), dry_run=dry_run)
+    wanted = install_service.InstallOptions(layout, systemd_unit.name(unit), dry_run=dry_run)
     for line in install_service.uninstall(install_service.MACHINE, wanted):
         click.echo(line)
 

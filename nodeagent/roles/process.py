@@ -67,7 +67,7 @@ class ProcessRole:
         self._start_failure = ""
         self._drifted: tuple[str, ...] = ()
         self._pre_start: anyio.CancelScope | None = None
-        self._wanted = machine.Wanted.STOPPED
+        self._desired = machine.DesiredState.STOPPED
         self._stop_reason = exits.STOP
         self._daemonized = False
         """Whether the last run exited and left other processes running."""
@@ -254,8 +254,8 @@ class ProcessRole:
 
     def _run_program(self) -> None:
         assert self._supervisor is not None
-        self._wanted = machine.Wanted.RUNNING
-        self._supervisor.want(self._wanted)
+        self._desired = machine.DesiredState.RUNNING
+        self._supervisor.want(self._desired)
 
     async def _end_program(self, timeout_s: float) -> None:
         assert self._supervisor is not None
@@ -375,7 +375,7 @@ class ProcessRole:
         """
         await self._tree.probes.close()  # a starter from between two runs is outside the program's cgroup
         current = self._program
-        if self._wanted is machine.Wanted.STOPPED:
+        if self._desired is machine.DesiredState.STOPPED:
             raise OSError("the start of the program was cancelled")
         if self._activity is not None:
             self._activity.check_data()
@@ -425,14 +425,14 @@ class ProcessRole:
 
     def _request_stop(self, reason: str) -> None:
         assert self._supervisor is not None
-        self._wanted, self._stop_reason = machine.Wanted.STOPPED, reason
+        self._desired, self._stop_reason = machine.DesiredState.STOPPED, reason
         if self._pre_start is not None:
             self._pre_start.cancel()
         running = self._watch.machine.process or self._supervisor.process
         self._watch.handle(readiness.Stopping())
         if running is not None and self._program.context.launcher.alive(running):
             self._tree.begin_stop(running)
-        self._supervisor.want(self._wanted)
+        self._supervisor.want(self._desired)
 
     def _restart(self) -> None:
         """Restart the program because its probe has failed."""
@@ -449,7 +449,7 @@ class ProcessRole:
                     self._activity.spawned(process)
                 with contextlib.suppress(OSError):  # on a full disk, the process is found by its other traces
                     orphans.record(pathlib.Path(context.node_directory), context.role, process)
-                if self._wanted is machine.Wanted.STOPPED:
+                if self._desired is machine.DesiredState.STOPPED:
                     self._tree.begin_stop(process)
                     return
                 standby = self._activity is not None and self._activity.present != mode_tracker.ACTIVE

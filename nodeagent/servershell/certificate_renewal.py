@@ -65,7 +65,7 @@ class Renewing:
         self._ask = ask
         self._wake = anyio.Event()
         self._shown = status.Papers()
-        self._wanted = (
+        self._is_requested = (
             self._root.read(authority.NEXT_KEY_FILE) is not None
         )  # an earlier process began the renewal
         self._new_key = False
@@ -91,7 +91,7 @@ class Renewing:
         """Renew the certificate now instead of at half of its lifetime. If `new_key` is set, replace the private
         key too.
         """
-        self._wanted, self._due_at = True, None
+        self._is_requested, self._due_at = True, None
         self._new_key = self._new_key or new_key
         self._wake.set()
 
@@ -110,7 +110,7 @@ class Renewing:
             if not self._is_due(self._own):
                 self._due_at = None
             elif self._due_at is None:
-                spread = 0.0 if self._wanted else self._env.random.uniform(0.0, SPREAD_S)
+                spread = 0.0 if self._is_requested else self._env.random.uniform(0.0, SPREAD_S)
                 self._due_at = now + spread
             elif now >= self._due_at:
                 await self._try(self._own)
@@ -156,7 +156,7 @@ class Renewing:
     def _is_due(self, own: credentials.Credentials) -> bool:
         roots, membership = self._machine.content.trust.content.roots, self._machine.admission
         has_newer_ca = bool(roots) and roots[-1].strip() != own.identity.ca_pem.strip()
-        if self._wanted or (has_newer_ca and roots[-1] != self._last_renewal_ca):
+        if self._is_requested or (has_newer_ca and roots[-1] != self._last_renewal_ca):
             return True
         if membership is not None and membership.former and self._env.clock.monotonic() >= self._says_from:
             return True  # the cluster waits for a report that the new key is used
@@ -182,7 +182,7 @@ class Renewing:
             with anyio.move_on_after(min(pause, POLL_INTERVAL_S)):
                 await self._wake.wait()
             return
-        self._wanted, self._due_at, self._last_warning = False, None, ""
+        self._is_requested, self._due_at, self._last_warning = False, None, ""
         self._failures = 0
         self._settled_until = self._env.clock.monotonic() + SETTLED_S
 

@@ -574,7 +574,7 @@ class Shell:
             issuer=self._papers.issuer,
             downloads=self._downloads.roles,
             progress=self.upgrade,
-            wanted_release="" if self.upgrade is None else self.upgrade.wanted(self.expanded),
+            desired_version="" if self.upgrade is None else self.upgrade.desired_version(self.expanded),
         )
         return server_ack.build(self.revisions, self.nodes, server)
 

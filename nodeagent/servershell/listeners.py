@@ -45,7 +45,7 @@ class Listeners:
         returns the addresses to listen at, with the server's current address first.
         """
         self._listen = listen
-        self._wanted = wanted
+        self._desired = wanted
         self._open: dict[str, former_addresses.Listener] = {}
         self._followed: tuple[str, ...] = ()
         self._changed = anyio.Event()
@@ -73,7 +73,7 @@ class Listeners:
         after each change of the wanted addresses, because the machine may no longer have that address.
         """
         self._changed = anyio.Event()
-        wanted = self._wanted()
+        wanted = self._desired()
         candidates, self._followed = wanted[:1] if wanted == self._followed else wanted, wanted
         for address in candidates:
             if address not in self._open:

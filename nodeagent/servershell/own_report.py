@@ -44,7 +44,7 @@ class OwnReport:
         acks = (ack for one in nodes if one.ack is not None for ack in one.ack.roles)
         progress = rotation.Progress(
             self._running_pins(nodes, revision.content.version),
-            revision.wanted_pins(own),
+            revision.desired_pins(own),
             has_failed=any(ack.outcome is not messages.Outcome.OK for ack in acks),
             reason=revision.awaited[1],
         )

@@ -33,7 +33,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     issuer: str
     downloads: Mapping[names.RoleName, events.Download]
     progress: upgrade.Progress | None
-    wanted_release: str
+    desired_version: str
 
 
 def build(revisions: running_set.RunningSet, nodes: _Nodes, server: Server) -> messages.AckState:
@@ -83,7 +83,7 @@ def _verdict(revision: running.Running, nodes: _Nodes, server: Server) -> acks.V
     )
     if server.progress is not None and server.is_placed and revision.application == applications.DEFAULT:
         reported = (ack for item in nodes.values() if item.ack is not None for ack in item.ack.roles)
-        verdict = upgrade.reported(verdict, server.progress, server.wanted_release, reported)
+        verdict = upgrade.reported(verdict, server.progress, server.desired_version, reported)
     return _with_notes(verdict, revision, server)
 
 

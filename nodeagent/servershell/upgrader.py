@@ -164,7 +164,7 @@ class Upgrader:
         shell, now = self._shell, self._clock.monotonic()
         progress = upgrade.Progress(self._versions.platform, self._state, self._versions.installed())
         expanded, own = shell.expanded, shell.admission
-        wanted, reach = progress.wanted(expanded), self._reach(self._began)
+        wanted, reach = progress.desired_version(expanded), self._reach(self._began)
         self._save(upgrade.after_failure(self._state, wanted, reach, now - self._began))
         if expanded is None or own is None or wanted == self._own or self._state.failure is not None:
             self._due = ("", 0.0)

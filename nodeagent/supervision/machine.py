@@ -23,7 +23,7 @@ SIGUSR1 = 10
 KILL_AGAIN_S = 1.0  # a group that forks while it is killed needs another round
 
 
-class Wanted(enum.StrEnum):
+class DesiredState(enum.StrEnum):
     """Whether the caller wants the supervised process to be running or stopped."""
 
     STOPPED = "stopped"
@@ -112,7 +112,7 @@ TABLE: Mapping[State, Mapping[Event, Action]] = {
 class Want(msgspec.Struct, frozen=True):
     """An input that changes the wanted state of the process."""
 
-    wanted: Wanted
+    wanted: DesiredState
 
 
 class Started(msgspec.Struct, frozen=True):
@@ -226,7 +226,7 @@ class Machine:
 
     def __init__(self, policy: Policy) -> None:
         self.policy = policy
-        self.wanted = Wanted.STOPPED
+        self.desired = DesiredState.STOPPED
         self.state = State.STOPPED
         self.process: effects.ProcessId | None = None
         self.deadline: float | None = None
@@ -237,7 +237,7 @@ class Machine:
         """Handle one input; the caller must perform the outputs in order."""
         match event:
             case Want(wanted=wanted):
-                self.wanted = wanted
+                self.desired = wanted
             case Exited(exit=ended) if ended.process != self.process:
                 return ()
             case Tick() if self.deadline is None or now < self.deadline:
@@ -275,11 +275,11 @@ class Machine:
 
     def _take(self, process: effects.ProcessId, *, adopted: bool, now: float) -> tuple[Output, ...]:
         if adopted:
-            self.wanted = Wanted.RUNNING
+            self.desired = DesiredState.RUNNING
         self.process = process
         self._since = now
         self._enter(State.RUNNING, None)
-        stop = self._request_stop(now) if self.wanted is Wanted.STOPPED else ()
+        stop = self._request_stop(now) if self.desired is DesiredState.STOPPED else ()
         return (ReportUp(process), *stop)
 
     def _kill_stray(self, process: effects.ProcessId) -> tuple[Output, ...]:
@@ -305,7 +305,7 @@ class Machine:
         """
         detail = event.detail if isinstance(event, SpawnFailed) else _end_of(event)
         kill_outputs = self._kill_remaining_group()
-        if self.wanted is Wanted.STOPPED:
+        if self.desired is DesiredState.STOPPED:
             return (*kill_outputs, *self._enter_stopped(), ReportDown(wanted=True, detail=detail))
         if isinstance(event, Exited) and self._is_done(event.exit.status):
             self._enter_stopped()
@@ -335,7 +335,7 @@ class Machine:
         kill_outputs = self._kill_remaining_group()
         down = ReportDown(wanted=True, detail=_end_of(event))
         self._enter_stopped()
-        spawn_outputs = self._spawn() if self.wanted is Wanted.RUNNING else ()
+        spawn_outputs = self._spawn() if self.desired is DesiredState.RUNNING else ()
         return (*kill_outputs, down, *spawn_outputs)
 
     def _enter_stopped(self) -> tuple[Output, ...]:
@@ -360,7 +360,7 @@ class Machine:
 def _column(event: Input) -> Event:
     match event:
         case Want(wanted=wanted):
-            return Event.WANT_RUN if wanted is Wanted.RUNNING else Event.WANT_STOP
+            return Event.WANT_RUN if wanted is DesiredState.RUNNING else Event.WANT_STOP
         case Started():
             return Event.STARTED
         case SpawnFailed():

@@ -83,7 +83,7 @@ class ProcessSupervisor:
         """The supervised process, or None if it is not running."""
         return self._machine.process
 
-    def want(self, wanted: machine.Wanted) -> None:
+    def want(self, wanted: machine.DesiredState) -> None:
         """Request that the process be running or stopped. The method returns without waiting for the change."""
         self._put(machine.Want(wanted))
 

@@ -32,7 +32,7 @@ class Node:
     def state_of(self, name: str) -> pathlib.Path:
         return self.directory / "state" / name
 
-    def context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
+    def context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
         self.state_of(wanted.name).mkdir(mode=0o700, parents=True, exist_ok=True)
         return role.Context(
             role=wanted.name,
@@ -75,7 +75,7 @@ class Node:
         self.revision += 1
         view = role.View(names.Version(1, self.revision), names.Digest("0" * 64), b"{}", self.second_schema)
         wanted = [
-            events.WantedRole(
+            events.DesiredRole(
                 names.RoleName(name),
                 names.RoleTypeName(kind),
                 dict(params),

@@ -42,7 +42,7 @@ class Strict:
 
     def opened(self, endpoint: str, *files: pathlib.Path | None) -> store.EtcdStore:
         ca, cert, key = (*files, None, None, None)[:3]
-        used = engine.wanted(f"etcd://{endpoint}/x", ca, None, cert, key)
+        used = engine.access_from_options(f"etcd://{endpoint}/x", ca, None, cert, key)
         assert used is not None
         return store.EtcdStore(
             used, names.ClusterId("c1"), etcd_cluster.CLOCK, etcd_cluster.RANDOM, create=True

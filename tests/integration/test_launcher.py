@@ -200,7 +200,7 @@ async def test_a_killed_node_is_started_again_only_when_nothing_of_it_is_left(
     )
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.run)
-        kept.want(machine.Wanted.RUNNING)
+        kept.want(machine.DesiredState.RUNNING)
         await conditions.eventually(lambda: len(processes.marked(directory)) == 3)
         before = set(processes.marked(directory))
         kept.signal(signal.SIGKILL)
@@ -208,7 +208,7 @@ async def test_a_killed_node_is_started_again_only_when_nothing_of_it_is_left(
         assert not processes.marked(directory)
         await conditions.eventually(lambda: len(processes.marked(directory)) == 3)
         assert not before & set(processes.marked(directory))
-        kept.want(machine.Wanted.STOPPED)
+        kept.want(machine.DesiredState.STOPPED)
         await kept.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert len(swept) == 2
@@ -276,9 +276,9 @@ async def test_a_program_that_ignores_the_signal_is_killed_when_its_time_is_over
     kept = Kept(processes.command(tmp_path, *processes.python(STUBBORN)), machine.Policy(stop_timeout_s=0.2))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.supervisor.run)
-        kept.supervisor.want(machine.Wanted.RUNNING)
+        kept.supervisor.want(machine.DesiredState.RUNNING)
         await conditions.eventually(lambda: "up" in read_output(tmp_path))
-        kept.supervisor.want(machine.Wanted.STOPPED)
+        kept.supervisor.want(machine.DesiredState.STOPPED)
         await kept.supervisor.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert kept.notices[-1] == machine.ReportDown(wanted=True, detail="was killed by signal 9")
@@ -289,9 +289,9 @@ async def test_a_crash_loop_is_announced_and_a_stop_ends_it(tmp_path: pathlib.Pa
     kept = Kept(processes.command(tmp_path, "sh", "-c", "exit 7"), machine.Policy(backoff_min_s=0.01))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.supervisor.run)
-        kept.supervisor.want(machine.Wanted.RUNNING)
+        kept.supervisor.want(machine.DesiredState.RUNNING)
         await conditions.eventually(lambda: kept.notices_of(machine.CrashLooping))
-        kept.supervisor.want(machine.Wanted.STOPPED)
+        kept.supervisor.want(machine.DesiredState.STOPPED)
         await kept.supervisor.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert kept.notices_of(machine.CrashLooping) == [machine.CrashLooping(3, "exited with status 7")]
@@ -305,10 +305,10 @@ async def test_a_keeper_that_broke_keeps_nobody_waiting(tmp_path: pathlib.Path) 
     process_supervisor = supervisor.ProcessSupervisor(
         launcher.LinuxLauncher(), clock.SystemClock(), broken, print
     )
-    process_supervisor.want(machine.Wanted.RUNNING)
+    process_supervisor.want(machine.DesiredState.RUNNING)
     with pytest.raises(ExceptionGroup):
         await process_supervisor.run()
-    process_supervisor.want(machine.Wanted.STOPPED)
+    process_supervisor.want(machine.DesiredState.STOPPED)
     with anyio.fail_after(processes.WAIT_S):
         await process_supervisor.until(machine.State.STOPPED)
     assert process_supervisor.over
@@ -321,7 +321,7 @@ async def test_a_running_process_outlives_its_keeper_and_is_adopted_by_the_next(
     first, second = (Kept(processes.command(tmp_path, "sleep", "1000")) for _ in range(2))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(first.supervisor.run)
-        first.supervisor.want(machine.Wanted.RUNNING)
+        first.supervisor.want(machine.DesiredState.RUNNING)
         await first.supervisor.until(machine.State.RUNNING)
         tasks.cancel_scope.cancel()
     process = first.supervisor.process
@@ -336,7 +336,7 @@ async def test_a_running_process_outlives_its_keeper_and_is_adopted_by_the_next(
         os.waitpid(process.pid, 0)  # it stays a zombie of this test until then
         await second.supervisor.until(machine.State.RUNNING)
         assert second.supervisor.process not in (None, process)
-        second.supervisor.want(machine.Wanted.STOPPED)
+        second.supervisor.want(machine.DesiredState.STOPPED)
         await second.supervisor.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
 

@@ -243,7 +243,7 @@ def test_the_coordinator_certifies_only_the_addresses_of_the_document(
             request = certificates.signing_request(certificates.new_key(), "c1").decode()
             code, data = await link.ask(
                 operations.WS_CERTIFICATE.name,
-                msgspec.json.encode(servers_ws_certificate.Wanted(request)),
+                msgspec.json.encode(servers_ws_certificate.CertificateRequest(request)),
             )
             assert code == ""
             issued = x509.load_pem_x509_certificate(

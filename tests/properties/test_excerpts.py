@@ -112,9 +112,9 @@ def test_an_excerpt_gives_every_server_and_worker_process_what_the_whole_documen
                 assert standby.groups(site)[name] == groups[name]
         for node in topology.nodes(site, server):
             own = expansion.expand(model.decode(model.canonical(excerpts.of_worker(site, node))))
-            wanted = follower.wanted_roles(whole, server, node.name, active)
+            wanted = follower.desired_roles(whole, server, node.name, active)
             assert node in topology.nodes(own, server)
-            assert follower.wanted_roles(own, server, node.name, active) == wanted
+            assert follower.desired_roles(own, server, node.name, active) == wanted
 
 
 @FEW

@@ -14,8 +14,8 @@ NAMES = tuple(names.RoleName(name) for name in ("one", "two"))
 PLACE = (names.ServerName("c1"), names.SiteName("central"), "127.0.0.1")
 
 
-def wanted(name: names.RoleName, value: int) -> events.WantedRole:
-    return events.WantedRole(name, names.RoleTypeName("greeter"), {"value": value}, *PLACE)
+def wanted(name: names.RoleName, value: int) -> events.DesiredRole:
+    return events.DesiredRole(name, names.RoleTypeName("greeter"), {"value": value}, *PLACE)
 
 
 class AnyHistory(RuleBasedStateMachine):
@@ -26,8 +26,8 @@ class AnyHistory(RuleBasedStateMachine):
         self.machine = lifecycle.Machine()
         self.now = 0.0
         self.revision = 0
-        self.wanted: dict[names.RoleName, events.WantedRole] = {}
-        self.truth: dict[names.RoleName, events.WantedRole] = {}
+        self.wanted: dict[names.RoleName, events.DesiredRole] = {}
+        self.truth: dict[names.RoleName, events.DesiredRole] = {}
         self.health: dict[names.RoleName, role.Health] = {}
         self.in_progress: dict[names.RoleName, events.RoleOutput] = {}
         self.cancelled: set[names.RoleName] = set()
@@ -93,7 +93,7 @@ class AnyHistory(RuleBasedStateMachine):
         else:
             self.feed(events.RoleFailed(act.name, "exception", "boom"))
 
-    def runs(self, name: names.RoleName, params: events.WantedRole, answer: events.RoleInput) -> None:
+    def runs(self, name: names.RoleName, params: events.DesiredRole, answer: events.RoleInput) -> None:
         self.truth[name] = params
         self.health[name] = role.Health.PROGRESSING
         self.feed(answer)

@@ -64,13 +64,13 @@ class AnyOrder(RuleBasedStateMachine):
                 case events.Stop():
                     self.stopping = True
                     self.to_readiness(readiness.Stopping())
-                    self.to_supervisor(machine.Want(machine.Wanted.STOPPED))
+                    self.to_supervisor(machine.Want(machine.DesiredState.STOPPED))
 
     def start(self, params):
         self.readiness, self.probes, self.succeeded = readiness.Machine(params), [], False
         self.supervisor = machine.Machine(machine.Policy(restart=machine.Restart(params.restart_policy)))
         self.to_host(events.RoleStarted(NAME))
-        self.to_supervisor(machine.Want(machine.Wanted.RUNNING))
+        self.to_supervisor(machine.Want(machine.DesiredState.RUNNING))
 
     def apply(self, params):
         if self.readiness.process is None or not process_params.hot(self.readiness.params, params):
@@ -112,8 +112,8 @@ class AnyOrder(RuleBasedStateMachine):
             if isinstance(output, readiness.Probe):
                 self.probes.append((output.epoch, self.generation))
             else:
-                self.to_supervisor(machine.Want(machine.Wanted.STOPPED))
-                self.to_supervisor(machine.Want(machine.Wanted.RUNNING))
+                self.to_supervisor(machine.Want(machine.DesiredState.STOPPED))
+                self.to_supervisor(machine.Want(machine.DesiredState.RUNNING))
         self.to_host(events.Reported(NAME, self.readiness.report))
 
     # --- what may happen
@@ -121,7 +121,7 @@ class AnyOrder(RuleBasedStateMachine):
     @rule(command=st.integers(0, 1), files=st.integers(0, 2))
     def new_revision(self, command, files):
         params = {"command": [f"shop{command}"], "files": {"a": str(files)}, "reload": "SIGHUP", **self.probe}
-        self.configure(events.WantedRole(NAME, PLACE[0], params, *PLACE[1:]))
+        self.configure(events.DesiredRole(NAME, PLACE[0], params, *PLACE[1:]))
 
     def configure(self, *roles):
         self.revision += 1

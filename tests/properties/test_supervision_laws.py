@@ -34,8 +34,8 @@ class AnyHistory(RuleBasedStateMachine):
         self.living.remove(process)
         self.feed(machine.Exited(effects.Exit(process, status)))
 
-    @rule(wanted=st.sampled_from(machine.Wanted))
-    def decide(self, wanted: machine.Wanted) -> None:
+    @rule(wanted=st.sampled_from(machine.DesiredState))
+    def decide(self, wanted: machine.DesiredState) -> None:
         self.feed(machine.Want(wanted))
 
     @precondition(lambda self: self.spawning)
@@ -83,7 +83,7 @@ class AnyHistory(RuleBasedStateMachine):
                 self.die(self.living[0], 0)
             self.pass_time(100.0)
         observed = self.machine.state is machine.State.RUNNING
-        assert observed == (self.machine.wanted is machine.Wanted.RUNNING)
+        assert observed == (self.machine.desired is machine.DesiredState.RUNNING)
 
 
 TestAnyHistory = AnyHistory.TestCase

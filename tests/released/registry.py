@@ -296,7 +296,7 @@ _JSON: dict[str, Any] = {
     "history of releases": dict[str, retention.Ran],
     "roster": people.Roster,
     "events of MIC": views.EventsView,
-    "ws certificate request": ws_certificate.Wanted,
+    "ws certificate request": ws_certificate.CertificateRequest,
     "ws certificate": ws_certificate.Issued,
     "session login": sessions.Login,
     "session link": sessions.Link,

@@ -30,8 +30,8 @@ class NodeProcess(process.Process):
         self,
         env: process.ProcessEnv,
         spec: Spec,
-        memory: dict[names.RoleName, events.WantedRole],
-        services: Callable[["NodeProcess", events.WantedRole], roles.Service | None],
+        memory: dict[names.RoleName, events.DesiredRole],
+        services: Callable[["NodeProcess", events.DesiredRole], roles.Service | None],
         ended: Callable[["NodeProcess", int], None],
     ) -> None:
         """`memory` is the node's directory, which outlives it."""
@@ -84,7 +84,7 @@ class NodeProcess(process.Process):
             case _:
                 super().perform(output)
 
-    def _configure(self, view: role.View, wanted: tuple[events.WantedRole, ...]) -> None:
+    def _configure(self, view: role.View, wanted: tuple[events.DesiredRole, ...]) -> None:
         self.env.checks.configured(f"{self.spec.identity.node}", view.version, view.digest)
         target = self.machine.verifier.content.target
         assert target is not None
@@ -103,7 +103,7 @@ class NodeProcess(process.Process):
         if self.alive:
             self._ended(self, status)
 
-    def service(self, wanted: events.WantedRole) -> roles.Service | None:
+    def service(self, wanted: events.DesiredRole) -> roles.Service | None:
         return self._services(self, wanted)
 
     # --- for its server -------------------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ def accept_older(patch: pytest.MonkeyPatch) -> None:
     """Whatever target comes is taken, and the frames of two links overtake each other."""
 
     def consider(self: object_verifier.Verifier, link: names.LinkId, signed: Any) -> list[Any]:
-        self._wanted = next_target.Wanted(link, signed)
+        self._pending_target = next_target.PendingTarget(link, signed)
         return []
 
     patch.setattr(object_verifier.Verifier, "_consider_target", consider)

@@ -47,7 +47,7 @@ class RoleHost(Protocol):
 
     def crash(self, status: int) -> None: ...
 
-    def service(self, wanted: events.WantedRole) -> Service | None: ...
+    def service(self, wanted: events.DesiredRole) -> Service | None: ...
 
 
 class Hosted:
@@ -97,14 +97,16 @@ class Hosted:
         wait = self._env.engine.rng.uniform(low, high)
         self._env.engine.after(wait, lambda: act() if self._host.alive and life == self._life else None)
 
-    def _unless_cancelled(self, act: Callable[[events.WantedRole], None], wanted: events.WantedRole) -> None:
+    def _unless_cancelled(
+        self, act: Callable[[events.DesiredRole], None], wanted: events.DesiredRole
+    ) -> None:
         """Slow roles stand for the role types that can be cancelled."""
         if self._cancelled and _mode(wanted) is Mode.SLOW:
             self._host.answer(events.RoleCancelled(self._name))
         else:
             act(wanted)
 
-    def _start(self, wanted: events.WantedRole) -> None:
+    def _start(self, wanted: events.DesiredRole) -> None:
         if _mode(wanted) is Mode.REFUSE:
             self._host.answer(events.RoleRefused(self._name, "refused", "not these parameters"))
             return
@@ -115,7 +117,7 @@ class Hosted:
         self._host.answer(events.RoleStarted(self._name))
         self._settle(wanted)
 
-    def _apply(self, new: events.WantedRole) -> None:
+    def _apply(self, new: events.DesiredRole) -> None:
         mode = _mode(new)
         if mode is Mode.REFUSE:
             self._host.answer(events.RoleRefused(self._name, "refused", "not these parameters"))
@@ -127,7 +129,7 @@ class Hosted:
             self._host.answer(events.RoleAppliedHot(self._name))
             self._settle(new)
 
-    def _settle(self, wanted: events.WantedRole) -> None:
+    def _settle(self, wanted: events.DesiredRole) -> None:
         """It says how it is, a little later."""
         self._mood += 1
         mood, mode = self._mood, _mode(wanted)
@@ -168,9 +170,9 @@ class Hosted:
         self._host.answer(events.RoleStopped(self._name))
 
 
-def _mode(wanted: events.WantedRole) -> Mode:
+def _mode(wanted: events.DesiredRole) -> Mode:
     return Mode(str(wanted.params.get("mode", Mode.HOT)))
 
 
-def _print(wanted: events.WantedRole) -> checkers.Print:
+def _print(wanted: events.DesiredRole) -> checkers.Print:
     return checkers.print_of(wanted.type, wanted.address, wanted.params)

@@ -21,7 +21,7 @@ BOOTS_PER_START = 1 << 20
 RESTART_S = 2.0
 """After which the system's own supervisor starts a ServerShell again that could not write."""
 
-Services = Callable[["Server", nodes.NodeProcess, roles.WantedRole], hosting.Service | None]
+Services = Callable[["Server", nodes.NodeProcess, roles.DesiredRole], hosting.Service | None]
 
 
 class ShellProcess(process.Process):
@@ -131,7 +131,7 @@ class Server:
         self.up = True
         self.disk = disk.MemoryDisk()
         self.states: dict[names.RoleName, disk.MemoryDisk] = {}
-        self.memory: dict[names.NodeName, dict[names.RoleName, roles.WantedRole]] = {}
+        self.memory: dict[names.NodeName, dict[names.RoleName, roles.DesiredRole]] = {}
         self.nodes: dict[int, nodes.NodeProcess] = {}
         self.shell: ShellProcess | None = None
         self.spawns_fail = 0

@@ -125,7 +125,7 @@ class Program:
         self.must_stop = self.must_stop and self.modes.present != mode_tracker.STOPPED
         if placed is not None and not self.must_stop and not self.server.is_leaving:
             stop_s = leases.seconds(placed.params["stop"]["timeout"], STOP_S)
-            wanted = self.modes.wanted(world.now, stop_s, has_rivals=bool(placed.lease))
+            wanted = self.modes.desired_mode(world.now, stop_s, has_rivals=bool(placed.lease))
         required = None if self.grant is None else self.grant.marker
         if (
             wanted == mode_tracker.ACTIVE

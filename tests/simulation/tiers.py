@@ -27,7 +27,7 @@ class RelayProcess(process.Process):
         self,
         env: process.ProcessEnv,
         node: nodes.NodeProcess,
-        wanted: roles.WantedRole,
+        wanted: roles.DesiredRole,
         server: names.ServerId,
         state: disk.MemoryDisk,
     ) -> None:
@@ -128,7 +128,7 @@ class MasterProcess(process.Process):
         self,
         env: process.ProcessEnv,
         node: nodes.NodeProcess,
-        wanted: roles.WantedRole,
+        wanted: roles.DesiredRole,
         model: coordinator_model.CoordinatorModel,
     ) -> None:
         self.model = model

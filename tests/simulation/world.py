@@ -92,7 +92,7 @@ class World:
         self.serve()
 
     def _service(
-        self, server: servers.Server, node: nodes.NodeProcess, wanted: role_events.WantedRole
+        self, server: servers.Server, node: nodes.NodeProcess, wanted: role_events.DesiredRole
     ) -> roles.Service | None:
         if wanted.type == core_params.MIC:
             self.master = tiers.MasterProcess(self.env, node, wanted, self.model)

@@ -157,7 +157,7 @@ class StockStore:
         after: bytes = b"",
         between: port.KeyRange | None = None,
     ) -> port.Scan:
-        return self._replica.scan(watch.Wanted(prefix, limit, after, between), revision)
+        return self._replica.scan(watch.ScanQuery(prefix, limit, after, between), revision)
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)

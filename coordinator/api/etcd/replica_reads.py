@@ -112,7 +112,7 @@ class Reads:
 
 class _Watch(msgspec.Struct):
     request: Any
-    wanted: spans.Span
+    span: spans.Span
     start: int
     seen: snapshot.Snapshot
 
@@ -221,7 +221,7 @@ class WatchStream:
 
     async def _advance(self, number: int, watch: _Watch, new: snapshot.Snapshot) -> None:
         """Send a watch the changes up to the snapshot `new`."""
-        differences = await self._reads.copy.between(watch.seen, new, *watch.wanted.bounds)
+        differences = await self._reads.copy.between(watch.seen, new, *watch.span.bounds)
         parts = _parts(watch, new, differences, deleted_at=new.revision)
         if len(parts) > 1:  # a client that leaves after any part must not keep a deleted key
             parts = _parts(watch, new, differences, deleted_at=watch.revision + 1)

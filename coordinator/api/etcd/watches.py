@@ -47,7 +47,7 @@ class _Watch:
 
     def __init__(self, number: int, request: Any, wanted: spans.Span, start: int) -> None:
         self.number = number
-        self.wanted = wanted
+        self.span = wanted
         self.request = request
         self.scope = anyio.CancelScope()
         self.quiet_since = start
@@ -73,7 +73,7 @@ class _Watch:
 
     @property
     def range(self) -> tuple[bytes, bytes]:
-        return self.wanted.start, self.wanted.end
+        return self.span.start, self.span.end
 
 
 class _Watches:
@@ -235,7 +235,7 @@ class _Watches:
                 return False  # and `covered` never rises over what is missing
             followed.sending = False
             return True
-        events = [event for event in batch.events if followed.wanted.has(event.item.key)]
+        events = [event for event in batch.events if followed.span.has(event.item.key)]
         if events:
             followed.quiet_since = events[-1].item.mod_revision + 1
         changes = [
@@ -281,7 +281,7 @@ class _Watches:
         assert followed.following is not None, "it has just been read"
         followed.following.close()
         followed.sent = reached
-        followed.following = self._ctx.store.watch(followed.wanted.within, reached + 1)
+        followed.following = self._ctx.store.watch(followed.span.within, reached + 1)
         return True
 
     async def _unchanged_until(self, followed: _Watch, oldest: int) -> int:
@@ -291,14 +291,14 @@ class _Watches:
         revision. Return 0 if the keys may have changed.
         """
         reached = self._access.space.quiet.reach(followed.range, followed.sent + 1)
-        if reached >= oldest - 1 or followed.wanted.end:
+        if reached >= oldest - 1 or followed.span.end:
             return reached
         try:
-            page = await self._ctx.store.scan(followed.wanted.start, limit=1, revision=oldest)
+            page = await self._ctx.store.scan(followed.span.start, limit=1, revision=oldest)
         except errors.ConflictError:  # there was no write since
-            page = await self._ctx.store.scan(followed.wanted.start, limit=1)
+            page = await self._ctx.store.scan(followed.span.start, limit=1)
         is_unchanged = any(
-            item.key == followed.wanted.start and item.mod_revision <= followed.sent for item in page.items
+            item.key == followed.span.start and item.mod_revision <= followed.sent for item in page.items
         )
         return page.revision if is_unchanged else 0
 

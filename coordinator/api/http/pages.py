@@ -84,7 +84,7 @@ def _read(name: str, body: bytes) -> _File:
     return _TYPES[pathlib.PurePath(name).suffix], tag, body, gzip.compress(body, mtime=0)
 
 
-def wanted(request: web.Request) -> bool:
+def accepts_html(request: web.Request) -> bool:
     """Return whether the caller is a browser that displays HTML. `curl` and other programs get plain text
     instead.
     """

@@ -333,7 +333,7 @@ async def _add_security_headers(_request: web.Request, response: web.StreamRespo
 
 async def _serve_index(web_ui: pages.Pages, text: str, request: web.Request) -> web.Response:
     """Serve the web UI to a browser, and plain text to other clients."""
-    return web_ui.answer(request, pages.INDEX) if pages.wanted(request) else web.Response(text=text)
+    return web_ui.answer(request, pages.INDEX) if pages.accepts_html(request) else web.Response(text=text)
 
 
 async def _page(web_ui: pages.Pages, request: web.Request) -> web.Response:

@@ -209,7 +209,7 @@ def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str,
         try:
             texts[file.name] = decoding.document(file.data)
         except decoding.NotTextError as error:
-            message = f"the file is not {error.wanted}: it contains the byte 0x{error.byte:02x}"
+            message = f"the file is not {error.expected_encoding}: it contains the byte 0x{error.byte:02x}"
             place = (file.name, error.line, error.column)
             collector.add(findings.Finding("S00", "error", (), message, error.hint, *place))
     return texts

@@ -110,7 +110,9 @@ def _decoded(name: str, text: str) -> str:
         return decoding.document(text.encode(errors="surrogatepass"))
     except decoding.NotTextError as error:
         place = positions.Place(name, error.line, error.column)
-        raise errors.UsageError(f"{place}: the file is not {error.wanted}", hint=error.hint) from None
+        raise errors.UsageError(
+            f"{place}: the file is not {error.expected_encoding}", hint=error.hint
+        ) from None
 
 
 def _raise_first_error(collector: findings.Findings) -> None:

@@ -58,7 +58,7 @@ class AckKeys:
         while len(self._updates) > 1 and (self._events > EVENTS_KEPT or len(self._updates) > UPDATES_KEPT):
             self._events -= len(self._updates.popleft().events)
 
-    def scan(self, wanted: watch.Wanted, revision: int = 0) -> port.Scan:
+    def scan(self, wanted: watch.ScanQuery, revision: int = 0) -> port.Scan:
         """Read the keys under `/acks/` as they were at `revision`, or the current keys if `revision` is 0. Raises
         `ConflictError` if the revision is not available.
         """

@@ -42,7 +42,7 @@ async def current(ctx: context.RequestContext) -> ack_keys.AckKeys:
 
 
 async def scan(
-    ctx: context.RequestContext, caller: context.Caller, wanted: watch.Wanted, revision: int
+    ctx: context.RequestContext, caller: context.Caller, wanted: watch.ScanQuery, revision: int
 ) -> port.Scan:
     """Read the keys under `/acks/` of the sites that the caller may see. Raises `ConflictError` if the revision is
     not available.
@@ -50,7 +50,7 @@ async def scan(
     keys = await current(ctx)
     if (is_visible := _filter(ctx, caller)) is None:
         return keys.scan(wanted, revision)
-    every = keys.scan(watch.Wanted(wanted.prefix, 0, wanted.after), revision)
+    every = keys.scan(watch.ScanQuery(wanted.prefix, 0, wanted.after), revision)
     items = tuple(filter(is_visible, every.items))
     return port.Scan(items[: wanted.limit or None], every.revision, 0 < wanted.limit < len(items))
 
@@ -78,7 +78,7 @@ class Watch:
             events = keys.since(self.revision + 1, self._prefix)
             self.revision = max(self.revision, keys.revision)
             if events is None:
-                reset = await scan(self._ctx, self._caller, watch.Wanted(self._prefix), 0)
+                reset = await scan(self._ctx, self._caller, watch.ScanQuery(self._prefix), 0)
                 return port.Batch(revision=reset.revision, reset=reset)
             if (is_visible := _filter(self._ctx, self._caller)) is not None:
                 events = [event for event in events if is_visible(event.item)]

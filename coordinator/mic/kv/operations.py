@@ -92,7 +92,7 @@ async def get(
     )
     limit = 1 if exact else min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
     if prefix.startswith(ack_keys.PREFIX):
-        page = await acks.scan(ctx, caller, store_watch.Wanted(prefix, limit, after), request.revision)
+        page = await acks.scan(ctx, caller, store_watch.ScanQuery(prefix, limit, after), request.revision)
     else:
         page = await store.scan(prefix, limit=limit, revision=request.revision, after=after)
     access.charge(len(page.items))

@@ -39,7 +39,7 @@ class _Turns:
         self.count = 0
 
 
-class _Wanted(NamedTuple):
+class _TakeRequest(NamedTuple):
     """A `kv.Take` with the keys of the store."""
 
     prefix: bytes
@@ -84,7 +84,7 @@ async def take(ctx: context.RequestContext, caller: context.Caller, request: kv.
             await arrived.wait()
 
 
-def _checked(access: operations.Access, request: kv.Take) -> _Wanted:
+def _checked(access: operations.Access, request: kv.Take) -> _TakeRequest:
     prefix, keys = access.prefix(request.prefix, "", writes=True), access.space.server_keys
     access.rights.may_read(prefix)
     if not any(upward_keys.covers(prefix, template) for template in keys.delivered):
@@ -105,11 +105,11 @@ def _checked(access: operations.Access, request: kv.Take) -> _Wanted:
     done = frozenset(map(entry, filter(None, (request.done, *request.processed))))
     failed = entry(request.failed) if request.failed else b""
     skipped = frozenset(map(entry, request.skip))
-    return _Wanted(prefix, request.lease, request.limit, done, skipped, failed, request.cause)
+    return _TakeRequest(prefix, request.lease, request.limit, done, skipped, failed, request.cause)
 
 
 async def _claim(
-    ctx: context.RequestContext, space: transactions.Keyspace, wanted: _Wanted
+    ctx: context.RequestContext, space: transactions.Keyspace, wanted: _TakeRequest
 ) -> tuple[Sequence[port.KeyValue], bool]:
     """Delete the processed entries, and move the lease's claim to the next ones. Return those entries, and whether
     another consumer holds an entry under the prefix.
@@ -141,7 +141,7 @@ async def _claim(
 
 
 async def _choose(
-    ctx: context.RequestContext, space: transactions.Keyspace, wanted: _Wanted, claimed: set[bytes]
+    ctx: context.RequestContext, space: transactions.Keyspace, wanted: _TakeRequest, claimed: set[bytes]
 ) -> _Choice:
     """Return the next entries of the outbox whose turn it is."""
     keys, turns, wall = space.server_keys, ctx.component(_Turns).last, ctx.clock.wall()

@@ -39,7 +39,7 @@ async def login(
             raise errors.UnauthenticatedError(f"wrong name or password (for {account!r})")
         authenticated = _authenticated_caller(ctx, caller, current)
         record, token, operations = await tokens.made(
-            ctx, authenticated, tokens.Wanted(current, accounts.Kind.LOGIN, ttl_s)
+            ctx, authenticated, tokens.TokenOptions(current, accounts.Kind.LOGIN, ttl_s)
         )
         operations += keeping.drops(await _one_time_secrets_to_revoke(ctx, current))
         await keeping.commit(ctx, authenticated, operations, f"{account} logged in")
@@ -104,7 +104,7 @@ async def claim(
         )
         authenticated = _authenticated_caller(ctx, caller, person)
         record, token, operations = await tokens.made(
-            ctx, authenticated, tokens.Wanted(person, accounts.Kind.LOGIN, ttl_s)
+            ctx, authenticated, tokens.TokenOptions(person, accounts.Kind.LOGIN, ttl_s)
         )
         operations += [*keeping.puts(person), *keeping.drops(await last_administrator.firsts(ctx))]
         await keeping.commit(

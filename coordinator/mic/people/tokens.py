@@ -24,7 +24,7 @@ TTL_MIN_S = 60.0
 SWEPT = 100  # expired tokens that are removed with each new one
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class TokenOptions(msgspec.Struct, frozen=True):
     """The properties of a new token."""
 
     person: accounts.PersonRecord
@@ -52,7 +52,7 @@ def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") ->
 
 
 async def made(
-    ctx: context.RequestContext, caller: context.Caller, wanted: Wanted
+    ctx: context.RequestContext, caller: context.Caller, wanted: TokenOptions
 ) -> tuple[accounts.TokenRecord, tokens.Token, list[commands.Operation]]:
     """Create a token, and return it with the operations that store it.
 
@@ -160,7 +160,7 @@ async def create(
             )
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
-        wanted = Wanted(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
+        wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
         record, token, operations = await made(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.word}"
         scope_list = ", ".join(map(str, token_scopes))

@@ -43,7 +43,9 @@ async def collect(
                     f"the value of the secret {reference.name} is lost; set it with `tiercast secret put`"
                 )
             for offset in range(0, len(payload or b""), secret_transfer.PIECE_BYTES):
-                wanted = secret_transfer.Wanted(server_id, public_pem, reference.name, reference.pin, offset)
+                wanted = secret_transfer.SecretQuery(
+                    server_id, public_pem, reference.name, reference.pin, offset
+                )
                 responses[wanted.key] = msgspec.json.encode(secret_transfer.respond(wanted, payload or b""))
     return responses, warnings
 

@@ -37,7 +37,9 @@ async def renew(
         return _issue_certificate(ctx, wanted)
 
 
-def _authenticate(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> objects.Admission:
+def _authenticate(
+    ctx: context.RequestContext, wanted: certificate_renewal.VerifiedRequest
+) -> objects.Admission:
     content = ctx.state.content
     admission = content.admissions.get(wanted.server_id)
     if (
@@ -50,7 +52,9 @@ def _authenticate(ctx: context.RequestContext, wanted: certificate_renewal.Wante
     return admission.content
 
 
-def _updated_admission(admission: objects.Admission, wanted: certificate_renewal.Wanted) -> objects.Admission:
+def _updated_admission(
+    admission: objects.Admission, wanted: certificate_renewal.VerifiedRequest
+) -> objects.Admission:
     """Return a server's membership record, updated with the key from its certificate renewal request. Raises
     `UnauthenticatedError` if the request was signed by a key that has already been replaced.
     """
@@ -73,7 +77,7 @@ def _change_text(admission: objects.Admission, after: objects.Admission) -> str:
 
 
 def _issue_certificate(
-    ctx: context.RequestContext, wanted: certificate_renewal.Wanted
+    ctx: context.RequestContext, wanted: certificate_renewal.VerifiedRequest
 ) -> certificate_renewal.Renewed:
     content, keys = ctx.state.content, ctx.deps.authority
     server: names.ServerId = wanted.server_id

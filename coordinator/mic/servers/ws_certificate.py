@@ -22,7 +22,7 @@ OVER = frozenset({messages.ChildKind.WS, messages.ChildKind.IC})
 """The kinds of connection on which this operation is accepted. The connection identifies the caller."""
 
 
-class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class CertificateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A certificate signing request (PKCS #10, PEM). Only its public key is used."""
 
     request_pem: str
@@ -47,7 +47,7 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
     if placed is None or placed.server != child.admit.server or placed.type != child.hello.kind.value:
         raise errors.NotAllowedError(f"the document does not place the calling role on {child.admit.server}")
     try:
-        wanted = msgspec.json.decode(data, type=Wanted)
+        wanted = msgspec.json.decode(data, type=CertificateRequest)
         key = enroll.proven_key(x509.load_pem_x509_csr(wanted.request_pem.encode(errors="replace")))
     except (
         msgspec.DecodeError,

@@ -126,7 +126,7 @@ async def _issue(
         raise _no_role(identity, current)
     groups = tuple(sorted(current.groups.keys() & set(identity.groups)))
     user = accounts.PersonRecord(ctx.master_domain, identity.name, grant.rank, sites=grant.sites)
-    wanted = tokens.Wanted(
+    wanted = tokens.TokenOptions(
         user, accounts.Kind.SSO, min(ttl_s, current.session_ttl_s), scopes=grant.scopes, groups=groups
     )
     caller = msgspec.structs.replace(caller, name=identity.name)

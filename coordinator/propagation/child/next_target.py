@@ -20,7 +20,7 @@ from coordinator.propagation.transfer import encoding
 OUTDATED = "the target is older than the accepted version"
 
 
-class Wanted(msgspec.Struct):
+class PendingTarget(msgspec.Struct):
     """A verified target (the signed object that activates a revision) whose revision record or document has not
     arrived yet.
     """

@@ -121,7 +121,7 @@ class Verifier:
         self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
         """The target and revision record that are being stored by the fast path (`_store_directly`), if any."""
         self._ticket = 0
-        self._wanted: next_target.Wanted | None = None
+        self._pending_target: next_target.PendingTarget | None = None
         self._refused: names.Serial | None = None
         self._storing_body: names.Digest | None = None
         """Digest of the document that is being stored."""
@@ -166,7 +166,7 @@ class Verifier:
     @property
     def busy(self) -> bool:
         """Return whether a download or a disk write is still pending for a received object."""
-        return self._storing is not None or bool(self._staged) or self._wanted is not None
+        return self._storing is not None or bool(self._staged) or self._pending_target is not None
 
     @property
     def storing_target(self) -> objects.Target | None:
@@ -201,8 +201,8 @@ class Verifier:
             outputs, records = list(self._consider_target(link, pair[1])), [pair[0]]
         if self.led:
             self._choose(link, offer)
-        if self._wanted is not None and self._wanted.link == link:
-            outputs += self._match(self._wanted, records)
+        if self._pending_target is not None and self._pending_target.link == link:
+            outputs += self._match(self._pending_target, records)
             if offer.body is not None:
                 outputs += self._piece(link, offer.body)
         return (*outputs, *self._next_outputs())
@@ -245,11 +245,11 @@ class Verifier:
         write.
         """
         outputs: list[Output] = []
-        if self._wanted is not None:
+        if self._pending_target is not None:
             base = self.content.digest
-            pull = self._wanted.next_pull("" if base in self.excerpted else base)
+            pull = self._pending_target.next_pull("" if base in self.excerpted else base)
             if pull is not None:
-                outputs.append(events.Send((self._wanted.link,), pull))
+                outputs.append(events.Send((self._pending_target.link,), pull))
         if self._storing is None and (self._staged or self._staged_held is not None):
             outputs.append(self._flush())
         if self.holding.stage is prepared_body.Stage.COMING:
@@ -296,8 +296,8 @@ class Verifier:
     def _consider_target(self, link: names.LinkId, signed: mirror.SignedTarget) -> Sequence[Output]:
         if self.keeps_target:
             return ()
-        if self._wanted is not None and self._wanted.is_stuck(link, signed.raw):
-            self._wanted = None
+        if self._pending_target is not None and self._pending_target.is_stuck(link, signed.raw):
+            self._pending_target = None
         new, current = signed.content, self._newest_target()
         if self._floor is not names.NO_VERSION and new.version < self._floor:
             return self._complaints.add(
@@ -314,7 +314,7 @@ class Verifier:
                 phrase, detail = complaint
                 return self._complaints.add(phrase, link, detail) if phrase else ()
         if self._refused is None or new.serial != self._refused:
-            self._wanted = next_target.Wanted(link, signed)
+            self._pending_target = next_target.PendingTarget(link, signed)
         return ()
 
     def _choose(self, link: names.LinkId, offer: messages.Offer) -> None:
@@ -323,19 +323,19 @@ class Verifier:
         A signed target can refer to several revisions. The agent may therefore send the same target again and
         select a different revision.
         """
-        wanted, current = self._wanted, self.content.target
+        wanted, current = self._pending_target, self.content.target
         if wanted is None and current is not None:
-            wanted = next_target.Wanted(link, current)
+            wanted = next_target.PendingTarget(link, current)
         if wanted is not None and wanted.target.raw in offer.objects:
             runs = effective.named(wanted.target.content, offer.runs)
             if runs != wanted.runs:
-                wanted = next_target.Wanted(link, wanted.target, runs=runs)
+                wanted = next_target.PendingTarget(link, wanted.target, runs=runs)
             same = wanted.target is current and runs == self.content.runs
-            self._wanted = None if same else wanted
+            self._pending_target = None if same else wanted
 
     def _newest_target(self) -> mirror.SignedTarget | None:
-        if self._wanted is not None:
-            return self._wanted.target
+        if self._pending_target is not None:
+            return self._pending_target.target
         if self._staged or self._storing:
             for batch in (self._staged.get(mirror.TARGET_KEY, ()), self._storing or ()):
                 for signed in batch:
@@ -348,7 +348,7 @@ class Verifier:
     def _is_idle(self) -> bool:
         """Return whether nothing is being received, stored or prepared, and no target has been rejected."""
         return (
-            self._wanted is None
+            self._pending_target is None
             and self._storing is None
             and not self._staged
             and self._staged_held is None
@@ -405,7 +405,9 @@ class Verifier:
 
     # --- the target's body -----------------------------------------------------------------------------------------
 
-    def _match(self, wanted: next_target.Wanted, records: Sequence[mirror.SignedRecord]) -> Sequence[Output]:
+    def _match(
+        self, wanted: next_target.PendingTarget, records: Sequence[mirror.SignedRecord]
+    ) -> Sequence[Output]:
         """Find the revision record for a newly received target, and prepare to download that revision's document."""
         if wanted.record is not None:
             return ()
@@ -414,7 +416,7 @@ class Verifier:
         if record is None and current_record is not None:
             record = next_target.record_of(target, (current_record,))
         if record is None or record.content.digest != digest:
-            self._wanted = None
+            self._pending_target = None
             return self._complaints.add(
                 "the target arrived without its revision record", wanted.link, str(target.version)
             )
@@ -433,7 +435,7 @@ class Verifier:
         wanted.awaits(record)
         return self._complete(wanted, record)
 
-    def _complete(self, wanted: next_target.Wanted, record: mirror.SignedRecord) -> Sequence[Output]:
+    def _complete(self, wanted: next_target.PendingTarget, record: mirror.SignedRecord) -> Sequence[Output]:
         """Accept the pending target if every document that it needs is already in the document cache."""
         body = self.bodies.get(wanted.digest)
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
@@ -446,7 +448,7 @@ class Verifier:
         return (*prefetch_outputs, *self._piece(link, chunk), *self._next_outputs())
 
     def _piece(self, link: names.LinkId, chunk: messages.Chunk) -> Sequence[Output]:
-        wanted = self._wanted
+        wanted = self._pending_target
         if wanted is None or wanted.assembly is None or wanted.link != link:
             return ()
         assembly = wanted.assembly
@@ -456,7 +458,7 @@ class Verifier:
             body = self.bodies.put_together(assembly, chunk)
         except errors.ProtocolError as problem:
             if not wanted.start_again():
-                self._wanted = None
+                self._pending_target = None
             return (refusal_log.warning("rejected a document", link, problem.message),)
         if body is None:
             return ()
@@ -468,7 +470,7 @@ class Verifier:
         assert wanted.record is not None
         return self._take(wanted, wanted.record, body)
 
-    def _keep_previous(self, wanted: next_target.Wanted, body: bytes) -> Sequence[Output]:
+    def _keep_previous(self, wanted: next_target.PendingTarget, body: bytes) -> Sequence[Output]:
         """Validate the previous revision's document, and queue it for writing to disk.
 
         If the new revision is not confirmed, the server reverts to this document. The new revision's document is
@@ -482,19 +484,21 @@ class Verifier:
         self._staged_held = (wanted.previous.digest, body)
         return ()
 
-    def _take(self, wanted: next_target.Wanted, record: mirror.SignedRecord, body: bytes) -> Sequence[Output]:
+    def _take(
+        self, wanted: next_target.PendingTarget, record: mirror.SignedRecord, body: bytes
+    ) -> Sequence[Output]:
         digest, self._runs = wanted.digest, wanted.runs
         if self.content.digest != digest:
             refusal = self._check(body)
             if refusal is not None:
                 return self._refuse(wanted, refusal)
-        self._wanted = None
+        self._pending_target = None
         self._staged_body = None if digest in self.bodies else (digest, body)
         self._staged[mirror.TARGET_KEY] = (wanted.target, record)
         return ()
 
-    def _refuse(self, wanted: next_target.Wanted, refusal: Refusal) -> Sequence[Output]:
-        self._wanted, target = None, wanted.target.content
+    def _refuse(self, wanted: next_target.PendingTarget, refusal: Refusal) -> Sequence[Output]:
+        self._pending_target, target = None, wanted.target.content
         self._refused = target.serial
         return (Refused(target.version, target.active.digest, refusal),)
 
@@ -510,8 +514,8 @@ class Verifier:
             if self._beats_without_room >= ROOM_BEATS:
                 self._refused = self._beats_without_room = None
                 requests = (events.Send((parent,), messages.Newest(self.content.numbers)),)
-        if self._wanted is not None:
-            self._wanted.nudge()
+        if self._pending_target is not None:
+            self._pending_target.nudge()
         return (*requests, *self._next_outputs())
 
     # --- the body of a prepared revision ---------------------------------------------------------------------------
@@ -545,7 +549,7 @@ class Verifier:
             self.holding.refused(refusal)
 
     def _pull_prepared(self) -> Sequence[Output]:
-        if self._parent is None or self._wanted is not None or not self._entitled():
+        if self._parent is None or self._pending_target is not None or not self._entitled():
             return ()
         pull = self.holding.next_pull(self.content.digest)
         return () if pull is None else (events.Send((self._parent,), pull),)
@@ -647,7 +651,7 @@ class Verifier:
         self._storing_held = None
         if refusal is None:
             self.bodies.add(digest, body)
-        wanted = self._wanted
+        wanted = self._pending_target
         if wanted is not None and wanted.previous is not None and wanted.previous.digest == digest:
             if refusal is not None:
                 self._beats_without_room = 0
@@ -677,8 +681,8 @@ class Verifier:
     def gone(self, link: names.LinkId) -> None:
         """Abandon the transfers on a connection that has closed."""
         self._complaints.gone(link)
-        if self._wanted is not None and self._wanted.link == link:
-            self._wanted = None
+        if self._pending_target is not None and self._pending_target.link == link:
+            self._pending_target = None
         if link == self._parent:
             self._parent = None
             self.holding.gone()

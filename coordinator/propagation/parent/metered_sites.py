@@ -60,7 +60,7 @@ class Schedule:
             self._numbers, self._active_until = numbers, now + ACTIVE_S
         beats = []
         for child in connected if self.intervals_s or self._announced else ():
-            wanted_s, last = self._wanted_s(child, now), self._announced.get(child.link)
+            wanted_s, last = self._desired_interval_s(child, now), self._announced.get(child.link)
             if last is None and not wanted_s:
                 continue
             if last is not None and wanted_s == last.interval_s and now < last.sent_at + wanted_s:
@@ -74,7 +74,7 @@ class Schedule:
             beats.append((child, wanted_s))
         return beats
 
-    def _wanted_s(self, child: children.Child, now: float) -> int:
+    def _desired_interval_s(self, child: children.Child, now: float) -> int:
         follows = child.hello.kind is messages.ChildKind.IC and child.hello.speaks >= PROTOCOL
         is_idle = now >= self._active_until and not child.missing
         return self.intervals_s.get(child.admit.server, 0) if follows and is_idle else 0

@@ -140,7 +140,7 @@ class Certificate:
         key = certificates.new_key()
         request = certificates.signing_request(key, self._context.server).decode()
         code, data = await self._link.ask(
-            operations.WS_CERTIFICATE.name, msgspec.json.encode(ws_certificate.Wanted(request))
+            operations.WS_CERTIFICATE.name, msgspec.json.encode(ws_certificate.CertificateRequest(request))
         )
         if code:
             raise errors.NoCoordinatorError(

@@ -116,7 +116,7 @@ def init(  # noqa: PLR0913 one parameter per option
     document = bootstrap.checked(bootstrap.basic_document(wanted))
     path = contexts.path(os.environ)
     _check_writable(path)  # before anything is created: the token exists in this file alone
-    etcd_access = engine.wanted(store, store_ca, store_user_file, store_cert, store_key)
+    etcd_access = engine.access_from_options(store, store_ca, store_user_file, store_cert, store_key)
     existed = layout.root.exists()
     result = bootstrap.initialise(
         layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), etcd_access

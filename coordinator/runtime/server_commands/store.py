@@ -163,14 +163,16 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
 
     local_store = _store(directory)
     if isinstance(local_store, etcd.EtcdAt):
-        for line in etcd.share(_store_env(directory), local_store.used, membership.wanted(wanted), output):
+        for line in etcd.share(
+            _store_env(directory), local_store.used, membership.parse_addresses(wanted), output
+        ):
             click.echo(line)
         click.echo(
             "next: run `tiercast store join FILE` on each of the other servers, then apply a configuration",
             err=True,
         )
         return
-    for line in handover.hand_over(_store_env(directory), membership.wanted(wanted), output):
+    for line in handover.hand_over(_store_env(directory), membership.parse_addresses(wanted), output):
         click.echo(line)
     click.echo("next:", err=True)
     click.echo(
@@ -312,7 +314,7 @@ def recover(  # noqa: PLR0913 one parameter per option
     current_store = _store(directory)
     etcd_access = current_store.used if isinstance(current_store, etcd.EtcdAt) else None
     if into is not None:
-        etcd_access = engine.wanted(into, ca_file, user_file, cert_file, key_file)
+        etcd_access = engine.access_from_options(into, ca_file, user_file, cert_file, key_file)
     if etcd_access is not None:
         etcd.check_ours(etcd_access, current_store.cluster)
     env = _store_env(directory)

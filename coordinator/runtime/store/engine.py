@@ -79,7 +79,7 @@ def save(root: effects.Disk, used: access.Access | None) -> None:
         root.write(FILE, msgspec.json.format(msgspec.json.encode(Settings(_FORMAT, used))) + b"\n")
 
 
-def wanted(
+def access_from_options(
     address: str,
     ca_file: pathlib.Path | None,
     user_file: pathlib.Path | None,

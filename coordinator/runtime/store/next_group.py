@@ -67,7 +67,7 @@ class Ended:
         between: port.KeyRange | None = None,
     ) -> port.Scan:
         assert not revision, "a sealed state has only one revision"
-        return watch.scan(self._source.state, watch.Wanted(prefix, limit, after, between))
+        return watch.scan(self._source.state, watch.ScanQuery(prefix, limit, after, between))
 
 
 def member_on_server(members: Iterable[str], server: names.ServerId) -> membership.MemberId | None:

@@ -44,7 +44,7 @@ class MemoryStore:
         between: port.KeyRange | None = None,
     ) -> port.Scan:
         self.tick()
-        return self._replica.scan(watch.Wanted(prefix, limit, after, between), revision)
+        return self._replica.scan(watch.ScanQuery(prefix, limit, after, between), revision)
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)

@@ -56,7 +56,7 @@ class Replica:
         for watcher in self.hub.restart(state):
             self._watches[watcher].wake()
 
-    def scan(self, wanted: watch.Wanted, revision: int) -> port.Scan:
+    def scan(self, wanted: watch.ScanQuery, revision: int) -> port.Scan:
         """Read keys from the local state. The caller must ensure linearizability. Raises `ConflictError` if the
         revision is compacted or in the future.
         """

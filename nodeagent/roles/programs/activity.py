@@ -221,7 +221,7 @@ class Activity:
 
     def first(self) -> bool:
         """Enter the role's initial mode (active, standby or stopped), and return whether the program should run."""
-        wanted = self._wanted() if self._write_state(Mode.CHANGING) else STOPPED
+        wanted = self._desired_mode() if self._write_state(Mode.CHANGING) else STOPPED
         self._enter(wanted if self._prepare(wanted) else STOPPED)
         return self.present != STOPPED
 
@@ -331,7 +331,7 @@ class Activity:
     async def _follow(self) -> None:
         checked_s = 0.0
         while True:
-            wanted = self._wanted()
+            wanted = self._desired_mode()
             self._wake = anyio.Event()
             if wanted != self.present:
                 await self._change(wanted)
@@ -433,11 +433,11 @@ class Activity:
             self._wake.set()
         self._tracker.take(grant)
 
-    def _wanted(self) -> Part:
+    def _desired_mode(self) -> Part:
         self._read_grant()
         params = self._control.now().params
         stop_s = units.seconds(params.stop.timeout)
-        wanted = self._tracker.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
+        wanted = self._tracker.desired_mode(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
         is_running = self._may_be_active and self._group
         if wanted == ACTIVE and not is_running and (self._lacks_data() or self._is_doubted()):
             return STOPPED
@@ -449,7 +449,7 @@ class Activity:
             await self.inspect()
         if not self._write_state(Mode.CHANGING) and wanted != STOPPED:
             return  # the voters would believe the outdated state file
-        if self._wanted() != wanted:
+        if self._desired_mode() != wanted:
             return  # a newer grant was written before the state file, which may already have been read
         _LOG.info("instance changes its part", role=current.context.role, part=wanted.mode.value)
         promote = current.params.promote if self.present.mode is Mode.STANDBY and wanted == ACTIVE else None
@@ -476,7 +476,7 @@ class Activity:
         """
         if not self._prepare(ACTIVE):
             return
-        while self._failed < PROMOTE_TRIES and self._wanted() == ACTIVE:
+        while self._failed < PROMOTE_TRIES and self._desired_mode() == ACTIVE:
             self.problem = (await self._run(words))[0]
             if not self.problem:
                 self._enter(ACTIVE)
@@ -582,7 +582,10 @@ class Activity:
         another mode to the instance, so that a hanging command cannot delay a failover.
         """
         scope = anyio.CancelScope()
-        with ticks.watching(lambda: self._wanted() != self.present, POLL_INTERVAL_S, scope.cancel), scope:
+        with (
+            ticks.watching(lambda: self._desired_mode() != self.present, POLL_INTERVAL_S, scope.cancel),
+            scope,
+        ):
             await self._check()
 
     async def _check(self) -> None:

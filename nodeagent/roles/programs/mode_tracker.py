@@ -125,7 +125,7 @@ class ModeTracker:
         if part != STOPPED:
             self._crashed, self._restart_s = None, math.inf
 
-    def wanted(self, now_s: float, stop_s: float, *, has_rivals: bool) -> Part:
+    def desired_mode(self, now_s: float, stop_s: float, *, has_rivals: bool) -> Part:
         """Return whether the instance should now be active, a standby or stopped.
 
         `stop_s` is the time that the program may take to stop. If `has_rivals` is set, another instance could be

@@ -36,7 +36,7 @@ class Needs:
     """
 
     def __init__(self) -> None:
-        self._wanted: frozenset[secret_references.Reference] = frozenset()
+        self._desired: frozenset[secret_references.Reference] = frozenset()
         self._failures: dict[str, tuple[int, float]] = {}
         """For each secret version (by pin), the number of failed attempts and the time of the next attempt."""
         self._unneeded_since: dict[str, float] = {}
@@ -54,8 +54,8 @@ class Needs:
         good parameters use. Both identify a version by its pin, which consists of the version number and the
         digest.
         """
-        if wanted != self._wanted:  # a revision has arrived, so the connection probably works again
-            self._wanted, self._failures = wanted, {}
+        if wanted != self._desired:  # a revision has arrived, so the connection probably works again
+            self._desired, self._failures = wanted, {}
         needed = {reference.pin for reference in wanted}
         self._unneeded_since = {
             pin: self._unneeded_since.get(pin, now)

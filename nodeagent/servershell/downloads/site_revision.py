@@ -86,7 +86,7 @@ class SiteRevision:
         """Return the revision of the site, or None if the server starts the wanted one. Raises `UnreachableError` if
         the revision is unknown.
         """
-        content, documents = revision.wanted(own), revision.documents
+        content, documents = revision.desired_content(own), revision.documents
         application, wanted = (
             revision.application if documents.is_divided else "",
             revision.part(content.digest, own),

@@ -15,7 +15,7 @@ class Move(msgspec.Struct, frozen=True):
     target: objects.Target
     active_body: bytes
     runs: names.Version
-    wanted: names.Version
+    desired: names.Version
     roles_from: int
     """See `Kept.roles_from`."""
     timer: revert_timer.RevertTimer
@@ -26,7 +26,7 @@ class Move(msgspec.Struct, frozen=True):
             self.target.window,
             self.target.unconfirmed,
             self.runs,
-            self.wanted,
+            self.desired,
         )
         servers = () if window is None else site_reader.server_names(self.active_body)
         if self.roles_from and wanted < runs and window is not None:

@@ -244,7 +244,7 @@ class Running:
     def consider(self, own: objects.Admission | None, now: float) -> mirror.Content | None:
         """Return the revision that may start now, or None. This is the first half of `choose`."""
         accepted, self.refused = self._verifier.content, None
-        wanted, current = self.wanted(own), self.content
+        wanted, current = self.desired_content(own), self.content
         if self._must_look_up(own, wanted):
             self.content = msgspec.structs.replace(accepted, target=None, record=None, runs=None)
             return None
@@ -345,16 +345,16 @@ class Running:
         self.is_looking_up = self.is_lost and is_placed and wanted.target is not None
         return self.is_looking_up
 
-    def wanted_pins(self, own: objects.Admission) -> tuple[str, ...]:
+    def desired_pins(self, own: objects.Admission) -> tuple[str, ...]:
         """Return the versions of the secrets in the revision that this server should run."""
-        expanded = self.part(self.wanted(own).digest, own)
+        expanded = self.part(self.desired_content(own).digest, own)
         return (
             ()
             if expanded is None
             else tuple(sorted(one.pin for one in secret_references.of_server(expanded, own.name)))
         )
 
-    def wanted(self, own: objects.Admission | None) -> mirror.Content:
+    def desired_content(self, own: objects.Admission | None) -> mirror.Content:
         """Return the configuration that this server should run, ignoring any maintenance window. During a staged
         rollout or after an auto-revert, this may not be the configuration of the active revision.
         """

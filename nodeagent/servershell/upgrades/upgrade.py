@@ -74,7 +74,7 @@ class Progress(msgspec.Struct, frozen=True):
     obstacle: str = ""
     """Why the wanted version cannot be downloaded or installed."""
 
-    def wanted(self, expanded: expansion.Expanded | None) -> str:
+    def desired_version(self, expanded: expansion.Expanded | None) -> str:
         """Return the version for the revision that the server runs."""
         if expanded is None:
             return self.state.current

@@ -178,7 +178,9 @@ class WorkerSet:
         if item is not None and item.dormancy.is_leaving and item.process.process == ended.process:
             item.unlinked()
             item.dormancy.exited()
-            item.process.handle(machine.Want(machine.Wanted.STOPPED), now)  # no signal is needed any more
+            item.process.handle(
+                machine.Want(machine.DesiredState.STOPPED), now
+            )  # no signal is needed any more
         return self._handle_process_event(name, machine.Exited(ended), now)
 
     def _change_dormancy(self, event: events.Idle | events.Due) -> list[Output]:
@@ -272,7 +274,7 @@ class WorkerSet:
         )
         actions = reconcile.reconcile(wanted, {n: item.process.state for n, item in self.nodes.items()})
         for name in self._in_stop_order(actions.stop, now):
-            stop = machine.Want(machine.Wanted.STOPPED)
+            stop = machine.Want(machine.DesiredState.STOPPED)
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
         proceeding = frozenset[str]()
         if actions.stop and not idle:
@@ -295,7 +297,7 @@ class WorkerSet:
         outputs: list[Output] = []
         for item in map(self.nodes.__getitem__, missing):
             if not (item.dormancy.is_dormant or item.application in self.assessing):
-                run = machine.Want(machine.Wanted.RUNNING)
+                run = machine.Want(machine.DesiredState.RUNNING)
                 outputs += self._supervise(item.name, item.process.handle(run, now))
         return outputs
 
@@ -375,7 +377,7 @@ class WorkerSet:
         self.nodes[name].adopted = self.nodes[name].outdated = False
         self.nodes[name].ack, self.nodes[name].unreadable = None, ()
         outputs: list[Output] = []
-        for wanted in (machine.Wanted.STOPPED, machine.Wanted.RUNNING):
+        for wanted in (machine.DesiredState.STOPPED, machine.DesiredState.RUNNING):
             outputs += self._supervise(name, self.nodes[name].process.handle(machine.Want(wanted), now))
         return outputs
 

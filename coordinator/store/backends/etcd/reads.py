@@ -20,7 +20,7 @@ PAGE_KEYS: Final = 1024
 CACHE_BYTES: Final = 16 * 1024 * 1024
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class RangeQuery(msgspec.Struct, frozen=True):
     """A request for the etcd keys in [start, end) as of `revision` (0: the current one). It returns at most
     `limit` keys (0: no limit).
     """
@@ -55,7 +55,7 @@ class Reader:
                 continue
             return items[0] if items else None
 
-    async def scan(self, wanted: Wanted) -> port.Scan:
+    async def scan(self, wanted: RangeQuery) -> port.Scan:
         """Read a range of keys from etcd. Raises `ConflictError` if the revision is compacted or in the future. The
         call can also raise the same errors as `get`.
         """
@@ -66,7 +66,7 @@ class Reader:
                 if wanted.revision:
                     raise
 
-    async def _scan(self, wanted: Wanted) -> port.Scan:
+    async def _scan(self, wanted: RangeQuery) -> port.Scan:
         result: list[port.KeyValue] = []
         start, revision, page, count = wanted.start, wanted.revision, FIRST_PAGE, 0
         while True:
@@ -91,14 +91,14 @@ class Reader:
         limit: int = 0,
         revision: int = 0,
         between: port.KeyRange | None = None,
-    ) -> Wanted:
+    ) -> RangeQuery:
         """Return the etcd range for a scan of the store's keys with this prefix."""
         start = max(prefix, after + b"\0") if after else prefix
         end = self._root.end(commands.prefix_end(prefix))
         if between is not None:
             start, end = max(start, between[0]), min(end, self._root.end(between[1]))
         revision = self._root.etcd_revision(revision)
-        return Wanted(self._root.data(start), end, limit, revision, counted=between is not None)
+        return RangeQuery(self._root.data(start), end, limit, revision, counted=between is not None)
 
     async def items(self, items: tuple[messages.Item, ...], revision: int) -> tuple[port.KeyValue, ...]:
         """Convert etcd items to the store's key-value pairs. Large values are fetched from their chunks as of

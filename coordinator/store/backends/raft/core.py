@@ -482,7 +482,7 @@ class Core:
 
     def _snapshotted(self, event: messages.Snapshotted, now: float) -> list[messages.Output]:
         assert event.keep <= self.commit, "a snapshot contains only committed entries"
-        keep = event.keep if self.lead is None else self.lead.wanted(now - QUORUM_S, event.keep)
+        keep = event.keep if self.lead is None else self.lead.compaction_limit(now - QUORUM_S, event.keep)
         self.log.compact(max(keep, self.log.prev.index))
         return []
 

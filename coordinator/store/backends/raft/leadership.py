@@ -159,7 +159,7 @@ class Leading:
         with_space = (not own) + sum(p.heard >= since and not p.full for p in self.others.values())
         return with_space < self._majority
 
-    def wanted(self, since: float, index: int) -> int:
+    def compaction_limit(self, since: float, index: int) -> int:
         """Return the index up to which the leader may compact its log. The result is at most `index`.
 
         The result is lower while a follower is receiving an older snapshot, because the follower will need the

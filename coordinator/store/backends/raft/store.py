@@ -108,7 +108,7 @@ class RaftStore:
     ) -> port.Scan:
         if not 0 < revision <= self._state.revision:  # the state is unchanged
             await self._calls.barrier()
-        return self._replica.scan(watch.Wanted(prefix, limit, after, between), revision)
+        return self._replica.scan(watch.ScanQuery(prefix, limit, after, between), revision)
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)

@@ -39,7 +39,7 @@ def params_on(made: model.Document, server: names.ServerName, role: str) -> Any:
     wanted = [
         wanted
         for entry in topology.nodes(expanded, server)
-        for wanted in follower.wanted_roles(expanded, server, entry.name)
+        for wanted in follower.desired_roles(expanded, server, entry.name)
     ]
     return next(wanted.params for wanted in wanted if wanted.name == role)
 

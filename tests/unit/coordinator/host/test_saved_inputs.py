@@ -127,7 +127,7 @@ def test_invisible_whitespace_is_reported(text: str, given: Given) -> None:
 @pytest.mark.parametrize("form", SECRET_FORMS)
 def test_the_user_of_etcd_is_who_was_meant(form: str, given: Given) -> None:
     given.file.write_bytes(SECRET_FORMS[form](f"root:{PASSWORD}\n# of the cluster in Graz\n"))
-    found = engine.wanted("etcd://127.0.0.1:2379/t", None, given.file)
+    found = engine.access_from_options("etcd://127.0.0.1:2379/t", None, given.file)
     assert found is not None
     assert (found.user, found.password) == ("root", PASSWORD)
 
@@ -165,9 +165,9 @@ LINE = join_lines.Line("a" * 64, "b" * 12, "c" * 64)
 
 @pytest.mark.parametrize("form", FORMS)
 def test_a_join_line_is_what_was_meant(form: str, given: Given) -> None:
-    requests: list[join_server.Wanted] = []
+    requests: list[join_server.JoinOptions] = []
 
-    def join(_layout: object, wanted: join_server.Wanted, _means: object) -> join_server.Joined:
+    def join(_layout: object, wanted: join_server.JoinOptions, _means: object) -> join_server.Joined:
         requests.append(wanted)
         return join_server.Joined(names.ServerId("id"), "n1", "parked")
 
@@ -197,7 +197,7 @@ PEM_FORMS: dict[str, Callable[[str], bytes]] = {
 
 
 def certificate_of_etcd(given: Given) -> str:
-    found = engine.wanted("etcd://127.0.0.1:2379/t", given.file, None)
+    found = engine.access_from_options("etcd://127.0.0.1:2379/t", given.file, None)
     assert found is not None
     return found.ca_pem
 

@@ -18,7 +18,7 @@ def test_a_watcher_receives_only_what_changed_under_its_prefix():
     keys.update(15, {A: b"2"})
     assert changes(keys, 11) == [(A, b"2", False), (B, b"", True)]
     assert changes(keys, 11, b"/acks/south/") == changes(keys, 13) == [(B, b"", True)]
-    assert [item.value for item in keys.scan(watch.Wanted(ack_keys.PREFIX), 11).items] == [b"1", b"1"]
+    assert [item.value for item in keys.scan(watch.ScanQuery(ack_keys.PREFIX), 11).items] == [b"1", b"1"]
 
 
 def test_a_revision_of_an_earlier_leader_or_beyond_the_history_is_not_guessed(monkeypatch):
@@ -31,4 +31,4 @@ def test_a_revision_of_an_earlier_leader_or_beyond_the_history_is_not_guessed(mo
     assert changes(keys, 12) == [(A, b"12", False)]
     for revision in (10, 13):
         with pytest.raises(errors.ConflictError):
-            keys.scan(watch.Wanted(A), revision)
+            keys.scan(watch.ScanQuery(A), revision)

@@ -34,7 +34,7 @@ def wanted(
 ) -> mode_tracker.Part:
     machine = mode_tracker.ModeTracker(present, procfs.boot_id())
     machine.take(grant)
-    return machine.wanted(now_s, 10.0, has_rivals=params.lease is not None)
+    return machine.desired_mode(now_s, 10.0, has_rivals=params.lease is not None)
 
 
 def carry_out_decision(

@@ -38,7 +38,7 @@ def test_only_a_web_role_that_the_document_places_there_is_certified(
     async def main() -> None:
         served, _ = await mic_world.World().open()
         request = certificates.signing_request(certificates.new_key(), "c1").decode()
-        data = msgspec.json.encode(ws_certificate.Wanted(request))
+        data = msgspec.json.encode(ws_certificate.CertificateRequest(request))
         with pytest.raises(errors.NotAllowedError):
             ws_certificate.issue(served.ctx, child(kind, name, server), data)
         with pytest.raises(errors.NotAllowedError):

@@ -32,7 +32,7 @@ def written(folder: pathlib.Path, **files: bytes) -> Callable[[str, str], access
         (folder / name).write_bytes(data)
 
     def read(cert: str, key: str) -> access.Access | None:
-        return engine.wanted(
+        return engine.access_from_options(
             ADDRESS, folder / "ca", None, folder / cert if cert else None, folder / key if key else None
         )
 
@@ -94,8 +94,8 @@ def test_client_certificate_requires_tls(tmp_path: pathlib.Path) -> None:
     written(tmp_path, cert=CERT, key=KEY)
     files = (tmp_path / "cert", tmp_path / "key")
     with pytest.raises(errors.UsageError) as refused:
-        engine.wanted(ADDRESS, None, None, *files)
+        engine.access_from_options(ADDRESS, None, None, *files)
     assert "--store-ca" in refused.value.hint
     with pytest.raises(errors.UsageError) as refused:
-        engine.wanted("raft", None, None, *files)
+        engine.access_from_options("raft", None, None, *files)
     assert "--store-cert" in refused.value.hint

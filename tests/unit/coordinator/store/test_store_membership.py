@@ -23,11 +23,11 @@ def test_member_id_contains_the_server_and_address() -> None:
 )
 def test_invalid_member_list_is_rejected(text: str) -> None:
     with pytest.raises(errors.UsageError):
-        membership.wanted(text)
+        membership.parse_addresses(text)
 
 
 def test_list_of_three_members_is_parsed() -> None:
-    assert membership.wanted("c1=10.0.0.1, c2=10.0.0.2,c3=fd00::1") == {
+    assert membership.parse_addresses("c1=10.0.0.1, c2=10.0.0.2,c3=fd00::1") == {
         "c1": "10.0.0.1",
         "c2": "10.0.0.2",
         "c3": "fd00::1",

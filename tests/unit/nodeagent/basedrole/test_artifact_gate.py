@@ -12,7 +12,7 @@ from nodeagent.servershell import events as agent_events
 
 SHOP = names.RoleName("shop")
 OLD, NEW = (
-    events.WantedRole(
+    events.DesiredRole(
         SHOP, "process", {"artifacts": {"app": f"shop/{n}@sha256:{n * 64}"}}, "n1", "north", "127.0.0.1"
     )
     for n in "12"

@@ -50,7 +50,7 @@ async def test_an_unannounced_change_is_seen_and_a_poll_without_one_costs_no_ste
 
     monkeypatch.setattr(one._machine, "handle", counted)
     where = (names.ServerName("c1"), names.SiteName("central"), "127.0.0.1")
-    wanted = events.WantedRole(names.RoleName("quiet1"), KIND, {}, *where)
+    wanted = events.DesiredRole(names.RoleName("quiet1"), KIND, {}, *where)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(one.run)
         one.take(role.View(names.Version(1, 1), names.Digest("0" * 64), b"{}"), [wanted])

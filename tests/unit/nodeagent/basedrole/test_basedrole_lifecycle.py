@@ -17,8 +17,8 @@ def view(revision: int) -> role.View:
     return role.View(names.Version(1, revision), names.Digest(f"{revision:064x}"), b"{}")
 
 
-def wanted(name: str = "one", address: str = "127.0.0.1", **params: Any) -> events.WantedRole:
-    return events.WantedRole(
+def wanted(name: str = "one", address: str = "127.0.0.1", **params: Any) -> events.DesiredRole:
+    return events.DesiredRole(
         name=names.RoleName(name),
         type=names.RoleTypeName("greeter"),
         params=params,
@@ -28,7 +28,7 @@ def wanted(name: str = "one", address: str = "127.0.0.1", **params: Any) -> even
     )
 
 
-def configured(revision: int, *roles: events.WantedRole) -> events.Configured:
+def configured(revision: int, *roles: events.DesiredRole) -> events.Configured:
     return events.Configured(view(revision), roles)
 
 

@@ -44,11 +44,11 @@ class World:
         self.layout = settings.Layout(root / "c1")
 
     def install(self, unit: str = "tiercast", user: str | None = None, **more: bool) -> list[str]:
-        wanted = install_service.Wanted(self.layout, systemd_unit.name(unit), **more)
+        wanted = install_service.InstallOptions(self.layout, systemd_unit.name(unit), **more)
         return list(install_service.install(self.machine, wanted, user))
 
     def uninstall(self, unit: str = "tiercast") -> list[str]:
-        wanted = install_service.Wanted(self.layout, systemd_unit.name(unit))
+        wanted = install_service.InstallOptions(self.layout, systemd_unit.name(unit))
         return list(install_service.uninstall(self.machine, wanted))
 
     def called(self) -> list[str]:

@@ -21,7 +21,7 @@ CLUSTER = names.ClusterId("acme")
 PLACE = join_client.Place("10.0.0.1", 7401)
 LINE = join_lines.Line("0" * 64, "1" * 16, "2" * 64)
 PASSPHRASE = "correct horse battery staple"
-WANTED = mechanics.Wanted(LINE, (PLACE,), 0.0)
+WANTED = mechanics.JoinOptions(LINE, (PLACE,), 0.0)
 
 
 class KilledError(BaseException):
@@ -62,7 +62,7 @@ class Mic:
         self.keys: dict[str, names.ServerId] = {}
 
     def granted(
-        self, _wanted: mechanics.Wanted, key_pem: bytes, _means: mechanics.Means
+        self, _wanted: mechanics.JoinOptions, key_pem: bytes, _means: mechanics.Means
     ) -> tuple[join_client.Place, names.ClusterId, join_messages.Grant]:
         key = certificates.key_digest(certificates.private_key(key_pem).public_key())
         if self.keys and key not in self.keys:

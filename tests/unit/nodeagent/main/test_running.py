@@ -117,9 +117,12 @@ def test_a_server_prefers_given_addresses_to_those_where_it_joined(
 
 
 def test_a_full_disk_is_reported_with_the_directory_and_the_command_to_repeat(tmp_path: pathlib.Path) -> None:
-    with pytest.raises(errors.NoSpaceError) as raised, disk_space.wanted(tmp_path, "say it again"):
+    with (
+        pytest.raises(errors.NoSpaceError) as raised,
+        disk_space.translate_full_disk(tmp_path, "say it again"),
+    ):
         raise FULL
     assert str(tmp_path) in raised.value.message
     assert raised.value.hint == "free some space, then say it again"
-    with pytest.raises(OSError, match="Read-only"), disk_space.wanted(tmp_path, "say it again"):
+    with pytest.raises(OSError, match="Read-only"), disk_space.translate_full_disk(tmp_path, "say it again"):
         raise OSError(errno.EROFS, "Read-only file system")

@@ -61,16 +61,16 @@ class Stand:
         self.made = cluster.Cluster()
         self.clock = Clock()
         self.keys = self.made.authority
-        self.requests: list[certificate_renewal.Wanted] = []
-        self.answer: Callable[[certificate_renewal.Wanted], tuple[str, bytes]] = self.granted
+        self.requests: list[certificate_renewal.VerifiedRequest] = []
+        self.answer: Callable[[certificate_renewal.VerifiedRequest], tuple[str, bytes]] = self.granted
         self.made.identity("n1", cluster.WALL).save(self.disk)
         self.admission = self.made.admissions[ME].content
 
-    def granted(self, wanted: certificate_renewal.Wanted) -> tuple[str, bytes]:
+    def granted(self, wanted: certificate_renewal.VerifiedRequest) -> tuple[str, bytes]:
         return "", msgspec.json.encode(self.issued(wanted, self.keys))
 
     def issued(
-        self, wanted: certificate_renewal.Wanted, keys: authority.Authority
+        self, wanted: certificate_renewal.VerifiedRequest, keys: authority.Authority
     ) -> certificate_renewal.Renewed:
         certificate = authority.issue(keys, wanted.server_id, wanted.public_pem, self.clock.wall())
         if wanted.digest != self.admission.key_digest:
@@ -147,7 +147,7 @@ async def test_a_new_key_is_used_and_then_confirmed(stand: Stand) -> None:
 async def test_a_lost_answer_costs_nothing(stand: Stand) -> None:
     answers = iter([requests.LOST, requests.TIMED_OUT, requests.UNREACHABLE])
 
-    def losing(wanted: certificate_renewal.Wanted) -> tuple[str, bytes]:
+    def losing(wanted: certificate_renewal.VerifiedRequest) -> tuple[str, bytes]:
         granted = stand.granted(wanted)
         code = next(answers, "")
         return (code, b"") if code else granted
@@ -201,7 +201,7 @@ async def test_an_answer_that_somebody_made_up_changes_nothing(stand: Stand, lie
     foreign = authority.create_authority(cluster.CLUSTER, cluster.WALL)
     other = certificates.public_pem(certificates.new_key())
 
-    def lying(wanted: certificate_renewal.Wanted) -> tuple[str, bytes]:
+    def lying(wanted: certificate_renewal.VerifiedRequest) -> tuple[str, bytes]:
         good = stand.issued(wanted, stand.keys)
         match lie:
             case "another CA":

@@ -102,7 +102,7 @@ def test_no_lease_and_no_state_is_valid_after_a_power_cut(server, monkeypatch, i
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
     instance = mode_tracker.ModeTracker(mode_tracker.STOPPED, procfs.boot_id())
     instance.take(renewals.Channel(server.layout.root, server.node).read_grant("db"))
-    assert [instance.wanted(now_s, 5.0, has_rivals=False) for now_s in (1.0, 60.0)] == [
+    assert [instance.desired_mode(now_s, 5.0, has_rivals=False) for now_s in (1.0, 60.0)] == [
         mode_tracker.STOPPED
     ] * 2
     assert server.synced_s() == []

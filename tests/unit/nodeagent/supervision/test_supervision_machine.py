@@ -7,8 +7,8 @@ from nodeagent.supervision import machine
 
 PROCESS = effects.ProcessId(100, 7, "boot")
 OTHER = effects.ProcessId(200, 9, "boot")
-RUN = machine.Want(machine.Wanted.RUNNING)
-STOP = machine.Want(machine.Wanted.STOPPED)
+RUN = machine.Want(machine.DesiredState.RUNNING)
+STOP = machine.Want(machine.DesiredState.STOPPED)
 
 
 def exited(status: int | None = 1, process: effects.ProcessId = PROCESS) -> machine.Exited:
@@ -154,7 +154,7 @@ def test_a_steady_run_ends_the_episode() -> None:
 def test_an_adopted_process_is_wanted_until_somebody_says_otherwise() -> None:
     one = machine.Machine(machine.Policy())
     assert one.handle(machine.Adopted(PROCESS), 0.0) == (machine.ReportUp(PROCESS),)
-    assert one.wanted is machine.Wanted.RUNNING
+    assert one.desired is machine.DesiredState.RUNNING
     assert one.handle(STOP, 0.0) == (machine.Signal(PROCESS, machine.SIGTERM, group=False),)
 
 
