@@ -166,7 +166,7 @@ def _full(folder: Folder) -> str:
 
 def _memory(folder: Folder) -> str:
     figures = measures.medians(folder.read(FOOTPRINT).figures)
-    lines = [(MEMORY[measure.figure], measure.words) for measure in figures]
+    lines = [(MEMORY[measure.figure], measure.format_value) for measure in figures]
     return markdown.table((figures[0].case, "Proportional memory (PSS)"), lines)
 
 

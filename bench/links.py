@@ -52,7 +52,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
     loop: str = ""
 
     @property
-    def words(self) -> str:
+    def label(self) -> str:
         return "tls" if self.tls else "plain"
 
     def check(self) -> None:
@@ -144,7 +144,7 @@ async def _idle(tree: Tree, seconds: float) -> AsyncGenerator[measures.Measure, 
         watch = cpu_load.Watch().begin(testbed)
         used, flows = await testbed.watched(seconds)
         foreign = round(watch.foreign(testbed), 3)
-    case = f"{tree.servers} agents, {tree.sites} sites, {tree.words}"
+    case = f"{tree.servers} agents, {tree.sites} sites, {tree.label}"
     for name, value in _idle_figures(used, flows["ic-agent"], tree.servers * seconds / HOUR_S).items():
         yield measures.Measure(bench="idle", case=case, figure=name, value=round(value, 3), foreign=foreign)
 
@@ -226,7 +226,7 @@ def _figures(seen: Return) -> Mapping[str, float]:
 
 async def _herds(trees: Sequence[Tree], rounds: int) -> AsyncGenerator[measures.Measure, None]:
     for tree in trees:
-        case = f"{tree.servers} agents of one site, {tree.words}, {tree.loop}"
+        case = f"{tree.servers} agents of one site, {tree.label}, {tree.loop}"
         async with _running_tree(tree) as (system, order, testbed):
             for number in range(rounds):
                 showing.progress(f"{tree.loop}: reconnection {number + 1} of {rounds}")

@@ -41,7 +41,7 @@ class Measure(msgspec.Struct, frozen=True, kw_only=True):
         return self.figure.endswith("_ms") or self.figure.endswith("_s")
 
     @property
-    def words(self) -> str:
+    def format_value(self) -> str:
         """Format the value for display, without the unit, which is part of the name."""
         if "bytes" in self.figure:
             return printing.size(round(self.value))
@@ -50,7 +50,7 @@ class Measure(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def cells(self) -> Sequence[str]:
         """The figure as a table row, with the columns in `HEAD`."""
-        return self.case, self.figure, self.words, "loaded" if self.loaded else "quiet"
+        return self.case, self.figure, self.format_value, "loaded" if self.loaded else "quiet"
 
     @property
     def key(self) -> tuple[str, str, str]:

@@ -68,7 +68,7 @@ def of(lines: Iterable[str], name: str) -> Saved:
         elif "missing" in entry:
             missing.append(msgspec.convert(entry, results.Missing))
         elif "partial" in entry:
-            partial.append(f"{name}: {msgspec.convert(entry, results.Partial).words}")
+            partial.append(f"{name}: {msgspec.convert(entry, results.Partial).description}")
         elif "machine" in entry:
             where = msgspec.convert(entry, machine.Machine)
     return Saved(revisions=revisions, missing=missing, figures=figures, partial=partial, where=where)

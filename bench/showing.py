@@ -75,12 +75,12 @@ class Showing:
         message("")
         if why:
             self._line(partial)
-            sys.stderr.write(f"{partial.words}; all benchmark processes were stopped\n")
+            sys.stderr.write(f"{partial.description}; all benchmark processes were stopped\n")
         whole = saved.Saved(
             revisions=self._results,
             missing=self._missing,
             figures=self._figures,
-            partial=[partial.words] if why else [],
+            partial=[partial.description] if why else [],
             where=self._where,
         )
         if not partial.have and why:

@@ -227,6 +227,7 @@ MODULES = {
     "coordinator.propagation.seeking": "coordinator.propagation.child.parent_search",
     "coordinator.propagation.sightings": "coordinator.propagation.parent.parked_servers",
     "coordinator.propagation.subscriber": "coordinator.propagation.child.subscriber",
+    "coordinator.propagation.sync_words": "coordinator.propagation.sync_states",
     "coordinator.propagation.timed_relay": "coordinator.runtime.relay.timed_relay",
     "coordinator.propagation.trails": "coordinator.propagation.transfer.prefix_digest",
     "coordinator.propagation.twins": "coordinator.propagation.parent.duplicate_identity",

@@ -32,7 +32,7 @@ PREFIX = "tc-"  # short, because the paths of Unix sockets below it are limited
 class Ran(msgspec.Struct, frozen=True):
     """The exit code and output of a command that has finished."""
 
-    words: tuple[str, ...]
+    argv: tuple[str, ...]
     code: int
     out: str
     stderr: str

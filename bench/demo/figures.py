@@ -49,7 +49,7 @@ def _converged_ms(position: story.Story) -> list[int]:
         edit = documents.Edit(_GREETING.format(greeting), _GREETING.format(new))
         edition = documents.Edition(documents.CORRECTED.revision + 1 + number, (edit,), {})
         position.edit(edition)
-        closing = story.converged(position.world.run(*position.apply_words(edition, "all")))
+        closing = story.converged(position.world.run(*position.apply_argv(edition, "all")))
         took = _CONVERGED.search(closing)
         if took is None:
             raise observe.UnseenError(f"the last line of `tiercast apply` contains no duration: {closing!r}")

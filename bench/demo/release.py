@@ -41,7 +41,7 @@ def ship(position: story.Story, first_revision: int) -> None:
             )
             edition = documents.Edition(revision, edits, {})
             position.edit(edition)
-            story.converged(position.world.run(*position.apply_words(edition, "all")))
+            story.converged(position.world.run(*position.apply_argv(edition, "all")))
             answers = {observe.line(addresses.PLACES[name].address, shop.PORT) for name in SERVERS}
             if answers != {version}:
                 raise observe.UnseenError(

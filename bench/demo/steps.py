@@ -77,7 +77,7 @@ def example(position: story.Story) -> None:
     edition = documents.EXAMPLE
     with position.show.step("`tiercast apply two-sites.yaml --wait all`: two sites, six servers"):
         with observe.Watch(lambda: observe.holders([addresses.WS]).get(addresses.WS)) as web:
-            ran = position.world.run(*position.apply_words(edition, "all"))
+            ran = position.world.run(*position.apply_argv(edition, "all"))
             closing = story.converged(ran)
         position.see(edition)
         position.held()
@@ -113,7 +113,7 @@ def change(position: story.Story) -> None:
         position.show.detail(*position.edit(edition))
         plan = position.run("plan", str(position.file(edition))).out.strip().splitlines()
         position.show.detail("the plan:", *(f"  {line}" for line in plan))
-        closing = story.converged(position.world.run(*position.apply_words(edition, "all")))
+        closing = story.converged(position.world.run(*position.apply_argv(edition, "all")))
         old = position.programs
         before = position.see(edition)
         lines = [
@@ -148,7 +148,7 @@ def without_north(position: story.Story) -> None:
         f"apply revision {edition.revision} while north is offline: `apply --wait reachable`"
     ):
         position.show.detail(*position.edit(edition))
-        ran = position.run(*position.apply_words(edition, "reachable"))
+        ran = position.run(*position.apply_argv(edition, "reachable"))
         if not ran.last.startswith("reached: ") or not all(name in ran.last for name in NORTH):
             raise UnseenError(
                 f"apply should have reported {', '.join(NORTH)} as offline, but printed {ran.last!r}"
@@ -169,7 +169,7 @@ def come_back(position: story.Story) -> None:
         f"apply revision {edition.revision}, then power north back on, two revisions behind"
     ):
         position.show.detail(*position.edit(edition))
-        begun, words = time.monotonic(), position.apply_words(edition, "all")
+        begun, words = time.monotonic(), position.apply_argv(edition, "all")
         waiting = position.world.begin(*words)
         position.until(lambda: _central_runs(edition), "central runs the new revision")
         position.show.seen(

@@ -54,7 +54,7 @@ class Story:
         self.file(edition).write_text(self._text, encoding="utf-8")
         return documents.differing(old, self._text)
 
-    def apply_words(self, edition: documents.Edition, level: str) -> tuple[str, ...]:
+    def apply_argv(self, edition: documents.Edition, level: str) -> tuple[str, ...]:
         """Return the command that applies a revision."""
         return ("apply", str(self.file(edition)), "--yes", "--wait", level, "--timeout", WAIT)
 
@@ -120,7 +120,7 @@ def good(ran: cluster.Ran) -> cluster.Ran:
     """Return the result of a command. Raises `UnseenError` if the command failed."""
     if ran.code:
         text = f"{ran.out}\n{ran.stderr}".strip()
-        raise UnseenError(f"`tiercast {' '.join(ran.words)}` failed with exit code {ran.code}: {text}")
+        raise UnseenError(f"`tiercast {' '.join(ran.argv)}` failed with exit code {ran.code}: {text}")
     return ran
 
 

@@ -40,7 +40,7 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
 
     key: str
     value: str = ""
-    encoding: Annotated[str, decoding.words("", "base64")] = ""
+    encoding: Annotated[str, decoding.open_enum("", "base64")] = ""
     create_revision: int = 0
     mod_revision: int = 0
     version: int = 0
@@ -140,7 +140,7 @@ class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class Response(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one operation of a transaction."""
 
-    op: Annotated[str, decoding.words("put", "delete", "get")]
+    op: Annotated[str, decoding.open_enum("put", "delete", "get")]
     deleted: int = 0
     items: tuple[Item, ...] = ()
     more: bool = False
@@ -171,7 +171,7 @@ class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class Event(msgspec.Struct, frozen=True, kw_only=True):
     """A change to one key. For a deletion, the item contains only the key and the revision."""
 
-    type: Annotated[str, decoding.words("put", "delete")]
+    type: Annotated[str, decoding.open_enum("put", "delete")]
     item: Item
 
 

@@ -16,7 +16,7 @@ from coordinator import limits
 from coordinator.support import decoding, redaction, wording
 
 Path = tuple[str | int, ...]
-Severity = Annotated[str, decoding.words("error", "warning")]
+Severity = Annotated[str, decoding.open_enum("error", "warning")]
 
 _WORD = re.compile(r"[\w-]+")
 _CANDIDATES = 300  # names compared for a suggestion; comparing all of 100,000 would take minutes

@@ -38,7 +38,7 @@ class Rank(enum.IntEnum):
     ADMINISTRATOR = 3
 
     @property
-    def word(self) -> str:
+    def label(self) -> str:
         return self.name.lower()
 
 
@@ -46,9 +46,9 @@ class Rank(enum.IntEnum):
 def rank(word: str) -> Rank:
     """Parse the name of an access role (`Rank`). Raises `UsageError` if the name is unknown."""
     for rank in Rank:
-        if rank.word == word:
+        if rank.label == word:
             return rank
-    valid_roles = ", ".join(item.word for item in Rank)
+    valid_roles = ", ".join(item.label for item in Rank)
     raise errors.UsageError(f"unknown user role {word[:40]!r}; the valid roles are {valid_roles}")
 
 

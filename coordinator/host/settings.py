@@ -75,7 +75,7 @@ class Layout:
 
     def __init__(self, root: str | pathlib.Path) -> None:
         self.root = pathlib.Path(root).absolute()
-        self.word = shlex.quote(str(self.root))
+        self.quoted_root = shlex.quote(str(self.root))
         """The directory, shell-quoted for use in commands that users copy."""
         self.identity = self.root / "identity"
         self.ledger = self.root / "ledger"

@@ -25,7 +25,7 @@ Invariants:
 from collections.abc import Iterable, Mapping, Sequence
 
 from coordinator import limits, names, role
-from coordinator.propagation import expected, server_facts, sync_words
+from coordinator.propagation import expected, server_facts, sync_states
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages, objects, restarts, split_acks
 
@@ -37,10 +37,10 @@ A server that changes its parent also has two connections, until the previous pa
 """
 
 
-Sync = sync_words.Sync
-RolloutState = sync_words.RolloutState
-WORST_FIRST = sync_words.WORST_FIRST
-Summary = sync_words.Summary
+Sync = sync_states.Sync
+RolloutState = sync_states.RolloutState
+WORST_FIRST = sync_states.WORST_FIRST
+Summary = sync_states.Summary
 TargetServer = server_facts.TargetServer
 Seen = server_facts.Seen
 Facts = server_facts.Facts
@@ -393,7 +393,7 @@ class Convergence:
             self._failed.add(server)
         elif before is Sync.FAILED:
             self._failed.discard(server)
-        if self._grace and (facts.links or sync not in sync_words.MOVING):
+        if self._grace and (facts.links or sync not in sync_states.MOVING):
             self._grace.pop(server, None)
         self._update_since(facts, before, now)
         facts.reachable = request is not None and self._is_reachable(facts)

@@ -12,7 +12,7 @@ Invariants:
 from collections.abc import Collection, Container, Iterable, Mapping
 
 from coordinator import names
-from coordinator.propagation import server_facts, sync_words
+from coordinator.propagation import server_facts, sync_states
 from coordinator.propagation.protocol import by_application, effective, messages, objects
 
 Runs = tuple[names.Version, names.Digest]
@@ -33,9 +33,9 @@ class Expected:
             all(one.early for one in self._views) or target.unconfirmed is not None
         )
         self._target = target if staged else None
-        self._ahead: dict[names.ServerId, tuple[sync_words.Sync, bool]] = {}
+        self._ahead: dict[names.ServerId, tuple[sync_states.Sync, bool]] = {}
         """The servers that a staged rollout has reached, each with its rollout state and whether it is reachable."""
-        self._counts: dict[sync_words.Sync, int] = dict.fromkeys(sync_words.WORST_FIRST, 0)
+        self._counts: dict[sync_states.Sync, int] = dict.fromkeys(sync_states.WORST_FIRST, 0)
         self._reachable = 0
 
     def __bool__(self) -> bool:
@@ -109,17 +109,19 @@ class Expected:
         return server in self._ahead
 
     @property
-    def ahead(self) -> sync_words.Summary:
+    def ahead(self) -> sync_states.Summary:
         """Return a rollout summary for the servers that a staged rollout has already reached."""
-        return sync_words.summary(self._counts, self._reachable, len(self._ahead))
+        return sync_states.summary(self._counts, self._reachable, len(self._ahead))
 
-    def others(self, counts: Mapping[sync_words.Sync, int], reachable: int, asked: int) -> sync_words.Summary:
+    def others(
+        self, counts: Mapping[sync_states.Sync, int], reachable: int, asked: int
+    ) -> sync_states.Summary:
         """Summarise the servers that a staged rollout has not reached yet. These servers should still run the
         active revision. The arguments are the totals for all servers.
         """
         if not self._ahead:
-            return sync_words.summary(counts, reachable, asked)
+            return sync_states.summary(counts, reachable, asked)
         if asked == len(self._ahead):  # the last stage before the revision becomes active
-            return sync_words.Summary(sync_words.RolloutState.CONVERGED, 0, 0, 0)
+            return sync_states.Summary(sync_states.RolloutState.CONVERGED, 0, 0, 0)
         rest = {sync: number - self._counts[sync] for sync, number in counts.items()}
-        return sync_words.summary(rest, reachable - self._reachable, asked - len(self._ahead))
+        return sync_states.summary(rest, reachable - self._reachable, asked - len(self._ahead))

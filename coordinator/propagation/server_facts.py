@@ -8,7 +8,7 @@ import dataclasses
 import msgspec
 
 from coordinator import names
-from coordinator.propagation import sync_words
+from coordinator.propagation import sync_states
 from coordinator.propagation.protocol import messages
 
 
@@ -71,7 +71,7 @@ class Facts:
     The value is `NO_VERSION` if the version is unknown, or if the server has acked `released` and so runs no
     revision.
     """
-    sync: sync_words.Sync = sync_words.Sync.UNKNOWN
+    sync: sync_states.Sync = sync_states.Sync.UNKNOWN
     reachable: bool = False
     """Whether the server is currently included in the count of reachable servers."""
     remark: str = ""

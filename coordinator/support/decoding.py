@@ -26,7 +26,7 @@ _MARKS = (  # the longer first: UTF-32 begins like UTF-16
 )
 
 
-def words(*known: str) -> msgspec.Meta:
+def open_enum(*known: str) -> msgspec.Meta:
     """Return the type annotation for a string field that works like an open enum in an API response. The JSON
     Schema lists the `known` values, but a client also accepts other values from a newer server.
     """

@@ -33,7 +33,7 @@ def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: byte
             unix_socket.connect(connected, path, layout.root)
             return _ask(connected, cluster, verb, data)
     except (OSError, EOFError) as problem:
-        hint = f"if the server is not running, start it with `tiercast server run --dir {layout.word}`"
+        hint = f"if the server is not running, start it with `tiercast server run --dir {layout.quoted_root}`"
         raise errors.UnreachableError(
             f"cannot reach the server agent at {path} ({redaction.reason(problem)})", hint=hint
         ) from problem
@@ -66,7 +66,7 @@ def wait_for_end(
     deadline = stop_deadline.Deadline(layout.nodes, within_s, clock.SystemClock().monotonic, on_draining)
     while _is_locked(layout):
         if deadline.has_passed():
-            hint = f"check what is still running with `tiercast server status --dir {layout.word}`, or read the server's logs"
+            hint = f"check what is still running with `tiercast server status --dir {layout.quoted_root}`, or read the server's logs"
             raise errors.TimedOutError(f"the server did not stop within {within_s:.0f} s", hint=hint)
         pause.wait(POLL_INTERVAL_S)
 

@@ -155,7 +155,7 @@ def uninstall(machine: Machine, wanted: InstallOptions) -> Iterator[str]:
     remove_units(machine, wanted.name)
     yield "stopped  the server agent; its programs keep running"
     yield f"removed  {path}; {served} was not changed"
-    yield f"next     stop the programs with `tiercast server stop --dir {wanted.layout.word}`"
+    yield f"next     stop the programs with `tiercast server stop --dir {wanted.layout.quoted_root}`"
 
 
 def remove_units(machine: Machine, name: str) -> None:

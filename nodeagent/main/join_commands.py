@@ -116,7 +116,7 @@ def join(  # noqa: PLR0913 one parameter per option
         _print("  this server had already joined with this token")
     if not quiet:
         _print("next:")
-        _print(f"  tiercast server run --dir {layout.word}")
+        _print(f"  tiercast server run --dir {layout.quoted_root}")
     if joined.name.endswith(joined.server_id) and joined.name != joined.server_id:
         _print(
             f"  the server has no name yet; as an administrator, run: tiercast server accept {joined.server_id} NAME"

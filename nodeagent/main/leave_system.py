@@ -98,7 +98,7 @@ def check_not_begun(layout: settings.Layout) -> None:
     system but its files are still here.
     """
     if begun(layout) is not None:
-        hint = f"finish the removal first with `tiercast server leave --dir {layout.word}`"
+        hint = f"finish the removal first with `tiercast server leave --dir {layout.quoted_root}`"
         raise errors.InUseError(
             f"the server in {layout.root} has left the system, but its files have not been deleted yet",
             hint=hint,
@@ -125,7 +125,7 @@ def _deregister(layout: settings.Layout, report: Callable[[str], None]) -> None:
     try:
         response = _ask_coordinator(layout, rehearse=False)
     except errors.TiercastError as problem:
-        hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart the worker processes with `tiercast server retry --dir {layout.word}`"
+        hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart the worker processes with `tiercast server retry --dir {layout.quoted_root}`"
         raise type(problem)(problem.message, hint=hint) from problem
     disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(response))
 
@@ -258,6 +258,6 @@ def _wait_for_workers_to_stop(layout: settings.Layout) -> None:
         if deadline.has_passed():
             raise errors.TimedOutError(
                 f"these worker processes did not stop: {wording.listing(running)}",
-                hint=f"check their logs, or restart them with `tiercast server retry --dir {layout.word}`",
+                hint=f"check their logs, or restart them with `tiercast server retry --dir {layout.quoted_root}`",
             )
         pause.wait(POLL_INTERVAL_S)

@@ -197,7 +197,7 @@ class Node:
     def _on_ack(self, ack: acks.NodeAck) -> None:
         if self._is_leaving:
             return  # the last acknowledgement stands in for the dormant process
-        facts = {"revision": str(ack.version), "reached": ack.level.word, "outcome": ack.outcome.value}
+        facts = {"revision": str(ack.version), "reached": ack.level.label, "outcome": ack.outcome.value}
         _LOG.info("node acks", **facts)
         self._marks.show(
             (role_ack.role for role_ack in ack.roles if role_ack.level is messages.Level.READY),

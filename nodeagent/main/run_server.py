@@ -180,7 +180,9 @@ def run(
     logs.configure(form=settings.read(os.environ).log_form, level=log_level, journal=is_journal)
     if reserve.release(layout.root):
         _LOG.error("the disk is full, so the server starts with its reserve", directory=str(layout.root))
-    with disk_space.translate_full_disk(layout.root, f"run `tiercast server run --dir {layout.word}` again"):
+    with disk_space.translate_full_disk(
+        layout.root, f"run `tiercast server run --dir {layout.quoted_root}` again"
+    ):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
         with lock.DirectoryLock(layout.root), restart_notice.starting(layout):

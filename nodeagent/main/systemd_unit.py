@@ -82,7 +82,7 @@ def server_of(text: str) -> str | None:
 
 def text(unit: Unit) -> str:
     """Return the complete text of the unit file."""
-    program, directory = _word(unit.program), _word(unit.directory, dollar="$$")
+    program, directory = _quote(unit.program), _quote(unit.directory, dollar="$$")
     subgroup = "DelegateSubgroup=servershell\n" if unit.version >= SUBGROUP_SINCE else ""
     programs = f" %N{control_group.PROGRAMS_UNIT_SUFFIX}"
     notify = "NotifyAccess=all\n" if unit.has_launcher else ""
@@ -92,7 +92,7 @@ def text(unit: Unit) -> str:
 Description=Tiercast server in {_percent(unit.directory)}
 Wants=network-online.target{programs}
 After=network-online.target{programs}
-RequiresMountsFor={_word(unit.directory)}
+RequiresMountsFor={_quote(unit.directory)}
 ConditionPathIsDirectory={_percent(unit.directory)}/identity
 StartLimitIntervalSec=0
 
@@ -125,14 +125,14 @@ def programs_text(unit: Unit) -> str:
     """Return the text of the companion unit, which stays active while the server agent is stopped, and therefore
     stops the programs at shutdown. If possible, it also holds their cgroups (see `nodeagent.supervision.control_group`).
     """
-    program, directory = _word(unit.program), _word(unit.directory, dollar="$$")
+    program, directory = _quote(unit.program), _quote(unit.directory, dollar="$$")
     service = _HOLDS_CGROUPS if unit.has_programs_unit else "Type=oneshot\nRemainAfterExit=yes\n"
     return f"""{MARK}
 {_PROGRAMS}
 [Unit]
 Description=Programs of the Tiercast server in {_percent(unit.directory)}
 After=network-online.target
-RequiresMountsFor={_word(unit.directory)}
+RequiresMountsFor={_quote(unit.directory)}
 
 [Service]
 {service}ExecStop=-{program} server stop --on-shutdown --dir {directory}
@@ -154,7 +154,7 @@ def _percent(path: str) -> str:
     return path.replace("%", "%%")
 
 
-def _word(path: str, dollar: str = "$") -> str:
+def _quote(path: str, dollar: str = "$") -> str:
     """Quote one word of a line in the unit file, if the word needs quoting."""
     escaped = _percent(path).replace("\\", "\\\\").replace('"', '\\"').replace("$", dollar)
     return f'"{escaped}"' if re.search(r"[^A-Za-z0-9_./%$:@+-]", escaped) else escaped

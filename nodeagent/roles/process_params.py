@@ -486,11 +486,11 @@ def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
 
 def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
     """Return warnings for words in braces that look like misspelled placeholders."""
-    if not placeholders.unknown(text for _path, text in (*_words(params), *_templates(params))):
+    if not placeholders.unknown(text for _path, text in (*_arguments(params), *_templates(params))):
         return ()
     candidates = [
         (path, placeholder, placeholders.near(placeholder), "")
-        for path, text in _words(params)
+        for path, text in _arguments(params)
         for placeholder in placeholders.unknown((text,))
     ]
     candidates += [
@@ -514,7 +514,7 @@ def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
     )
 
 
-def _words(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
+def _arguments(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
     """Yield `(parameter path, text)` for each argument of the main command and the probe commands, and for each
     environment value.
 

@@ -546,7 +546,7 @@ class Shell:
             else state,
             accepted=str(self.revisions.oldest.version),
             digest=self.revisions.oldest.digest,
-            level=verdict.level.word,
+            level=verdict.level.label,
             outcome=verdict.outcome.value,
             detail=f"{verdict.code}: {verdict.detail}" if verdict.code else verdict.detail,
             boot=self._epoch.boot,
@@ -594,7 +594,7 @@ class Shell:
         outputs = self.subscriber.send_ack(msgspec.structs.replace(verdict, epoch=self._epoch))
         facts = {
             "revision": str(verdict.version),
-            "reached": verdict.level.word,
+            "reached": verdict.level.label,
             "outcome": verdict.outcome.value,
         }
         has_changed = earlier is None or (earlier.version, earlier.level, earlier.outcome) != (

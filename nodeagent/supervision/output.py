@@ -257,7 +257,7 @@ def of_latest_run(path: str, size_bytes: int) -> tuple[bytes, int]:
     return tail, printed_bytes
 
 
-def last_words(path: str, size_bytes: int) -> list[str]:
+def latest_run_lines(path: str, size_bytes: int) -> list[str]:
     """Return the complete lines within the last `size_bytes` bytes that the program's latest run has printed."""
     end, printed_bytes = of_latest_run(path, size_bytes)
     lines = _lines(end)

@@ -99,7 +99,7 @@ class Node:
         if not self.acks:
             return (0, "", "", "")
         last = self.acks[-1]
-        return (last.version.revision, last.level.word, str(last.outcome), last.code)
+        return (last.version.revision, last.level.label, str(last.outcome), last.code)
 
     async def reaches(self, level: str, outcome: str = "ok", code: str = "") -> acks.NodeAck:
         """Of the newest revision."""

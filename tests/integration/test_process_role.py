@@ -195,7 +195,9 @@ async def test_a_taken_port_is_refused_and_tried_again_until_it_is_free(tmp_path
             ack = await node.reaches("accepted", "refused", "port_taken")
             assert {one.code for one in ack.roles} <= {"port_taken", ""}
             taken.close()
-            await conditions.eventually(lambda: any(one.level.word == "ready" for one in node.acks[-1].roles))
+            await conditions.eventually(
+                lambda: any(one.level.label == "ready" for one in node.acks[-1].roles)
+            )
 
 
 def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pathlib.Path) -> None:
@@ -367,7 +369,7 @@ def test_a_role_that_breaks_is_reported_and_hurts_no_neighbour(tmp_path: pathlib
             await conditions.eventually(
                 lambda: any(ack.code == "exception" and where in ack.detail for ack in node.acks)
             )
-            await conditions.eventually(lambda: node.acks[-1].roles[0].level.word == "ready")
+            await conditions.eventually(lambda: node.acks[-1].roles[0].level.label == "ready")
             assert await nodes.fetch_greeting(port) == "hello from g1 revision 2"
 
     anyio.run(story)

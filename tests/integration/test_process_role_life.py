@@ -171,7 +171,7 @@ async def test_files_changed_by_hand_are_named_and_put_right(
         await node.reaches("ready")
         conf.write_text("edited", encoding="utf-8")
         await conditions.eventually(lambda: node.acks[-1].roles[0].code == "drift")
-        assert node.acks[-1].level.word == "ready"
+        assert node.acks[-1].level.label == "ready"
         assert "service.conf" in node.acks[-1].roles[0].detail
         assert node.host is not None
         node.host.retry()

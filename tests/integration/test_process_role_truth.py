@@ -38,7 +38,7 @@ channel.connect(os.environ["NOTIFY_SOCKET"].replace("@", chr(0), 1))
 
 
 def levels(node):
-    return [ack.level.word for ack in node.acks if ack.version.revision == node.revision]
+    return [ack.level.label for ack in node.acks if ack.version.revision == node.revision]
 
 
 def open_parents(folder):

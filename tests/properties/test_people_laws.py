@@ -18,7 +18,7 @@ WORDS, OTHER, MASTER, BRANCH = (
 )  # fmt: skip
 NAMES = st.sampled_from(["admin", "bob"])
 DOMAINS = st.sampled_from([MASTER, BRANCH])
-ROLES = st.sampled_from([one.word for one in accounts.Rank])
+ROLES = st.sampled_from([one.label for one in accounts.Rank])
 WORDING = st.sampled_from([WORDS, OTHER])
 REQUESTS: st.SearchStrategy[tuple[Verb, Any]] = st.one_of(
     st.builds(
@@ -108,7 +108,7 @@ class TokenHistory:
             if record.kind is accounts.Kind.FIRST:
                 continue
             owner = accounts.PERSON.decode(held[accounts.person_key(record.domain, record.name)])
-            assert who["role"] == min(record.cap, owner.rank).word
+            assert who["role"] == min(record.cap, owner.rank).label
             assert (who["name"], who["domain"]) == (owner.name, owner.domain)
 
 

@@ -178,7 +178,7 @@ async def world_with(rank: accounts.Rank, domain: str) -> tuple[people_world.Wor
     """And the token of such a person."""
     world = people_world.World()
     served, _ = await world.begun()
-    await world.add(served, "eve", rank.word, domain=domain)
+    await world.add(served, "eve", rank.label, domain=domain)
     return world, served, await world.new_token(served, "eve", domain)
 
 
@@ -231,7 +231,7 @@ async def test_a_token_of_a_lesser_rank_than_its_person_has_that_rank(rank: acco
     world = people_world.World()
     served, _ = await world.begun()
     await world.add(served, "eve", "administrator")
-    token = await world.new_token(served, "eve", role=rank.word)
+    token = await world.new_token(served, "eve", role=rank.label)
     expected = {verb: "not_allowed" for verb, row in EXPECTED.items() if rank < row.least}
     assert await refused(world, served, token) == expected
 

@@ -38,7 +38,7 @@ def _brief(ack: messages.AckState) -> messages.AckState:
 
 
 def _short(ack: messages.AckState) -> str:
-    return f"{ack.version} {ack.level.word} {ack.outcome} {ack.code} at {ack.epoch.boot}.{ack.epoch.seq}"
+    return f"{ack.version} {ack.level.label} {ack.outcome} {ack.code} at {ack.epoch.boot}.{ack.epoch.seq}"
 
 
 def expected(observed: convergence.Convergence, server: names.ServerId) -> tuple[names.Version, names.Digest]:
@@ -174,7 +174,7 @@ class Checks:
         name = self.names[server]
         for role, how in self.wanted(ack.digest, name).items():
             ran = how in self._ran.get((name, role), {})
-            self.expect(ran, "I5", f"{name} says {ack.level.word} {ack.version}, and {role} never ran {how}")
+            self.expect(ran, "I5", f"{name} says {ack.level.label} {ack.version}, and {role} never ran {how}")
 
     def holds(self, tier: str, server: names.ServerId, ack: messages.AckState) -> None:
         """Check that an ack which a component holds or forwards is one that the server has sent."""

@@ -51,7 +51,7 @@ class World(mic_world.World):
 
     async def entered(self, served: service.Mic, name: str, domain: str, rank: accounts.Rank) -> str:
         """A new account of that rank, with a token."""
-        await self.add(served, name, rank.word, domain=domain)
+        await self.add(served, name, rank.label, domain=domain)
         return await self.new_token(served, name, domain)
 
 

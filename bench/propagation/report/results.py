@@ -68,7 +68,7 @@ class Partial(msgspec.Struct, frozen=True, kw_only=True):
     """The number of results that a complete run would have had, or 0 if that is unknown."""
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         if not self.have:
             return f"{self.partial} before the first figure"
         of = f" of {self.wanted}" if self.wanted else ""
@@ -87,7 +87,7 @@ class Kind(msgspec.Struct, frozen=True):
     transport: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """The parameters as a short description, which identifies the case in saved results."""
         caption = f"{self.system}, {self.change} change of {size(self.document_bytes)}"
         return f"{caption}, {self.agents} agents, {self.sites} sites, {self.mode}, {self.transport}"
@@ -116,7 +116,7 @@ class Row(msgspec.Struct, frozen=True):
 
     @property
     def case(self) -> str:
-        return self.kind.words
+        return self.kind.description
 
     @property
     def loaded(self) -> bool:

@@ -115,7 +115,7 @@ def _cursor(after: Any) -> str:  # noqa: ANN401 of the history it is a number
 
 def _value(given: parameters.Given, key: str, kind: Any) -> Any:  # noqa: ANN401 a type, and a value of it
     if typing.get_origin(kind) is typing.Literal:
-        return parameters.word(given, key, typing.get_args(kind))
+        return parameters.choice(given, key, typing.get_args(kind))
     return _READ[kind](given, key)
 
 

@@ -141,7 +141,7 @@ def flag(given: Given, key: str) -> bool:
     return text in _TRUE
 
 
-def word(given: Given, key: str, known: tuple[str, ...]) -> str:
+def choice(given: Given, key: str, known: tuple[str, ...]) -> str:
     text = given.query[key]
     if text not in known:
         raise errors.UsageError(

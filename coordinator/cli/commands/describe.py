@@ -76,7 +76,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         if view.accepted and view.accepted != server.revision:
             facts["revision"] += f", accepted {view.accepted}"
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
-    yield f"{session.clean(server.server)}  {condition_text.words(console, server)}  {session.clean(status.reason_of(server))}"
+    yield f"{session.clean(server.server)}  {condition_text.format_line(console, server)}  {session.clean(status.reason_of(server))}"
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
     if view.outbox:
         yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox, is_current=not view.reason))}"

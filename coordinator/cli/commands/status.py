@@ -297,7 +297,7 @@ def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
     for index, site in enumerate(view.sites):
         last = index == len(view.sites) - 1
         ready, total = condition_text.ready(site), sum(site.counts.values())
-        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.words(console, site)}  {ready} of {total}"
+        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.format_line(console, site)}  {ready} of {total}"
         yield from _branch(console, site.servers, "   " if last else "│  ")
 
 
@@ -305,7 +305,7 @@ def _branch(console: session.Session, servers: Sequence[base.ServerView], before
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
         details = map(session.clean, (server.revision, reason_of(server), printing.since(server.since_s)))
-        parts = (session.clean(server.server), condition_text.words(console, server), *details)
+        parts = (session.clean(server.server), condition_text.format_line(console, server), *details)
         line = "  ".join(filter(None, parts))
         yield f"{before}{'└─' if last else '├─'} {line}"
         for number, role in enumerate(server.roles):

@@ -31,7 +31,7 @@ def cells(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> tup
     return f"was {health}" if is_outdated else health, progress, presence.replace("_", " ")
 
 
-def words(console: session.Session, view: base.SiteView | base.ServerView) -> str:
+def format_line(console: session.Session, view: base.SiteView | base.ServerView) -> str:
     """Return the condition in one line, as in `healthy, scheduled, online`."""
     return ", ".join(console.coloured(session.clean(cell)) for cell in cells(view) if cell)
 

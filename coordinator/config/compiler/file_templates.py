@@ -222,7 +222,7 @@ class _Compiled(msgspec.Struct, frozen=True):
 
 @functools.lru_cache(256)
 def _compiled(text: str, *, is_mode_0_3: bool) -> _Compiled:
-    template, words = sandbox.compiled(text, is_mode_0_3=is_mode_0_3), sandbox.words(text)
+    template, words = sandbox.compiled(text, is_mode_0_3=is_mode_0_3), sandbox.referenced_names(text)
     return _Compiled(
         template,
         frozenset(word for word in words if "." not in word),

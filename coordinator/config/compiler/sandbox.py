@@ -305,7 +305,7 @@ def compiled(text: str, *, is_mode_0_3: bool = False) -> jinja2.Template:
     return environment.template_class.from_code(environment, code, environment.globals)
 
 
-def words(text: str) -> frozenset[str]:
+def referenced_names(text: str) -> frozenset[str]:
     """Return the names that a valid template reads. A variable that is read through `vars` is listed as `vars.NAME`."""
     tree = _environment().parse(text)
     found = {node.name for node in tree.find_all(nodes.Name) if node.ctx == "load"}

@@ -361,7 +361,7 @@ def _add_position(
     """
     part = _part_with(parts, finding.path)
     place = (
-        part.word(finding.path, finding.word)
+        part.word_position(finding.path, finding.word)
         if isinstance(finding, findings.Pointed)
         else part.place(finding.path, key=key)
     )

@@ -53,7 +53,7 @@ class Part:
         place = positions.locate(self._text.file, self.marks(), path, key=key)
         return msgspec.structs.replace(place, line=place.line + self._text.lines_before)
 
-    def word(self, path: findings.Path, word: str) -> positions.Place:
+    def word_position(self, path: findings.Path, word: str) -> positions.Place:
         """Return the position of a word in the value at a path. If the word is not there, return the value's
         position.
         """

@@ -277,7 +277,7 @@ async def schema(
 async def whoami(ctx: context.RequestContext, caller: context.Caller, _request: kv.Nothing) -> base.Who:
     person = caller.person
     return base.Who(
-        person.name, person.rank.word, ctx.deps.cluster, person.domain, ctx.master_domain,
+        person.name, person.rank.label, ctx.deps.cluster, person.domain, ctx.master_domain,
         tuple(map(str, person.scopes)), person.expires, person.first,
         "" if person.sites is None else str(person.sites),
     )  # fmt: skip

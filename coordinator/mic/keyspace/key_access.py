@@ -97,7 +97,7 @@ class Rights:
             )
         if self._person.rank < accounts.Rank.OPERATOR:
             raise errors.NotAllowedError(
-                f"writing keys requires the operator role; your role is {self._person.rank.word}"
+                f"writing keys requires the operator role; your role is {self._person.rank.label}"
             )
         if self._person.scopes or not self._of_master:
             self._check_domain_and_scopes(key, writes=True)

@@ -106,7 +106,7 @@ def _values(ctx: context.RequestContext) -> dict[bytes, bytes]:
                 value,
                 generation=ack.version.generation,
                 revision=ack.version.revision,
-                level=ack.level.word,
+                level=ack.level.label,
                 code=ack.code,
             )
         values[ack_keys.PREFIX + f"{target.site}/{target.name}".encode()] = msgspec.json.encode(value)

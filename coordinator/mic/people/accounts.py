@@ -66,7 +66,7 @@ def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
     """
     highest_rank = scopes.highest(caller.person.scopes, AREA)
     if max(ranks, default=0) > highest_rank:
-        needed = max(ranks).word
+        needed = max(ranks).label
         scope_list = ", ".join(map(str, caller.person.scopes))
         raise errors.NotAllowedError(
             f"this token cannot manage accounts with the role {needed}; its scopes are {scope_list}",
@@ -185,7 +185,7 @@ async def listed(
     return apitypes_people.PeopleView(
         tuple(
             apitypes_people.PersonView(
-                person.name, person.domain, person.rank.word, bool(person.password), token_counts[person.domain, person.name], person.note,
+                person.name, person.domain, person.rank.label, bool(person.password), token_counts[person.domain, person.name], person.note,
                 person.made, person.by, site_limits.view(person.sites),
             )
             for person in await accounts.known(ctx.store, domain)
@@ -217,7 +217,7 @@ async def add(
                 rank,
             ):
                 return apitypes_people.Done(
-                    f"added {name} to domain {domain} with the role {rank.word}", unchanged=True
+                    f"added {name} to domain {domain} with the role {rank.label}", unchanged=True
                 )
             raise errors.ConflictError(
                 f"account {name} already exists in domain {domain}",
@@ -231,10 +231,10 @@ async def add(
             domain, name, rank, stored, note, ctx.clock.wall(), caller.name, caller.request, sites
         )
         await commit(
-            ctx, caller, puts(record), f"added {name}@{domain} as {rank.word}{site_limits.suffix(sites)}"
+            ctx, caller, puts(record), f"added {name}@{domain} as {rank.label}{site_limits.suffix(sites)}"
         )
     return apitypes_people.Done(
-        f"added {name} to domain {domain} with the role {rank.word}{site_limits.suffix(sites)}"
+        f"added {name} to domain {domain} with the role {rank.label}{site_limits.suffix(sites)}"
     )
 
 
@@ -270,7 +270,7 @@ async def set_role(
         check_reach(caller, rank, person.rank)
         sites = person.sites if request.sites is None else site_limits.requested(ctx, request.sites)
         site_limits.check_rank(person.name, rank, sites)
-        text = f"{person.name}@{domain} has the role {rank.word}{site_limits.suffix(sites)}"
+        text = f"{person.name}@{domain} has the role {rank.label}{site_limits.suffix(sites)}"
         after = msgspec.structs.replace(person, rank=rank, sites=sites)
         if after == person:
             return apitypes_people.Done(text, unchanged=True)
@@ -281,7 +281,7 @@ async def set_role(
             ctx,
             caller,
             operations,
-            f"{text} (previously {person.rank.word}{site_limits.suffix(person.sites)})",
+            f"{text} (previously {person.rank.label}{site_limits.suffix(person.sites)})",
         )
     return apitypes_people.Done(text)
 
@@ -299,7 +299,7 @@ async def set_password(
     own = (domain, name) == (caller.person.domain, caller.person.name)
     if not own and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
-            f"only an administrator can set another user's password; your role is {caller.person.rank.word}"
+            f"only an administrator can set another user's password; your role is {caller.person.rank.label}"
         )
     ctx.may_change()
     person = await find(ctx, domain, name)

@@ -56,7 +56,7 @@ async def export(
         people=tuple(
             apitypes_people.CarriedPerson(
                 person.name,
-                person.rank.word,
+                person.rank.label,
                 person.password,
                 person.note,
                 site_limits.view(person.sites) or msgspec.UNSET,

@@ -124,7 +124,7 @@ def issued(record: accounts.TokenRecord, token: tokens.Token) -> apitypes_people
         id=record.id,
         name=record.name,
         domain=record.domain,
-        role=record.rank.word,
+        role=record.rank.label,
         expires=record.expires,
         scopes=tuple(map(str, record.scopes)),
     )
@@ -156,13 +156,13 @@ async def create(
         rank = accounts.rank(request.role) if request.role else person.rank
         if rank > person.rank:
             raise errors.UsageError(
-                f"cannot create a token with the role {rank.word}, because {person.name} only has the role {person.rank.word}"
+                f"cannot create a token with the role {rank.label}, because {person.name} only has the role {person.rank.label}"
             )
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
         wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
         record, token, operations = await made(ctx, caller, wanted)
-        text = f"created token {record.id} for {person.name}@{domain} with the role {rank.word}"
+        text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
         scope_list = ", ".join(map(str, token_scopes))
         await keeping.commit(
             ctx, caller, operations, f"{text}, limited to {scope_list}" if scope_list else text
@@ -229,7 +229,7 @@ async def listed(
     return apitypes_people.TokensView(
         tuple(
             apitypes_people.TokenView(
-                token.id, token.name, token.domain, token.rank.word, str(token.kind), tuple(map(str, token.scopes)), _note(token),
+                token.id, token.name, token.domain, token.rank.label, str(token.kind), tuple(map(str, token.scopes)), _note(token),
                 token.made, token.by, token.expires, token.expired(wall),
             )
             for token in sorted(result, key=lambda token: (token.domain, token.name, token.made))

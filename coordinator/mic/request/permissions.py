@@ -154,12 +154,12 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
     is_granted = request.granted_by_scope and not person.is_demoted and is_named
     if person.rank < needed and not is_granted and request.granted_by_scope:
         raise errors.NotAllowedError(
-            f"this operation requires the role {needed.word} or a token with the scope {area(verb)}, but your role is {person.rank.word}",
+            f"this operation requires the role {needed.label} or a token with the scope {area(verb)}, but your role is {person.rank.label}",
             hint=f"an administrator can create such a token with `tiercast admin token create NAME --scope {area(verb)}`",
         )
     if person.rank < needed and not is_granted:
         raise errors.NotAllowedError(
-            f"this operation requires the role {needed.word}, but your role is {person.rank.word}",
+            f"this operation requires the role {needed.label}, but your role is {person.rank.label}",
             hint="ask an administrator of the master domain",
         )
     if (

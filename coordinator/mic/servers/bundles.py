@@ -214,7 +214,7 @@ def _record(
         ack = msgspec.structs.replace(ack, code="", detail="")
     if not outdated:
         convergence.row(names.LinkId(0), messages.Row(server, False, ack), ctx.clock.monotonic())
-    state = ack.level.word if ack.outcome is messages.Outcome.OK else ack.outcome.value
+    state = ack.level.label if ack.outcome is messages.Outcome.OK else ack.outcome.value
     if ack.code in messages.DEFERRING and ack.outcome is messages.Outcome.OK:
         state = "held"  # the level describes the revision that the server still runs
     return api.Acknowledged(name, ack.version.revision, state, ack.detail, outdated)

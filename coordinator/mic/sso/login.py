@@ -132,7 +132,7 @@ async def _issue(
     caller = msgspec.structs.replace(caller, name=identity.name)
     record, token, operations = await tokens.made(ctx, caller, wanted)
     detail = (
-        f"logged in as {grant.rank.word}{site_limits.suffix(grant.sites)} with token {record.id} "
+        f"logged in as {grant.rank.label}{site_limits.suffix(grant.sites)} with token {record.id} "
         f"(subject {identity.subject[:_SUBJECT_CHARACTERS]!r}, groups: {wording.listing(groups)})"
     )
     await keeping.commit(ctx, caller, operations, detail)

@@ -44,7 +44,7 @@ async def show(
     """Return the single sign-on settings and the group mappings. Raises `NotFoundError` if single sign-on is off."""
     current, wall = await required(ctx), ctx.clock.wall()
     groups = tuple(
-        api.GroupView(group, grant.rank.word, site_limits.view(grant.sites), tuple(map(str, grant.scopes)))
+        api.GroupView(group, grant.rank.label, site_limits.view(grant.sites), tuple(map(str, grant.scopes)))
         for group, grant in sorted(current.groups.items())
     )
     sessions = sum(not session.expired(wall) for session in await accounts.sso_sessions(ctx.store))
@@ -156,7 +156,7 @@ async def map_group(
             "administrators cannot be limited to sites",
             hint="use the role operator, or omit --site and --label",
         )
-    detail = f"members of {request.group} have the role {grant.rank.word}{site_limits.suffix(grant.sites)}"
+    detail = f"members of {request.group} have the role {grant.rank.label}{site_limits.suffix(grant.sites)}"
     if grant.scopes:
         detail += f", with the scopes {', '.join(map(str, grant.scopes))}"
     async with ctx.write_lock:

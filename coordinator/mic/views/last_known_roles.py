@@ -47,7 +47,7 @@ def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
             role.name,
             role.type,
             state.health.value,
-            problem.level.word,
+            problem.level.label,
             revision,
             problem.code,
             problem.detail,
@@ -57,4 +57,4 @@ def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
     unnamed_problem = ack.outcome is not messages.Outcome.OK and not ack.roles
     is_ready = ack.level is messages.Level.READY or role_states.lists_all_problems(ack)
     health = "healthy" if is_ready and not unnamed_problem else "unknown"
-    return base.RoleView(role.name, role.type, health, ack.level.word, revision, "", "")
+    return base.RoleView(role.name, role.type, health, ack.level.label, revision, "", "")

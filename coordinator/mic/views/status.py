@@ -503,7 +503,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         server=target.name,
         site=target.site,
         sync=str(facts.sync),
-        level="none" if ack is None else ack.level.word,
+        level="none" if ack is None else ack.level.label,
         revision="" if ack is None else str(ack.version),
         linked=linked,
         reason=reason(ctx, server),

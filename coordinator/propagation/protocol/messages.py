@@ -42,7 +42,7 @@ class Level(enum.IntEnum):
         return cls.NONE if isinstance(value, int) else None
 
     @property
-    def word(self) -> str:
+    def label(self) -> str:
         return self.name.lower()
 
 

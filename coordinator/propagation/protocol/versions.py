@@ -88,7 +88,7 @@ def spoken(frame: messages.AnyFrame, protocol: int) -> messages.AnyFrame | None:
     newer = _NEWER[protocol]
     if isinstance(frame, messages.Offer):
         return _offer(frame, protocol) if newer.kinds else frame
-    if not newer.words:
+    if not newer.has_new_values:
         return frame
     match frame:
         case messages.Ack(state):
@@ -111,7 +111,7 @@ def restates(protocol: int) -> bool:
     """Return whether this protocol version lacks some of the values that an ack can contain. If so, the caller must
     translate each ack with `stated`.
     """
-    return protocol < messages.PROTOCOL and _NEWER[protocol].words
+    return protocol < messages.PROTOCOL and _NEWER[protocol].has_new_values
 
 
 def addressed(
@@ -140,7 +140,7 @@ def addressed(
 class _Newer(msgspec.Struct, frozen=True):
     """Describes which features of the current protocol one older protocol version lacks."""
 
-    words: bool
+    has_new_values: bool
     """Whether acks can contain enum values that the older protocol lacks."""
     kinds: bool
 

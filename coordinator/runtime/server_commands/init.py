@@ -188,7 +188,7 @@ def _start(layout: settings.Layout, path: pathlib.Path, context: str) -> None:
 def _print_next_steps(layout: settings.Layout, *, is_running: bool) -> None:
     for line in (
         "next:",
-        *(() if is_running else (f"  tiercast server run --dir {layout.word}",)),
+        *(() if is_running else (f"  tiercast server run --dir {layout.quoted_root}",)),
         "  tiercast login                        create your account with the secret",
         "  tiercast token create --server NAME   print the join command for server NAME",
         "  tiercast backup create -o FILE        back up the system; store FILE elsewhere",

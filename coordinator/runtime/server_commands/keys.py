@@ -84,5 +84,7 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     backup = key_backup.restore_by(layout, file.read_bytes(), _passphrases(passphrase_file, new=False))
     click.echo(f"restored  {layout.root}  cluster {backup.cluster}  server {backup.server_id}")
     click.echo("next:", err=True)
-    click.echo(f"  tiercast store recover --dir {layout.word} --ask ADDRESS   (any running server)", err=True)
-    click.echo(f"  tiercast server run --dir {layout.word}", err=True)
+    click.echo(
+        f"  tiercast store recover --dir {layout.quoted_root} --ask ADDRESS   (any running server)", err=True
+    )
+    click.echo(f"  tiercast server run --dir {layout.quoted_root}", err=True)

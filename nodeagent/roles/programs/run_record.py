@@ -44,7 +44,7 @@ class Record:
 
     def last_lines(self) -> tuple[str, ...]:
         """Return the last lines that the latest run printed."""
-        lines = output.last_words(self._log, exits.OUTPUT_BYTES)
+        lines = output.latest_run_lines(self._log, exits.OUTPUT_BYTES)
         return tuple(redaction.without_secrets(line) for line in lines[-OUTPUT_LINES:])
 
     def _keep(self, history: program_messages.History) -> None:

@@ -62,7 +62,7 @@ def families(
     value, values = measurements.value, measurements.values
     facts = {"server": now.server, "site": now.site, "state": now.state, "program": now.program}
     yield measurements.labelled("server_info", "This server", [(facts, 1)])
-    ready = now.level in {messages.Level.READY.word, messages.Level.RELEASED.word}
+    ready = now.level in {messages.Level.READY.label, messages.Level.RELEASED.label}
     ready = ready and now.outcome == messages.Outcome.OK
     yield value("server_ready", "Whether everything is running as the accepted revision specifies", ready)
     revision = now.accepted.rpartition("r")[2]

@@ -51,7 +51,7 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
             health, refused = state.health.value, state is role_states.State.REFUSED
         elif item.silent or item.given_up or item.exit_problem:  # as the server's acknowledgement reports it
             health = role_states.State.FAILED.value
-        level = "none" if ack is None else ack.level.word
+        level = "none" if ack is None else ack.level.label
         code, detail = ("", item.exit_problem) if ack is None else (ack.code, ack.detail)
         roles.append(
             server_status.RoleStatus(
@@ -67,7 +67,7 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
             )
         )
     roles += [
-        server_status.RoleStatus(ack.role, "", "progressing", ack.level.word, revision, ack.code, ack.detail)
+        server_status.RoleStatus(ack.role, "", "progressing", ack.level.label, revision, ack.code, ack.detail)
         for ack in item.draining
         if ack.role not in item.roles
     ]

@@ -10,7 +10,7 @@ from coordinator.apitypes import base, views
 from coordinator.host import metrics, settings
 from coordinator.mic.monitoring import metrics as monitoring_metrics
 from coordinator.mic.state import server_counts
-from coordinator.propagation import convergence, operations, sync_words
+from coordinator.propagation import convergence, operations, sync_states
 from coordinator.propagation.protocol import messages, server_status
 from coordinator.support import measurements, program_messages
 from nodeagent.servershell.monitoring import own_metrics
@@ -176,6 +176,6 @@ def test_what_the_machine_does_not_tell_is_left_out(tmp_path: Any) -> None:
 
 
 def test_every_state_of_a_server_says_something_about_its_roles() -> None:
-    moving = {str(sync) for sync in sync_words.MOVING}
+    moving = {str(sync) for sync in sync_states.MOVING}
     reported = {str(sync) for sync in convergence.Sync} - moving - {convergence.Sync.CONVERGED}
     assert reported <= monitoring_metrics.ROLE_STATES_BY_WORD.keys()

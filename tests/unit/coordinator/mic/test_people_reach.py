@@ -21,8 +21,8 @@ class World(people_world.World):
     async def filled(self) -> service.Mic:
         served, _tree = await self.begun()
         for rank in R:
-            await self.add(served, f"a-{rank.word}", rank.word)
-            await self.new_token(served, f"a-{rank.word}")
+            await self.add(served, f"a-{rank.label}", rank.label)
+            await self.new_token(served, f"a-{rank.label}")
         await self.add(served, "boss", "administrator")
         return served
 
@@ -34,10 +34,10 @@ async def test_whoever_lets_somebody_in_can_let_in_nobody_of_a_higher_rank(scope
     await world.add(served, "base")
     token = await world.new_token(served, "boss", scopes=(scope,))
     for rank in R:
-        name = f"a-{rank.word}"
+        name = f"a-{rank.label}"
         for verb, request in (
-            (V.PERSON_ADD, apitypes_people.AddPerson(name=f"new-{rank.word}", role=rank.word)),
-            (V.PERSON_ROLE, apitypes_people.SetRole(name="base", role=rank.word)),
+            (V.PERSON_ADD, apitypes_people.AddPerson(name=f"new-{rank.label}", role=rank.label)),
+            (V.PERSON_ROLE, apitypes_people.SetRole(name="base", role=rank.label)),
             (V.PERSON_PASSWORD, apitypes_people.SetPassword(name=name, password=NEW_WORDS)),
             (V.TOKEN_CREATE, apitypes_people.CreateToken(name=name, scopes=(scope,))),
             (V.PERSON_REMOVE, apitypes_people.RemovePerson(name)),

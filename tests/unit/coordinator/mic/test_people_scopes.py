@@ -69,9 +69,9 @@ def test_a_scope_within_another_keeps_nobody_of_a_higher_rank(
 
 
 def test_a_scope_names_the_highest_rank_that_it_keeps_by_the_words_of_the_ranks() -> None:
-    assert scopes.RANKED["people"] == tuple(one.word for one in accounts.Rank)
-    assert [scopes.highest((scopes.parse(f"people:{one.word}"),), "people") for one in accounts.Rank] == list(
-        accounts.Rank
-    )
+    assert scopes.RANKED["people"] == tuple(one.label for one in accounts.Rank)
+    assert [
+        scopes.highest((scopes.parse(f"people:{one.label}"),), "people") for one in accounts.Rank
+    ] == list(accounts.Rank)
     assert scopes.highest((scopes.parse("people:r"),), "people") == 0
     assert scopes.highest((scopes.parse("cfg"),), "people") == 0

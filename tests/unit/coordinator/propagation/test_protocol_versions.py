@@ -54,7 +54,7 @@ def test_anything_missing_from_the_protocol_table_is_never_sent_to_an_older_peer
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert versions.spoken(Mood("well"), FIRST) is None
-    monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(words=True, kinds=True))
+    monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(has_new_values=True, kinds=True))
     role = messages.RoleAck("web1", READY, Outcome.WARNED)
     reported = msgspec.structs.replace(STATE, outcome=Outcome.WARNED, roles=(role,))
     for frame in (messages.Ack(reported), messages.Rollup(1, True, (messages.Row("s1", True, reported),))):
@@ -131,6 +131,6 @@ def test_an_ack_is_stored_with_values_that_the_next_coordinator_can_read(
 ) -> None:
     reported = msgspec.structs.replace(STATE, outcome=Outcome.WARNED)
     assert versions.stated(STATE, FIRST) is STATE
-    monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(words=True, kinds=False))
+    monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(has_new_values=True, kinds=False))
     assert versions.stated(reported, FIRST).outcome is OK
     assert versions.stated(reported, messages.PROTOCOL) is reported

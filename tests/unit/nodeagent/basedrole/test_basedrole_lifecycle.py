@@ -57,7 +57,7 @@ class Node:
 
     def says(self) -> tuple[int, str, str, str]:
         assert self.ack is not None
-        return self.ack.version.revision, self.ack.level.word, str(self.ack.outcome), self.ack.code
+        return self.ack.version.revision, self.ack.level.label, str(self.ack.outcome), self.ack.code
 
     def running(self, revision: int = 1, **params: Any) -> "Node":
         self.feed(
