@@ -28,7 +28,7 @@ _GREETING = "greeting: "
 class _Progress(output.Show):
     """Prints the demo's messages to stderr, because stdout has the data."""
 
-    def say(self, line: str = "") -> None:
+    def print_line(self, line: str = "") -> None:
         sys.stderr.write(line + "\n")
 
 

@@ -124,5 +124,9 @@ def open_web_ui(world: cluster.World, console: output.Show) -> None:
         opened = webbrowser.open(link)
     except webbrowser.Error:
         opened = False
-    console.say("opened the web UI in your browser" if opened else f"open this link within a minute: {link}")
-    console.say("the browser warns about the certificate, because the demo has its own certificate authority")
+    console.print_line(
+        "opened the web UI in your browser" if opened else f"open this link within a minute: {link}"
+    )
+    console.print_line(
+        "the browser warns about the certificate, because the demo has its own certificate authority"
+    )

@@ -52,11 +52,11 @@ def demo(keep: bool, web: bool, store: str, verbose: bool = False) -> int:
         with _terminable(), cluster.World(chain.PLACES if web else addresses.PLACES) as world:
             closing = _web(world, console, kind) if web else _closing_line(world, console, kind, keep=keep)
     except KeyboardInterrupt:
-        console.say("interrupted: all processes were stopped and the temporary directory was removed")
+        console.print_line("interrupted: all processes were stopped and the temporary directory was removed")
         return INTERRUPTED
     if not closing:
         return FAILED
-    console.say(closing)
+    console.print_line(closing)
     return 0
 
 
@@ -65,7 +65,7 @@ def _closing_line(world: "cluster.World", console: "output.Show", kind: "engine.
     from bench.demo import documents, engine, figures, observe, release, steps, story, tree  # noqa: PLC0415 as above
     from coordinator.support import redaction  # noqa: PLC0415
 
-    console.say(
+    console.print_line(
         f"starting two sites of three servers on this machine, in {world.root} (store: {engine.title(kind)})"
     )
     try:
@@ -80,11 +80,11 @@ def _closing_line(world: "cluster.World", console: "output.Show", kind: "engine.
         if keep and (
             stopped := _stopped(world)
         ):  # the user has stopped servers to see the effect, which is allowed
-            console.say(f"{', '.join(stopped)} stopped; stopping the remaining servers")
+            console.print_line(f"{', '.join(stopped)} stopped; stopping the remaining servers")
         else:
             steps.stop(demo)
     except (observe.UnseenError, OSError) as error:
-        console.say(f"failed: {redaction.reason(error)}")
+        console.print_line(f"failed: {redaction.reason(error)}")
         console.tails(world.telling_logs())
         return ""
     return demo.closing
@@ -97,12 +97,14 @@ def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") ->
     from bench.demo import chain, observe, story  # noqa: PLC0415 as above
     from coordinator.support import redaction  # noqa: PLC0415
 
-    console.say(f"starting a head office and {len(chain.BRANCHES)} branches on this machine, in {world.root}")
+    console.print_line(
+        f"starting a head office and {len(chain.BRANCHES)} branches on this machine, in {world.root}"
+    )
     try:
         chain.start(story.Story(world, console, kind))
         chain.open_web_ui(world, console)
     except (observe.UnseenError, OSError) as problem:
-        console.say(f"failed: {redaction.reason(problem)}")
+        console.print_line(f"failed: {redaction.reason(problem)}")
         console.tails(world.telling_logs())
         return ""
     _keep(world, console, "tiercast web", f"curl http://{chain.BRANCHES[0].address}:8080/")
@@ -111,10 +113,12 @@ def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") ->
 
 def _keep(world: "cluster.World", console: "output.Show", *commands: str) -> None:
     """Print commands for the user to try, and keep the demo's servers running until Ctrl-C."""
-    console.say("the demo keeps running until you press Ctrl-C; try these commands in another terminal:")
-    console.say(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
+    console.print_line(
+        "the demo keeps running until you press Ctrl-C; try these commands in another terminal:"
+    )
+    console.print_line(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
     for command in ("tiercast status", *commands):
-        console.say(f"  {command}")
+        console.print_line(f"  {command}")
     with contextlib.suppress(KeyboardInterrupt):
         while True:
             signal.pause()

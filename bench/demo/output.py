@@ -17,14 +17,14 @@ class Show:
         self._number = 0
         self._began = time.monotonic()
 
-    def say(self, line: str = "") -> None:
+    def print_line(self, line: str = "") -> None:
         """Print one line."""
         print(line, flush=True)
 
     def seen(self, *lines: str) -> None:
         """Print an observation."""
         for line in lines:
-            self.say(f"     {line}")
+            self.print_line(f"     {line}")
 
     def detail(self, *lines: str) -> None:
         """Print an observation only if the user has requested details."""
@@ -36,7 +36,7 @@ class Show:
         """Announce a step, and print its duration when it ends, even after an error."""
         self._number += 1
         began = time.monotonic()
-        self.say(f"{self._number:>2}. {title}")
+        self.print_line(f"{self._number:>2}. {title}")
         try:
             yield
         finally:
@@ -51,6 +51,6 @@ class Show:
             except OSError:
                 continue
             if lines:
-                self.say(f"--- last lines of {file}")
+                self.print_line(f"--- last lines of {file}")
                 for line in lines[-TAIL_LINES:]:
-                    self.say(f"    {line[:LINE_CHARACTERS]}")
+                    self.print_line(f"    {line[:LINE_CHARACTERS]}")

@@ -48,10 +48,10 @@ class Receipts:
         while (question := await line.next()) is not None:
             if "settle" in question:
                 program.settle()
-                line.say(settled=True)
+                line.print_reply(settled=True)
             else:
                 received = self._count if question["report"] == self._digest else 0
-                line.say(received=received, last=self._last)
+                line.print_reply(received=received, last=self._last)
 
 
 class Acks:
@@ -95,7 +95,7 @@ async def publishing(line: program.Line, acks: Acks, put: Callable[[int, bytes],
         began = time.monotonic()
         published = await put(revision, body)
         ended = await acks.all()
-        line.say(
+        line.print_reply(
             began=began,
             publish_ms=(published - began) * 1000,
             convergence_ms=(ended - began) * 1000,

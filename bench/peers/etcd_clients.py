@@ -106,7 +106,7 @@ async def publisher(line: program.Line) -> None:
     client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await client.watching.wait()
     await client.publish(0, b"")
-    line.say(ready=True)
+    line.print_reply(ready=True)
     await client_group.publishing(line, acks, client.publish)
 
 
@@ -122,7 +122,7 @@ async def agents(line: program.Line) -> None:
     await client_group.connect_all(list(clients), [port] * len(clients))
     for agent in clients:
         await agent.watching.wait()
-    line.say(agents=len(clients))
+    line.print_reply(agents=len(clients))
     await receipts.answer(line)
 
 

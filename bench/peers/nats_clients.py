@@ -147,7 +147,7 @@ async def publisher(line: program.Line) -> None:
     client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await client.create_bucket()
     await client.watch(f"{ACK}.>")
-    line.say(ready=True)
+    line.print_reply(ready=True)
     await client_group.publishing(line, acks, client.publish)
 
 
@@ -163,7 +163,7 @@ async def agents(line: program.Line) -> None:
     await client_group.connect_all(list(clients), [port] * len(clients))
     for agent in clients:
         await agent.watch(CONFIG)
-    line.say(agents=len(clients))
+    line.print_reply(agents=len(clients))
     await receipts.answer(line)
 
 

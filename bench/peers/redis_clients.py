@@ -144,7 +144,7 @@ async def publisher(line: program.Line) -> None:
     acks = client_group.Acks(int(sys.argv[3]))
     client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await client.subscribed.wait()
-    line.say(ready=True)
+    line.print_reply(ready=True)
     await client_group.publishing(line, acks, client.put)
 
 
@@ -160,7 +160,7 @@ async def agents(line: program.Line) -> None:
     await client_group.connect_all(list(clients), [port] * len(clients))
     for agent in clients:
         await agent.subscribed.wait()
-    line.say(agents=len(clients))
+    line.print_reply(agents=len(clients))
     await receipts.answer(line)
 
 

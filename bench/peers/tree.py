@@ -103,7 +103,7 @@ async def root(line: program.Line) -> None:
     """
     acks, linked, file = client_group.Acks(int(sys.argv[2])), list[Parent](), sys.argv[3]
     port = await listening(acks.add, linked)
-    line.say(port=port)
+    line.print_reply(port=port)
 
     async def put(revision: int, body: bytes) -> float:
         durable(file, body)
@@ -136,7 +136,7 @@ async def relay(line: program.Line) -> None:
     up = Child(taken)
     port = await listening(counted, linked)
     await client_group.connect(up, int(sys.argv[2]))
-    line.say(port=port)
+    line.print_reply(port=port)
     await line.next()
 
 
@@ -155,7 +155,7 @@ async def agents(line: program.Line) -> None:
 
     children: list[asyncio.Protocol] = [Child(taken) for _ in range(first, last)]
     await client_group.connect_all(children, [ports[n % len(ports)] for n in range(first, last)])
-    line.say(agents=len(children))
+    line.print_reply(agents=len(children))
     await receipts.answer(line)
 
 

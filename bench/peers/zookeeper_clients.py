@@ -226,7 +226,7 @@ async def publisher(line: program.Line) -> None:
     acks = client_group.Acks(int(sys.argv[3]))
     client = await reached(acks, int(sys.argv[2]))
     await client.prepare()
-    line.say(ready=True)
+    line.print_reply(ready=True)
     async with asyncio.TaskGroup() as tasks:
         alive = tasks.create_task(pinging((client,)))
         await client_group.publishing(line, acks, client.publish)
@@ -248,7 +248,7 @@ async def agents(line: program.Line) -> None:
         agent.read()
     for agent in clients:
         await agent.watching.wait()
-    line.say(agents=len(clients))
+    line.print_reply(agents=len(clients))
     async with asyncio.TaskGroup() as tasks:
         alive = tasks.create_task(pinging(clients))
         await receipts.answer(line)

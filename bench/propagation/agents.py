@@ -109,18 +109,18 @@ async def work(line: program.Line) -> None:
         parent = events.Parent(names.ServerName(f"relay{site}"), roster.ADDRESS, ports[site])
         network_driver.act(agent.subscriber.follow((parent,), propagation_drivers.CLOCK.monotonic()))
         drivers.append(network_driver)
-    line.say(agents=len(drivers))
+    line.print_reply(agents=len(drivers))
     while (question := await line.next()) is not None:
         if "settle" in question:
             program.settle()
-            line.say(linked=received.linked)
+            line.print_reply(linked=received.linked)
         elif "linked" in question:
-            line.say(linked=received.linked)
+            line.print_reply(linked=received.linked)
         elif "returned" in question:
-            line.say(ups=received.ups)
+            line.print_reply(ups=received.ups)
             received.ups = []
         else:
-            line.say(**received.report(question["report"]), traffic=_sum(drivers))
+            line.print_reply(**received.report(question["report"]), traffic=_sum(drivers))
     for network_driver in drivers:
         await network_driver.close("the bench is over")
 

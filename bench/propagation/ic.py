@@ -54,13 +54,13 @@ async def work(line: program.Line) -> None:
     driver.start()
     parent = events.Parent(roster.MIC, os.environ.get(model.ADDRESSES, roster.ADDRESS), port)
     driver.act(machine.follow((parent,), drivers.CLOCK.monotonic()))
-    line.say(port=server.port)
+    line.print_reply(port=server.port)
     lag = loop_delay.Lag() if sys.argv[5:] else None
     while (question := await line.next()) is not None:
         if "lag" in question and lag is not None:
-            line.say(**lag.report())
+            line.print_reply(**lag.report())
         else:
-            line.say(traffic=drivers.traffic(driver.traffic))
+            line.print_reply(traffic=drivers.traffic(driver.traffic))
     await driver.close("the bench is over")
 
 

@@ -316,7 +316,7 @@ async def work(line: program.Line) -> None:
     joining = _Joining(participants, ports, range(first, last))
     beating = asyncio.create_task(_beat(joining.joined))  # before all have joined, which may take long
     await asyncio.gather(*(joining.join(number) for number in range(first, last)))
-    line.say(agents=len(joining.joined))
+    line.print_reply(agents=len(joining.joined))
     while (question := await line.next()) is not None:
         if beating.done():
             raise errors.TiercastError(
@@ -325,9 +325,11 @@ async def work(line: program.Line) -> None:
         if "settle" in question:
             program.settle()
         if "report" in question:
-            line.say(**joining.received.report(question["report"]), traffic=drivers.traffic(joining.traffic))
+            line.print_reply(
+                **joining.received.report(question["report"]), traffic=drivers.traffic(joining.traffic)
+            )
         else:
-            line.say(linked=joining.received.linked)
+            line.print_reply(linked=joining.received.linked)
     beating.cancel()
 
 

@@ -252,23 +252,23 @@ async def work(line: program.Line) -> None:
     network_driver.start()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(served.run)
-        line.say(port=server.port, loop=type(asyncio.get_running_loop()).__module__)
+        line.print_reply(port=server.port, loop=type(asyncio.get_running_loop()).__module__)
         ready: Prepared = b"", participants.expanded()
         while (question := await line.next()) is not None:
             if "prepare" in question:
                 ready = prepared(question["prepare"])
-                line.say(bytes=len(ready[0]))
+                line.print_reply(bytes=len(ready[0]))
             elif "publish" in question:
-                line.say(**await publish(ctx, watched, ready))
+                line.print_reply(**await publish(ctx, watched, ready))
             elif "acks" in question:
-                line.say(acks=acks(ctx.master.convergence))
+                line.print_reply(acks=acks(ctx.master.convergence))
             elif "converged" in question:
                 await watched.until()
-                line.say(acks=ctx.master.convergence.summary.ready)
+                line.print_reply(acks=ctx.master.convergence.summary.ready)
             elif "rested" in question:
-                line.say(commits=await rested(ctx))
+                line.print_reply(commits=await rested(ctx))
             else:
-                line.say(traffic=drivers.traffic(network_driver.traffic))
+                line.print_reply(traffic=drivers.traffic(network_driver.traffic))
         tasks.cancel_scope.cancel()
     await network_driver.close("the bench is over")
 

@@ -46,7 +46,7 @@ class Line:
         question: Question = msgspec.json.decode(line)
         return question
 
-    def say(self, **answer: Any) -> None:  # noqa: ANN401 what JSON can carry
+    def print_reply(self, **answer: Any) -> None:  # noqa: ANN401 what JSON can carry
         sys.stdout.write(msgspec.json.encode(answer).decode() + "\n")
         sys.stdout.flush()
 
@@ -101,7 +101,7 @@ async def _serve(work: Callable[[Line], Awaitable[None]]) -> None:
     try:
         await work(line)
     except Exception as problem:
-        line.say(failed=redaction.summary(problem))
+        line.print_reply(failed=redaction.summary(problem))
         raise
 
 

@@ -240,7 +240,7 @@ class Mic:
         """Close all connections immediately after losing the leadership (invariant I7)."""
         children = self.ctx.master.publisher.children.values()
         self.relays = frozenset(child.peer for child in children if child.hello.kind is messages.ChildKind.IC)
-        items = self.ctx.master.publisher.say_bye("this coordinator is no longer the leader", AGAIN_S)
+        items = self.ctx.master.publisher.disconnect_all("this coordinator is no longer the leader", AGAIN_S)
         self.ctx.act(tuple(output for output in items if isinstance(output, events.Send | events.Close)))
 
     # --- periodic tasks -------------------------------------------------------------------------------------------

@@ -187,7 +187,7 @@ def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output,
     """
     return tuple(
         action
-        for action in below.say_bye(reason, RETRY_AFTER_S)
+        for action in below.disconnect_all(reason, RETRY_AFTER_S)
         if isinstance(action, events.Send | events.Close)
     )
 

@@ -24,7 +24,7 @@ def check_downgrade(release: str, form: str) -> int:
     console = session.current()
     response = console.client().call(api_client.Ask(path=f"{api_client.CFG}/downgrade?release={release}"))
     result = response.as_(compatibility.Downgrade)
-    if not printing.say_structured(console, form, response.body):
+    if not printing.print_structured(console, form, response.body):
         for obstacle in result.obstacles:
             console.say(f"{obstacle.message}\n  hint: {obstacle.hint}")
         for warning in result.warnings:

@@ -72,7 +72,7 @@ def events(  # noqa: PLR0913 one parameter per option
                 hint="to list past events, use --since, as in `tiercast events --since 8h`",
             )
         oldest = 0 if since is None else int(console.clock.wall() - since)
-        return past_events.say(console, form, on, {"since": oldest, "site": site, "limit": limit})
+        return past_events.print_events(console, form, on, {"since": oldest, "site": site, "limit": limit})
     if on or site or since is not None:
         raise errors.UsageError(
             "-f cannot be combined with --since, --site or --on",

@@ -32,7 +32,7 @@ def test(receiver: str, form: str) -> int:
         api_client.post(f"{api_client.CFG}/notify/test", body, console.random.token(16))
     )
     result = answer.as_(problems.Tested)
-    if not printing.say_structured(console, form, answer.body) and result.delivered:
+    if not printing.print_structured(console, form, answer.body) and result.delivered:
         console.say(f"the receiver {result.receiver} has accepted the trial message")
     if not result.delivered:
         console.message(

@@ -13,7 +13,7 @@ from coordinator.config import selection
 from coordinator.support import states
 
 
-def say(console: session.Session, form: str, on: str, wanted: Mapping[str, object]) -> int:
+def print_events(console: session.Session, form: str, on: str, wanted: Mapping[str, object]) -> int:
     """Print the stored events of the server named `on`, or of all servers if `on` is empty. `wanted` holds the
     other query parameters, such as the site and the limit.
     """

@@ -53,13 +53,13 @@ def adopt(form: str, *, dry_run: bool, yes: bool) -> int:
     show(planned.as_(base.Applied).plan_text)
     show(f"the plan compares the two revisions; servers that already run revision {revision} do not restart")
     if not _is_confirmed(console, f"adopt revision {revision}?", yes=yes, dry_run=dry_run):
-        printing.say_structured(console, form, planned.body)
+        printing.print_structured(console, form, planned.body)
         return exits.Exit.OK
     response = _post(console, "adopt", backups.Decide(revision))
     applied = response.as_(base.Applied)
     for warning in applied.warnings:
         console.message(f"warning: {warning}")
-    printing.say_structured(console, form, response.body)
+    printing.print_structured(console, form, response.body)
     show(f"adopted revision {revision} of the sites as revision {applied.version.revision}")
     console.message("run `tiercast status` to follow the rollout, and to see which secrets must be set again")
     return exits.Exit.OK

@@ -22,7 +22,7 @@ step. Released coordinators write `hot` instead of `reload`.
 """
 
 
-def say(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
+def print_plan(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
     """Print a plan or a diff to standard output. If `left_out` items were omitted from the text, suggest the
     command `whole`, which shows everything.
     """

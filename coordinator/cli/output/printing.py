@@ -52,7 +52,7 @@ def structured(form: str, body: bytes) -> str | None:
     return None
 
 
-def say_structured(console: session.Session, form: str, body: bytes) -> bool:
+def print_structured(console: session.Session, form: str, body: bytes) -> bool:
     """Print a response if the format is JSON or YAML, and return whether it was printed."""
     text = structured(form, body)
     if text is not None:

@@ -232,7 +232,7 @@ class Publisher:
             return ()
         return tuple(events.Send((child.link,), frame) for frame in delivery.frames)
 
-    def say_bye(self, reason: str, retry_after_s: float) -> tuple[Output, ...]:
+    def disconnect_all(self, reason: str, retry_after_s: float) -> tuple[Output, ...]:
         """Disconnect all children, after sending each a `Bye` frame with the reason and the time to wait before
         reconnecting.
         """

@@ -39,7 +39,7 @@ def listen(default: str | None) -> Callable[[_Command], _Command]:
     )
 
 
-def say(line: str) -> None:
+def print_progress(line: str) -> None:
     click.echo(line, err=True)
 
 
@@ -69,4 +69,4 @@ def confirmed(result: "recovery.Found", revision: int | None, *, yes: bool) -> "
         try:
             result = result.choosing(int(answer.removeprefix("r")))
         except errors.NotFoundError as error:
-            say(f"{error.message}; {error.hint}")
+            print_progress(f"{error.message}; {error.hint}")

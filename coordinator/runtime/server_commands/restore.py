@@ -57,7 +57,7 @@ def restore(  # noqa: PLR0913 one parameter per option
         archive_restore.Request(file, passphrases, layout, listen_s, address),
         lambda found: recovery_options.confirmed(found, revision, yes=yes),
         click.echo,
-        recovery_options.say,
+        recovery_options.print_progress,
     )
     click.echo(
         f"next: tiercast server run{settings.given(directory)}; then check `tiercast status`", err=True

@@ -206,16 +206,16 @@ class _Waiter:
                 )
                 self._view = self._client.rollout(request)
             except (errors.NoCoordinatorError, errors.UnreachableError, errors.ProtocolError) as passing:
-                self._say(f"waiting for the coordinator to respond: {passing.message}")
+                self._print_progress(f"waiting for the coordinator to respond: {passing.message}")
                 threading.Event().wait(min(PAUSE_S, left_s))
                 continue
             state = self._view.state
             if state in _ENDED or (state == "reached" and level is not Level.ALL):
                 return True  # `wait` prints it
-            self._say(_line(self._view))
+            self._print_progress(_line(self._view))
         return False
 
-    def _say(self, line: str) -> None:
+    def _print_progress(self, line: str) -> None:
         if line != self._reported:
             _message(line)
         self._reported = line

@@ -324,7 +324,7 @@ def recover(  # noqa: PLR0913 one parameter per option
         ).release()  # refuses at once, and not after the wait for other servers
     listening = None if listen_s is None else recovery.Listening(listen_s)
     result = recovery.find_newest_config(
-        env, file, addresses, etcd_access, recovery_options.say, listen=listening
+        env, file, addresses, etcd_access, recovery_options.print_progress, listen=listening
     )
     result = recovery_options.confirmed(result, revision, yes=yes)
     note = adoption.adopt(env, result, etcd_access)

@@ -265,7 +265,7 @@ class _Search:
     """The sources that a recovery has found so far."""
 
     def __init__(self, env: handover.StoreEnv, state: mvcc.State, say: Callable[[str], None]) -> None:
-        self._env, self._say = env, say
+        self._env, self._print_progress = env, say
         local_state = server_state.load(env.layout, env.clock)
         self.sources = [
             *_of_state(state, local_state),
@@ -303,7 +303,7 @@ class _Search:
             for place in (*places, *_places(_best(self.sources), self.local_state))
             if place not in self._queried and place.server not in self.running
         ]:
-            self._say(fleet_query.announced(places))
+            self._print_progress(fleet_query.announced(places))
             replies = anyio.run(fleet_query.ask, self.local_state, env.clock, env.random, places)
             self._queried.update(places)
             self.unanswered += [place.title for place in places if place not in replies]
@@ -346,7 +346,7 @@ class _Search:
             self.local_state.content, admissions=known | dict(self.local_state.content.admissions)
         )
         listen = functools.partial(
-            listening.listen, at=at, limit_s=limit_s, missing=self._missing, say=self._say
+            listening.listen, at=at, limit_s=limit_s, missing=self._missing, say=self._print_progress
         )
         local_state = msgspec.structs.replace(self.local_state, content=content)
         responses = anyio.run(listen, local_state, self._env.clock, self._env.random)

@@ -195,7 +195,7 @@ class Change:
             if exits.Exit.INTERRUPTED in codes:
                 break
         whole = {"applied": msgspec.Raw(answer.body), "rollout": self._results[0], "rollouts": self._results}
-        printing.say_structured(self._console, self._choice.form, msgspec.json.encode(whole))
+        printing.print_structured(self._console, self._choice.form, msgspec.json.encode(whole))
         return exits.Exit.INTERRUPTED if exits.Exit.INTERRUPTED in codes else exits.worst(codes)
 
     def _wait_for_change(self, answer: api_client.Answer, applied: base.Applied) -> int:
@@ -322,7 +322,7 @@ class Change:
 
     def _report_not_prepared(self, answer: api_client.Answer, line: str) -> int:
         """Print the result of `apply --prepare` if the command did not prepare a revision, and return exit code 0."""
-        printing.say_structured(self._console, self._choice.form, prepared.whole(answer.body, b"null"))
+        printing.print_structured(self._console, self._choice.form, prepared.whole(answer.body, b"null"))
         self._console.message(line)
         return exits.Exit.OK
 
@@ -416,7 +416,7 @@ class Change:
             return
         parts = {"applied": msgspec.Raw(applied), "rollout": msgspec.Raw(rollout)}
         whole = msgspec.json.encode(parts | ({"migration": msgspec.Raw(migration)} if migration else {}))
-        is_printed = printing.say_structured(self._console, self._choice.form, whole)
+        is_printed = printing.print_structured(self._console, self._choice.form, whole)
         (self._console.message if is_printed else self._console.say)(line)
 
 

@@ -31,7 +31,7 @@ def confirm(revision: int | None, form: str) -> int:
     answer = console.client().call(
         api_client.post(f"{api_client.CFG}/confirm", body, console.random.token(16))
     )
-    printing.say_structured(console, form, answer.body)
+    printing.print_structured(console, form, answer.body)
     confirmation = answer.as_(stages.Trial)
     console.message(f"revision {confirmation.version.revision} was confirmed by {confirmation.by}")
     return exits.Exit.OK

@@ -58,7 +58,7 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     else:
         console.message(f"from {view.old} to {view.new}:")
         words = ("tiercast", "diff", *words, "--full")
-        plan_text.say(console, view.text, view.left_out, "" if full else shlex.join(words))
+        plan_text.print_plan(console, view.text, view.left_out, "" if full else shlex.join(words))
     return exits.Exit.CHANGES if detailed_exitcode and not view.same else exits.Exit.OK
 
 

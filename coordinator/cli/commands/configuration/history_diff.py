@@ -10,7 +10,7 @@ from coordinator.cli.output import plan_text, printing, releases
 from coordinator.client import api_client
 
 
-def say(
+def print_history(
     console: session.Session,
     client: api_client.Client,
     answer: api_client.Answer,
@@ -28,7 +28,7 @@ def say(
     for number, item in enumerate(_with_parents(view.revisions)):
         if number:
             console.say("")
-        _say(console, client, item)
+        _print_revision(console, client, item)
     if view.next:
         console.message(
             f"more: tiercast history{releases.option((application,))} --diff --before {view.next}"
@@ -52,7 +52,7 @@ def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.Revis
     return result[::-1]
 
 
-def _say(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
+def _print_revision(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
     revision, state = view.version.revision, console.coloured(view.state)
     details = ", ".join(
         part for part in (view.outcome, printing.moment(view.issued), f"by {view.author}") if part
@@ -64,7 +64,7 @@ def _say(console: session.Session, client: api_client.Client, view: base.Revisio
         return
     result = _difference(client, view).as_(views.Differs)
     diff_command = f"tiercast diff {view.parent} {revision} --full"
-    plan_text.say(console, result.text, result.left_out, diff_command)
+    plan_text.print_plan(console, result.text, result.left_out, diff_command)
 
 
 def _difference(client: api_client.Client, revision: base.RevisionView) -> api_client.Answer:

@@ -37,14 +37,16 @@ def show(form: str, timeout: float, *, watch: bool) -> int:
     if watch:
         waited = migration_wait.Waiter(console, client).wait(rollout_wait.Level.REACHABLE, timeout)
         if waited.view is not None:
-            _say(console, form, waited.body, waited.view)
+            _print_view(console, form, waited.body, waited.view)
         return waited.exit
     answer = client.call(api_client.Ask(path=migration_wait.PATH))
-    _say(console, form, answer.body, answer.as_(apitypes_migration.MigrationView))
+    _print_view(console, form, answer.body, answer.as_(apitypes_migration.MigrationView))
     return exits.Exit.OK
 
 
-def _say(console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView) -> None:
+def _print_view(
+    console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView
+) -> None:
     structured = printing.structured(form, body)
     console.say(structured or "\n".join(migrations.page(view, console.clock.wall())))
 
@@ -88,5 +90,5 @@ def send_action(act: str, form: str) -> int:
     console = session.current()
     path = f"{migration_wait.PATH}/{urllib.parse.quote(act)}"
     answer = console.client().call(api_client.post(path, b"{}", console.random.token(16)))
-    _say(console, form, answer.body, answer.as_(apitypes_migration.MigrationView))
+    _print_view(console, form, answer.body, answer.as_(apitypes_migration.MigrationView))
     return exits.Exit.OK

@@ -65,7 +65,7 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     if structured is not None:
         console.say(structured)
     else:
-        plan_text.say(
+        plan_text.print_plan(
             console, planned.text, planned.left_out, "" if wanted.full else whole(source, application)
         )
     if planned.findings:

@@ -63,7 +63,7 @@ def show(
         if migration is None
         else migration_rendering.page(migration, full=not again)
     )
-    plan_text.say(shown, page.text, page.left_out, again)
+    plan_text.print_plan(shown, page.text, page.left_out, again)
     if migration is not None:
         shown.message(offline.SUPPOSED)
     return change_plan.verdict if migration is None else STEPS

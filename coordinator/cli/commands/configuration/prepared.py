@@ -37,14 +37,14 @@ def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -
     revision = number(client)
     body = msgspec.json.encode({"revision": revision})
     if dry_run:
-        printing.say_structured(console, form, body)
+        printing.print_structured(console, form, body)
         console.message(f"dry run: revision {revision} would be withdrawn; nothing was changed")
         return exits.Exit.OK
     if not yes and not console.confirmed(f"withdraw the prepared revision {revision}?"):
         console.message("nothing was changed")
         return exits.Exit.OK
     answer = client.call(api_client.post(f"{api_client.CFG}/withdraw", body, console.random.token(16)))
-    printing.say_structured(console, form, answer.body)
+    printing.print_structured(console, form, answer.body)
     console.message(f"revision {revision} was withdrawn; its number will not be used again")
     return exits.Exit.OK
 
@@ -86,7 +86,7 @@ class Waiter:
         while True:
             answer = self._poll(end)
             if answer is None:
-                self._say(
+                self._print_result(
                     b"null",
                     f"timed out before the coordinator reported the state of revision {self._revision}",
                 )
@@ -121,7 +121,7 @@ class Waiter:
             hint="run `tiercast history` to see the state of each revision",
         )
 
-    def _say(self, view: bytes, text: str) -> None:
+    def _print_result(self, view: bytes, text: str) -> None:
         structured = printing.structured(self._form, whole(self._prepared.body, view))
         self._console.say(text if structured is None else structured)
 
@@ -133,7 +133,7 @@ class Waiter:
         *,
         pending: bool,
     ) -> int:
-        self._say(answer.body, "\n".join(_lines(view)))
+        self._print_result(answer.body, "\n".join(_lines(view)))
         if view.counts.get("refused") or view.counts.get("blocked"):
             return exits.Exit.FAILED
         if pending and level is not rollout_wait.Level.NONE:

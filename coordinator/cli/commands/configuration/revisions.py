@@ -65,7 +65,7 @@ def history(  # noqa: PLR0913 one argument for each option
     client, answer = options.about_server(console, on, ask)
     view = answer.as_(base.HistoryView)
     if differences and form != "name":
-        return history_diff.say(console, client, answer, form, application)
+        return history_diff.print_history(console, client, answer, form, application)
     structured = printing.structured(form, answer.body)
     if structured is not None:
         console.say(structured)

@@ -85,7 +85,7 @@ def _is_migrating(client: api_client.Client) -> bool:
 
 def _print(console: session.Session, response: api_client.Answer, form: str) -> int:
     view = response.as_(apitypes_stages.StagesView)
-    if printing.say_structured(console, form, response.body):
+    if printing.print_structured(console, form, response.body):
         return exits.Exit.OK
     console.say_coloured(stages_text.lines(console, view))
     if hint := stages_text.following(view):

@@ -111,7 +111,9 @@ def report(console: session.Session, results: Sequence[Result], form: str, *, is
     if all(result.state == NOT_STARTED for result in results):
         return
     if form == "json":
-        printing.say_structured(console, form, msgspec.json.encode({"servers": list(map(_as_json, results))}))
+        printing.print_structured(
+            console, form, msgspec.json.encode({"servers": list(map(_as_json, results))})
+        )
     elif is_plain:
         (result,) = results
         if result.is_truncated:
