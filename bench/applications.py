@@ -97,8 +97,8 @@ class _System:
         self._size, self._is_declared, self._version = (count, branches), is_declared, 0
         self._network = "127.0.46" if is_declared else "127.0.45"
         places = {
-            HEAD: addresses.Place(HEAD, "central", f"{self._network}.1"),
-            BRANCH: addresses.Place(BRANCH, "b001", f"{self._network}.2"),
+            HEAD: addresses.ServerAddress(HEAD, "central", f"{self._network}.1"),
+            BRANCH: addresses.ServerAddress(BRANCH, "b001", f"{self._network}.2"),
         }
         self._world = world = stack.enter_context(cluster.World(places))
         self.cpu_s: dict[str, list[float]] = {HEAD: [], BRANCH: []}

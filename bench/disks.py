@@ -18,8 +18,11 @@ from coordinator.artifacts import store
 from coordinator.cli.output import printing
 from coordinator.host import settings
 
-HEAD_OFFICE = addresses.Place("hq", "hq", "127.0.94.1")
-BRANCH = (addresses.Place("n1", "north", "127.0.94.11"), addresses.Place("n2", "north", "127.0.94.12"))
+HEAD_OFFICE = addresses.ServerAddress("hq", "hq", "127.0.94.1")
+BRANCH = (
+    addresses.ServerAddress("n1", "north", "127.0.94.11"),
+    addresses.ServerAddress("n2", "north", "127.0.94.12"),
+)
 FILES, FILE_BYTES = 40, 50_000
 DISK_BYTES = 600 << 20  # mkfs.ext4 gives a smaller disk unusually small blocks
 SETTLED_S = 90.0
@@ -107,7 +110,7 @@ def _idle(idle_s: int) -> dict[str, int]:
         return dict(zip(("active_daily_bytes", "standby_daily_bytes"), daily, strict=True))
 
 
-def _start(world: cluster.World, *branch: addresses.Place) -> None:
+def _start(world: cluster.World, *branch: addresses.ServerAddress) -> None:
     servers.start_first_server(world, HEAD_OFFICE)
     for place in branch:
         servers.join(world, HEAD_OFFICE, place)
@@ -118,7 +121,7 @@ def _program(**params: object) -> dict[str, object]:
     return {"type": "process", "params": {"command": ["sleep", "1000000"], **params}}
 
 
-def _apply(world: cluster.World, placed: Mapping[addresses.Place, Mapping[str, object]]) -> None:
+def _apply(world: cluster.World, placed: Mapping[addresses.ServerAddress, Mapping[str, object]]) -> None:
     site = {place.name: {"address": place.address, "roles": list(roles)} for place, roles in placed.items()}
     document = {
         "schema": "tiercast/2",

@@ -24,7 +24,7 @@ from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import control_client
 from nodeagent.supervision import fork_client
 
-PLACE = addresses.Place("n1", "branch", "127.0.35.1")
+PLACE = addresses.ServerAddress("n1", "branch", "127.0.35.1")
 READY_S = 120.0
 SETTLED_S = 11.0
 """The wait before the first measurement, in which every periodic task of a worker process runs at least once."""

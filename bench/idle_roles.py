@@ -20,7 +20,7 @@ from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load, running_system
 from coordinator.cli.output import printing
 
-PLACE = addresses.Place("c1", "central", "127.0.34.1")
+PLACE = addresses.ServerAddress("c1", "central", "127.0.34.1")
 SETTLED_S = 5.0
 WATCHED_S = 20.0
 ANSWERS_S = 60.0

@@ -189,6 +189,7 @@ MODULES = {
     "coordinator.mic.migration.views": "coordinator.mic.migration.plan_pages",
     "coordinator.mic.migration.ways_in": "coordinator.mic.migration.admin_endpoints",
     "coordinator.mic.newer_sites": "coordinator.mic.recovery.newer_sites",
+    "coordinator.mic.programs.places": "coordinator.mic.programs.role_lookup",
     "coordinator.mic.programs.succession": "coordinator.propagation.failover.succession",
     "coordinator.mic.restarts.outlook": "coordinator.mic.restarts.restart_status",
     "coordinator.mic.rollout.announcement": "coordinator.mic.rollout.transaction",

@@ -21,9 +21,9 @@ from bench.demo import addresses, cluster, observe, story
 PLACES = {
     place.name: place
     for place in (
-        addresses.Place("hq1", "hq", "10.93.0.1"),
-        addresses.Place("n1", "north", "10.93.0.11"),
-        addresses.Place("n2", "north", "10.93.0.12"),
+        addresses.ServerAddress("hq1", "hq", "10.93.0.1"),
+        addresses.ServerAddress("n1", "north", "10.93.0.11"),
+        addresses.ServerAddress("n2", "north", "10.93.0.12"),
     )
 }
 WAIT_S = 90.0

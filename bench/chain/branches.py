@@ -14,7 +14,7 @@ from bench.chain import counters, table, uplink
 from bench.demo import addresses, observe
 from bench.propagation import cpu_load
 
-HEAD_OFFICE = addresses.Place("office", "central", "127.0.36.1")
+HEAD_OFFICE = addresses.ServerAddress("office", "central", "127.0.36.1")
 MAX_BRANCHES = 250
 BRANCH_BYTES = 120 * 2**20
 """The memory that a branch needs while it starts."""
@@ -26,9 +26,9 @@ PROGRAM = ("sleep", "1000000")
 SETTINGS_FILE, RELEASE_FILE = "shop.conf", "shop.bin"
 
 
-def places(count: int) -> list[addresses.Place]:
+def places(count: int) -> list[addresses.ServerAddress]:
     """Return the only server of each branch."""
-    return [addresses.Place(f"b{one}-a", f"b{one}", f"127.0.40.{one}") for one in range(1, count + 1)]
+    return [addresses.ServerAddress(f"b{one}-a", f"b{one}", f"127.0.40.{one}") for one in range(1, count + 1)]
 
 
 class DesiredState(msgspec.Struct, frozen=True):
@@ -64,7 +64,7 @@ class System(Protocol):
     def apply(self, wanted: DesiredState, *, only_first: bool) -> None:
         """Make a change, and wait for every branch. `only_first` says that only the first branch is affected."""
 
-    def files(self, branch: addresses.Place) -> tuple[pathlib.Path, pathlib.Path]:
+    def files(self, branch: addresses.ServerAddress) -> tuple[pathlib.Path, pathlib.Path]:
         """Return the settings file and the release of a branch's program."""
 
     @property
@@ -76,12 +76,12 @@ class Day:
     """The measurements of one system. All its processes must descend from this process."""
 
     def __init__(self, system: System, count: int, folder: pathlib.Path) -> None:
-        self._system, self._places = system, places(count)
+        self._system, self._addresses = system, places(count)
         self._release, self._desired = folder / RELEASE_FILE, DesiredState()
 
     def run(self, plan: Plan) -> Iterator[measures.Measure]:
         """Yield the figures. Raises `UnseenError` if a change has not reached the files of every branch."""
-        showing.progress(f"starting {self._system.name} with {len(self._places)} branches")
+        showing.progress(f"starting {self._system.name} with {len(self._addresses)} branches")
         self._release.write_bytes(os.urandom(1000))
         self._system.start(self._release)
         for _ in range(plan.changes):
@@ -90,7 +90,7 @@ class Day:
         if plan.uplink_bytes_per_s is None:
             yield from self._step("release", self._ship)
         else:
-            payload_bytes = RELEASE_BYTES * len(self._places)
+            payload_bytes = RELEASE_BYTES * len(self._addresses)
             with uplink.limited(HEAD_OFFICE.address, plan.uplink_bytes_per_s, payload_bytes):
                 figures = self._step("release", self._ship)
             yield from figures
@@ -115,7 +115,7 @@ class Day:
         )
         memory = {
             "office_memory_bytes": central,
-            "branch_memory_bytes": (everything - central) / len(self._places),
+            "branch_memory_bytes": (everything - central) / len(self._addresses),
         }
         yield from self._figures("idle", idle | memory)
 
@@ -136,8 +136,8 @@ class Day:
 
     def _check(self) -> None:
         release = self._release.read_bytes()
-        for place in self._places:
-            tax = self._desired.first_tax if place is self._places[0] else self._desired.tax
+        for place in self._addresses:
+            tax = self._desired.first_tax if place is self._addresses[0] else self._desired.tax
             try:
                 settings, stored = (path.read_bytes() for path in self._system.files(place))
             except OSError:
@@ -164,12 +164,15 @@ class Day:
             "ms": elapsed_s * 1000,
             "cpu_us": total_s * 1e6,
             "office_cpu_us": central_s * 1e6,
-            "branch_cpu_us": (total_s - central_s) * 1e6 / len(self._places),
+            "branch_cpu_us": (total_s - central_s) * 1e6 / len(self._addresses),
             "foreign": load.foreign_excluding_children(counters.tree_cpu_s(os.getpid()) - running_before),
         }
 
     def _figures(self, step: str, values: dict[str, float]) -> Iterator[measures.Measure]:
-        foreign, case = round(values.pop("foreign"), 3), f"{self._system.name}, {len(self._places)} branches"
+        foreign, case = (
+            round(values.pop("foreign"), 3),
+            f"{self._system.name}, {len(self._addresses)} branches",
+        )
         for name, value in values.items():
             yield measures.Measure(
                 bench=table.BENCH, case=case, figure=f"{step}_{name}", value=round(value, 1), foreign=foreign

@@ -111,7 +111,7 @@ def _is_given(option: str) -> bool:
     return click.get_current_context().get_parameter_source(option) is not click.core.ParameterSource.DEFAULT
 
 
-def _endpoints(places: Iterable[addresses.Place]) -> set[tuple[str, int]]:
+def _endpoints(places: Iterable[addresses.ServerAddress]) -> set[tuple[str, int]]:
     ports = (limits.PORT_SHELL, limits.PORT_IC, limits.PORT_MIC, limits.PORT_RAFT, limits.PORT_WS)
     return {(place.address, port) for place in places for port in ports}
 

@@ -8,11 +8,11 @@ from typing import Any
 
 from bench.demo import addresses
 
-HEAD_OFFICE = addresses.Place("office", "central", "127.0.36.1")
-CHANGED_RELAY = addresses.Place("north-s1", "north", "127.0.37.1")
-CHANGED_SERVER = addresses.Place("north-s2", "north", "127.0.37.2")
-OTHER_RELAY = addresses.Place("south-s1", "south", "127.0.38.1")
-OTHER_SERVER = addresses.Place("south-s2", "south", "127.0.38.2")
+HEAD_OFFICE = addresses.ServerAddress("office", "central", "127.0.36.1")
+CHANGED_RELAY = addresses.ServerAddress("north-s1", "north", "127.0.37.1")
+CHANGED_SERVER = addresses.ServerAddress("north-s2", "north", "127.0.37.2")
+OTHER_RELAY = addresses.ServerAddress("south-s1", "south", "127.0.38.1")
+OTHER_SERVER = addresses.ServerAddress("south-s2", "south", "127.0.38.2")
 CHANGED_SITE, OTHER_SITE = (CHANGED_RELAY, CHANGED_SERVER), (OTHER_RELAY, OTHER_SERVER)
 RUNNING = {place.name: place for place in (HEAD_OFFICE, *CHANGED_SITE, *OTHER_SITE)}
 RUNNING_SITES = 3
@@ -79,5 +79,5 @@ def _template(servers: int) -> dict[str, Any]:
     }
 
 
-def _addresses(site: Sequence[addresses.Place]) -> dict[str, str]:
+def _addresses(site: Sequence[addresses.ServerAddress]) -> dict[str, str]:
     return {f"s{host}": place.address for host, place in enumerate(site, 1)}

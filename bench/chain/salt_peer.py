@@ -55,7 +55,7 @@ class Salt:
     name = table.SALT
 
     def __init__(self, world: cluster.World, count: int, commands: pathlib.Path) -> None:
-        self._world, self._commands, self._places = world, commands, branches.places(count)
+        self._world, self._commands, self._addresses = world, commands, branches.places(count)
         self._master_dir, self._states = world.directory(branches.HEAD_OFFICE.name), world.root / "states"
         self.central_pid = 0
         self._starting: set[str] = set()
@@ -71,11 +71,11 @@ class Salt:
             "Salt did not start",
             branches.COMMAND_S,
         )
-        for place in self._places:
+        for place in self._addresses:
             self._start_minion(place)
             self._await_minions(starting=os.cpu_count() or 1)
         self._await_minions(starting=0)
-        pending = {place.name for place in self._places}
+        pending = {place.name for place in self._addresses}
 
         def have_responded() -> bool:
             pending.difference_update(self._call(sorted(pending), 10 + len(pending), "test.ping"))
@@ -96,7 +96,7 @@ class Salt:
 
         servers.until(are_few, "Salt's minions did not start", branches.COMMAND_S / 5)
 
-    def _start_minion(self, place: addresses.Place) -> None:
+    def _start_minion(self, place: addresses.ServerAddress) -> None:
         root, pem = self._world.directory(place.name), serialization.Encoding.PEM
         (root / "pki").mkdir(parents=True)
         key = rsa.generate_private_key(65537, 2048)
@@ -122,7 +122,7 @@ class Salt:
         self._launch("minion", place, settings)
         self._starting.add(place.name)
 
-    def _launch(self, kind: str, place: addresses.Place, settings: Mapping[str, object]) -> int:
+    def _launch(self, kind: str, place: addresses.ServerAddress, settings: Mapping[str, object]) -> int:
         root = self._world.directory(place.name)
         common = {
             "root_dir": str(root),
@@ -138,7 +138,7 @@ class Salt:
         shutil.copyfile(release, self._states / f"shop-{version}.bin")
 
     def apply(self, wanted: branches.DesiredState, *, only_first: bool) -> None:
-        names = [place.name for place in self._places[: 1 if only_first else None]]
+        names = [place.name for place in self._addresses[: 1 if only_first else None]]
         values = {**msgspec.structs.asdict(wanted), "first": names[0]}
         (self._states / "wanted.json").write_text(json.dumps(values), encoding="utf-8")
         if missing := set(names) - self._call(names, branches.COMMAND_S - 60, "state.apply", "shop"):
@@ -170,6 +170,6 @@ class Salt:
             or (isinstance(result, dict) and all(state["result"] for state in result.values()))
         }
 
-    def files(self, branch: addresses.Place) -> tuple[pathlib.Path, pathlib.Path]:
+    def files(self, branch: addresses.ServerAddress) -> tuple[pathlib.Path, pathlib.Path]:
         root = self._world.directory(branch.name)
         return root / branches.SETTINGS_FILE, root / branches.RELEASE_FILE

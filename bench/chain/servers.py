@@ -120,7 +120,7 @@ class Chain:
         return story.good(self._world.run(*words))
 
 
-def start_first_server(world: cluster.World, central: addresses.Place) -> None:
+def start_first_server(world: cluster.World, central: addresses.ServerAddress) -> None:
     """Create and start the first server. Raises `UnseenError` on a failure."""
     words = ("--name", central.name, "--address", central.address, "--site", central.site)
     story.good(
@@ -132,7 +132,7 @@ def start_first_server(world: cluster.World, central: addresses.Place) -> None:
     until(lambda: world.run("status").code == 0, "the head office did not start")
 
 
-def join(world: cluster.World, central: addresses.Place, place: addresses.Place) -> None:
+def join(world: cluster.World, central: addresses.ServerAddress, place: addresses.ServerAddress) -> None:
     """Join a server without starting it. Raises `UnseenError` on a failure."""
     line = story.good(world.run("token", "create", "--server", place.name, "-o", "name")).last
     where = ("--at", f"{central.address}:{limits.PORT_MIC}", "--dir", str(world.directory(place.name)))

@@ -58,7 +58,7 @@ class Tiercast:
                 self._world.start(place.name)
         servers.until(self._is_ready, "the branches did not start", branches.COMMAND_S)
 
-    def _join(self, place: addresses.Place) -> addresses.Place:
+    def _join(self, place: addresses.ServerAddress) -> addresses.ServerAddress:
         servers.join(self._world, branches.HEAD_OFFICE, place)
         return place
 
@@ -77,7 +77,7 @@ class Tiercast:
         timeout = f"{branches.COMMAND_S - 60:g}s"
         story.good(self._world.run("apply", str(path), "--yes", "--wait", wait, "--timeout", timeout))
 
-    def files(self, branch: addresses.Place) -> tuple[pathlib.Path, pathlib.Path]:
+    def files(self, branch: addresses.ServerAddress) -> tuple[pathlib.Path, pathlib.Path]:
         """Return the files that the environment of the branch's running program names."""
         for pid in counters.descendants(self._world.shells[branch.name].pid):
             variables = dict(os.fsdecode(entry).partition("=")[::2] for entry in procfs.environment(pid))

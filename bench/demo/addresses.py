@@ -8,7 +8,7 @@ from bench.demo import examples
 from coordinator import limits
 
 
-class Place(msgspec.Struct, frozen=True):
+class ServerAddress(msgspec.Struct, frozen=True):
     """The name, site and loopback address of one server of the demo."""
 
     name: str
@@ -19,12 +19,12 @@ class Place(msgspec.Struct, frozen=True):
 PLACES = {
     place.name: place
     for place in (
-        Place("c1", "central", "127.0.10.1"),
-        Place("c2", "central", "127.0.10.2"),
-        Place("c3", "central", "127.0.10.3"),
-        Place("n1", "north", "127.0.20.1"),
-        Place("n2", "north", "127.0.20.2"),
-        Place("n3", "north", "127.0.20.3"),
+        ServerAddress("c1", "central", "127.0.10.1"),
+        ServerAddress("c2", "central", "127.0.10.2"),
+        ServerAddress("c3", "central", "127.0.10.3"),
+        ServerAddress("n1", "north", "127.0.20.1"),
+        ServerAddress("n2", "north", "127.0.20.2"),
+        ServerAddress("n3", "north", "127.0.20.3"),
     )
 }
 FIRST = PLACES["c1"]
@@ -35,7 +35,7 @@ WS = (FIRST.address, limits.PORT_WS)
 ICS = ((FIRST.address, limits.PORT_IC), (PLACES["n1"].address, limits.PORT_IC))
 
 
-def of_site(site: str) -> tuple[Place, ...]:
+def of_site(site: str) -> tuple[ServerAddress, ...]:
     """Return the servers of a site."""
     return tuple(place for place in PLACES.values() if place.site == site)
 

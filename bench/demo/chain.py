@@ -7,7 +7,7 @@ from bench.demo import addresses, cluster, output, story
 
 _SITES = ("hq", "berlin", "lisbon", "oslo", "prague", "vienna")
 PLACES = {
-    f"{site}-a": addresses.Place(f"{site}-a", site, place.address)
+    f"{site}-a": addresses.ServerAddress(f"{site}-a", site, place.address)
     for site, place in zip(_SITES, addresses.PLACES.values(), strict=True)
 }
 """The servers, one per site. They reuse the ordinary demo's addresses, so the same preflight check applies."""

@@ -50,13 +50,13 @@ class World:
     """
 
     def __init__(
-        self, places: Mapping[str, addresses.Place] = addresses.PLACES, command_s: float | None = None
+        self, places: Mapping[str, addresses.ServerAddress] = addresses.PLACES, command_s: float | None = None
     ) -> None:
         """Create the temporary directory. `places` maps the name of each server that may be started to its site
         and address. `command_s` replaces the default timeout of a command.
         """
         self._command_s = command_s or COMMAND_S
-        self._places = places
+        self._addresses = places
         self.root = pathlib.Path(tempfile.mkdtemp(prefix=PREFIX))
         self.context_file = self.root / "contexts.yaml"
         self.shells: dict[str, subprocess.Popen[bytes]] = {}
@@ -144,7 +144,7 @@ class World:
 
     def start(self, name: str, identity: pathlib.Path | None = None) -> None:
         """Start a server, which uses its own address for outgoing connections."""
-        place = self._places[name]
+        place = self._addresses[name]
         words = ["server", "run", "--dir", str(self.directory(name)), "--local-address", place.address]
         if identity is not None:
             words += ["--identity", str(identity)]
@@ -219,7 +219,7 @@ class World:
         """Return the logs that contain warnings or, if there are none, the logs of the server agents."""
         logs = sorted((*self.root.glob("logs/*.log"), *self.root.glob("*/logs/*.log")))
         loud = [log for log in logs if any(word in _read(log) for word in _LOUD)]
-        return loud or [self.log(name) for name in self._places]
+        return loud or [self.log(name) for name in self._addresses]
 
     def log_ends(self, lines: int) -> str:
         """Return the last lines of the logs that are most likely to explain a failure."""

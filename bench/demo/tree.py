@@ -51,7 +51,7 @@ def _site(world: cluster.World, site: str, revision: int, issued: float) -> Iter
             yield _row(f"      worker {node.partition('@')[0]}", revision, "ready", ready)
 
 
-def _ic(world: cluster.World, servers: tuple[addresses.Place, ...], revision: int) -> float:
+def _ic(world: cluster.World, servers: tuple[addresses.ServerAddress, ...], revision: int) -> float:
     """Return the time at which a site's relay received the revision. A relay that has just started may get the
     revision from its server's local cache instead of from the coordinator.
     """

@@ -30,7 +30,8 @@ STEADY_S = 2.0  # all members must accept writes for this long before and after 
 LIMIT_S = 90.0
 KEY = b"bench/failover"
 PLACES = {
-    f"c{number}": addresses.Place(f"c{number}", "central", f"127.0.71.{number}") for number in (1, 2, 3)
+    f"c{number}": addresses.ServerAddress(f"c{number}", "central", f"127.0.71.{number}")
+    for number in (1, 2, 3)
 }
 DOCUMENT = f"""
 schema: tiercast/1

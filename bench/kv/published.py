@@ -39,7 +39,7 @@ Watcher = Callable[[asyncio.Event], Coroutine[Any, Any, None]]
 """A coroutine function that watches a key until it is cancelled. It sets the given event once it is connected."""
 
 
-def _document(relays: Sequence[addresses.Place]) -> bytes:
+def _document(relays: Sequence[addresses.ServerAddress]) -> bytes:
     branch = {"type": "communication", "domains": ["branch"], "roles": {"ic": {"type": "ic", "order": 1}}}
     sites = {relay.site: {"like": "branch", "servers": {"a": relay.address}} for relay in relays}
     return msgspec.json.encode(
@@ -57,7 +57,7 @@ def _document(relays: Sequence[addresses.Place]) -> bytes:
     )
 
 
-def _begin(world: cluster.World, relays: Sequence[addresses.Place]) -> None:
+def _begin(world: cluster.World, relays: Sequence[addresses.ServerAddress]) -> None:
     systems.begin(world)
     for relay in relays:
         identity = world.root / f"{relay.name}.identity"
@@ -85,7 +85,9 @@ async def _watching(watchers: Sequence[Watcher]) -> AsyncIterator[None]:
 class _Tree:
     """A running coordinator with its site relays, on which the benchmarks of published keys are run."""
 
-    def __init__(self, world: cluster.World, relays: Sequence[addresses.Place], http: systems.Http) -> None:
+    def __init__(
+        self, world: cluster.World, relays: Sequence[addresses.ServerAddress], http: systems.Http
+    ) -> None:
         self._world, self._relays, self._http = world, relays, http
         self._authority = authority.Authority.load(disk.DirectoryDisk(world.directory("c1")))
         self._trust = signing.TrustBody(1, 1, (self._authority.signer().unendorsed(),), ())
@@ -220,7 +222,8 @@ class _Tree:
 async def measure(servers: int, sites: int, changes: int) -> list[measures.Measure]:
     """Run all benchmarks of published keys. The numbers of local watchers and of keys are scaled with `servers`."""
     relays = [
-        addresses.Place(f"s{number}-a", f"s{number}", f"127.0.72.{number + 1}") for number in range(sites)
+        addresses.ServerAddress(f"s{number}-a", f"s{number}", f"127.0.72.{number + 1}")
+        for number in range(sites)
     ]
     with cluster.World({"c1": systems.C1, **{relay.name: relay for relay in relays}}) as world:
         await asyncio.to_thread(_begin, world, relays)

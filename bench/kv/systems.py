@@ -27,7 +27,7 @@ from coordinator.trust import tls
 if TYPE_CHECKING:
     from bench.kv import etcd_client
 
-C1 = addresses.Place("c1", "central", "127.0.71.1")
+C1 = addresses.ServerAddress("c1", "central", "127.0.71.1")
 ETCD_PORT = 2379
 LISTENER = "tiercast etcd listener"
 BEGIN_S = 60.0
@@ -203,7 +203,7 @@ def check_extra() -> None:
         )
 
 
-def etcd_port(running: cluster.World, place: addresses.Place) -> "etcd_client.Endpoint":
+def etcd_port(running: cluster.World, place: addresses.ServerAddress) -> "etcd_client.Endpoint":
     """Return the address of a coordinator's etcd API, together with the credentials for it: the certificate of the
     server c1 and the administrator's token.
     """

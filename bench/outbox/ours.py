@@ -18,12 +18,12 @@ from coordinator.host import clock, procfs, settings
 from nodeagent.servershell.outbox import log
 from tiercast import aio
 
-HEAD_OFFICE = addresses.Place("hq", "central", "127.0.70.1")
+HEAD_OFFICE = addresses.ServerAddress("hq", "central", "127.0.70.1")
 TEMPLATE = "/kv/sales/{server}/"
 SINGLE_SHARE = 50  # one in this many entries is taken without batches
 
 
-def _document(branches: list[addresses.Place], *, is_slow: bool, has_outbox: bool) -> str:
+def _document(branches: list[addresses.ServerAddress], *, is_slow: bool, has_outbox: bool) -> str:
     network = {"network": "private"} if is_slow else {}
     server = {"address": HEAD_OFFICE.address, "public": workload.BEHIND_LINE}
     central_site: dict[str, object] = (
@@ -44,7 +44,9 @@ def _apply(world: cluster.World, document: str, wait: str) -> None:
     story.good(world.run("apply", "system.json", "--yes", "--wait", wait, "--timeout", story.WAIT))
 
 
-def _prepare(world: cluster.World, branches: list[addresses.Place], load: workload.Load) -> list[list[str]]:
+def _prepare(
+    world: cluster.World, branches: list[addresses.ServerAddress], load: workload.Load
+) -> list[list[str]]:
     """Start a system whose document lacks the outbox, so that the backlogs wait. Return each branch's keys."""
     place = ("--name", HEAD_OFFICE.name, "--address", HEAD_OFFICE.address, "--site", HEAD_OFFICE.site)
     story.good(world.run("server", "init", *place, "--dir", str(world.directory(HEAD_OFFICE.name))))
@@ -83,7 +85,9 @@ def _await_keys(client: tiercast.Client, keys: list[str]) -> float:
     return time.monotonic()
 
 
-def _drain(world: cluster.World, branches: list[addresses.Place], load: workload.Load) -> workload.Drained:
+def _drain(
+    world: cluster.World, branches: list[addresses.ServerAddress], load: workload.Load
+) -> workload.Drained:
     keys, client = _prepare(world, branches, load), tiercast.Client(retry=story.READY_S)
     (world.root / "system.json").write_text(
         _document(branches, is_slow=load.is_slow, has_outbox=True), encoding="utf-8"
@@ -150,8 +154,8 @@ async def drain(load: workload.Load) -> workload.Drained:
             return await asyncio.to_thread(_drain, world, branches, load)
 
 
-def _branches(load: workload.Load) -> list[addresses.Place]:
-    return [addresses.Place(f"a{n}", f"b{n}", f"127.0.70.{11 + n}") for n in range(load.branches)]
+def _branches(load: workload.Load) -> list[addresses.ServerAddress]:
+    return [addresses.ServerAddress(f"a{n}", f"b{n}", f"127.0.70.{11 + n}") for n in range(load.branches)]
 
 
 async def flow(load: workload.Load) -> workload.Drained:

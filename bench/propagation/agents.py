@@ -28,7 +28,7 @@ class Believing(signing.Keyring):
     """A keyring that accepts every signature, and checks only the kind and the cluster of an object."""
 
     def proved(self, envelope: signing.Envelope, kind: str, cluster: names.ClusterId | None = None) -> bytes:
-        self._check_place(envelope, kind, cluster)
+        self._check_kind_and_cluster(envelope, kind, cluster)
         return envelope.payload
 
 

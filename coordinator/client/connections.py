@@ -40,7 +40,7 @@ class Connection:
     def __init__(self, server: Server, tls: ssl.SSLContext, environment: Mapping[str, str]) -> None:
         self.server = server
         self.target = http_proxy.target(*server)
-        self.place = f"https://{self.target}"
+        self.url = f"https://{self.target}"
         self.proxy = proxy.choose(environment, server[0])
         self.idle_since: float | None = None
         """When the last response ended, or None if the connection has not carried a request yet."""

@@ -81,7 +81,7 @@ class HttpsClient:
             except OSError as error:
                 self._avoid(connection)
                 if ask.method != "GET":
-                    raise _unknown_outcome(connection.place, error) from error
+                    raise _unknown_outcome(connection.url, error) from error
                 attempts.failed(connection, error)
             else:
                 if not answer.as_of:
@@ -109,7 +109,7 @@ class HttpsClient:
                 )
                 yield from _lines(connection, ask.timeout_s)
             except OSError as error:
-                raise errors.UnreachableError(f"{connection.place}: {connection.explain(error)}") from error
+                raise errors.UnreachableError(f"{connection.url}: {connection.explain(error)}") from error
 
     def close(self) -> None:
         """Close the idle connections. A later request opens a new one."""
@@ -173,7 +173,7 @@ class HttpsClient:
         answer = api_client.answered(response.status, bytes(response.body), as_of)
         moved = self._add_address(headers.get(api_client.MOVED.lower(), ""))
         mode = compatibility.oldest(headers.get(compatibility.HEADER.lower(), ""))
-        return msgspec.structs.replace(answer, place=connection.place, moved=moved, mode=mode)
+        return msgspec.structs.replace(answer, place=connection.url, moved=moved, mode=mode)
 
     def _add_address(self, moved: str) -> str:
         """Add the new address that a server has announced to the addresses for later requests. Return the new
@@ -243,7 +243,7 @@ class _Attempts:
 
     def failed(self, connection: connections.Connection, error: OSError) -> None:
         """Record why a connection failed. If the same server fails again, the newer reason replaces the older one."""
-        self._reasons[connection.place] = connection.explain(error)
+        self._reasons[connection.url] = connection.explain(error)
         self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(error, socket.gaierror)
         if connection.idle_since is not None and not isinstance(error, TimeoutError):
@@ -274,7 +274,7 @@ async def _open(
         await connection.open(runtime, timeout_s, silent_s)
     except ssl.SSLCertVerificationError as error:
         raise errors.IdentityError(
-            f"the certificate of {connection.place} could not be verified for this context: {connection.explain(error)}",
+            f"the certificate of {connection.url} could not be verified for this context: {connection.explain(error)}",
             hint=_hint(error),
         ) from error
 
@@ -328,10 +328,10 @@ def shows(servers: Sequence[str], ca: str) -> str:
         try:
             runtimes.run(_open(runtimes.BLOCKING, connection, CONNECT_S))
         except OSError as error:
-            failures.append(f"{connection.place}: {connection.explain(error)}")
+            failures.append(f"{connection.url}: {connection.explain(error)}")
         else:
             connection.close()
-            return connection.place
+            return connection.url
     raise errors.UnreachableError(
         f"no answer from {'; '.join(failures)}",
         hint="try again when a server is reachable; the context was not changed",

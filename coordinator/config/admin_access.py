@@ -27,7 +27,7 @@ class AdminEndpoint(msgspec.Struct, frozen=True):
     """The previous addresses on which the web server still listens."""
 
     @property
-    def place(self) -> tuple[str, int]:
+    def address_and_port(self) -> tuple[str, int]:
         return self.address, self.port
 
     @property
@@ -79,7 +79,7 @@ def linked(some: tuple[AdminEndpoint, ...], away: frozenset[names.ServerName]) -
     return tuple(endpoint for endpoint in some if endpoint.server not in away) or some
 
 
-def places(some: Iterable[AdminEndpoint]) -> frozenset[tuple[str, int]]:
+def listen_addresses(some: Iterable[AdminEndpoint]) -> frozenset[tuple[str, int]]:
     """Return every address and port on which the endpoints listen, including previous addresses."""
     return frozenset(
         (address, endpoint.port) for endpoint in some for address in (endpoint.address, *endpoint.former)
@@ -99,14 +99,14 @@ def lost(between: document_pair.Pair) -> Lost | None:
         else tuple(endpoint for endpoint in old if _forwarded_request(endpoint, entry.through))
     )
     working = linked(old, between.away - {endpoint.server for endpoint in through})
-    after = places(new)
+    after = listen_addresses(new)
     if not new:
         return _no_endpoint_left(old)
-    if not any(endpoint.place in after for endpoint in working):
+    if not any(endpoint.address_and_port in after for endpoint in working):
         return _all_endpoints_replaced(working, new)
-    if through and not any(endpoint.place in after for endpoint in through):
+    if through and not any(endpoint.address_and_port in after for endpoint in through):
         return _own_endpoint_removed(
-            through[0], tuple(endpoint for endpoint in working if endpoint.place in after)
+            through[0], tuple(endpoint for endpoint in working if endpoint.address_and_port in after)
         )
     return None
 

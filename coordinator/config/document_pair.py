@@ -121,7 +121,7 @@ def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
         return True
 
 
-def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
+def is_replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
     """Return whether a site relay or domain centre replaces another role in a migration step. This is the case if
     the role's new server already runs a role of the same type.
     """

@@ -40,7 +40,7 @@ def same_system(old: model.Document, new: model.Document) -> bool:
         getattr(old, name) != getattr(new, name) for name in old.__struct_fields__ if name not in _EXPANDED
     ):
         return False
-    if old.roles.keys() != new.roles.keys() or topology.places(old) != topology.places(new):
+    if old.roles.keys() != new.roles.keys() or topology.site_by_server(old) != topology.site_by_server(new):
         return False
     redefined = model.differing(old.roles, new.roles) if old.applications else ()
     if any(applications.of_role(old, name) != applications.of_role(new, name) for name in redefined):

@@ -119,7 +119,9 @@ def renamed_sites(old: expansion.Expanded, new: expansion.Expanded) -> _Sites:
     """Return the new name of each renamed site."""
     if old.document.sites.keys() <= new.document.sites.keys():
         return {}
-    return document_pair.renamed_sites(old, new, topology.places(old.document), topology.places(new.document))
+    return document_pair.renamed_sites(
+        old, new, topology.site_by_server(old.document), topology.site_by_server(new.document)
+    )
 
 
 def renamed_secrets(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[tuple[str, str]]:
@@ -332,7 +334,7 @@ def _group_identities(
     former = {
         one.identity: group for group, members in before.items() for one in members if group not in after
     }
-    old_sites = {site for server, site in topology.places(new.document).items() if server in older}
+    old_sites = {site for server, site in topology.site_by_server(new.document).items() if server in older}
     used = set(chosen.values())
     for group in sorted(after.keys() - chosen.keys()):
         sources = {former.get(roles.get(one.name, one.name)) for one in after[group]} - {None}

@@ -40,7 +40,7 @@ def others_at_site(
     expanded: expansion.Expanded, server: names.ServerName, replica_set: str
 ) -> Iterator[tuple[names.ServerName, names.RoleName]]:
     """Yield the server and the role of each replica of a set that runs on another server of the same site."""
-    place = topology.place(expanded.document, server)
+    place = topology.placement_of(expanded.document, server)
     for other in () if place is None else topology.servers_of(expanded.document, place.site):
         for role in () if other == server else expanded.by_server.get(other, ()):
             if role.running and name_of(expanded, role) == replica_set:

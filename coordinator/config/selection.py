@@ -49,7 +49,7 @@ def select(
     document = expanded.document
     sites = {
         server: site
-        for server, site in topology.places(document).items()
+        for server, site in topology.site_by_server(document).items()
         if visible_sites is None or site in visible_sites
     }
     servers = {
@@ -85,7 +85,7 @@ def unmatched(
     if not selector.site and not selector.server:
         return ()
     sites = {site for site in document.sites if visible_sites is None or site in visible_sites}
-    servers = [server for server, site in topology.places(document).items() if site in sites]
+    servers = [server for server, site in topology.site_by_server(document).items() if site in sites]
     return tuple(
         f"{kind}={pattern}"
         for kind, patterns, known in (("site", selector.site, sites), ("server", selector.server, servers))

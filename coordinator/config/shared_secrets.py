@@ -47,7 +47,7 @@ def rotated(
 ) -> Iterator[Shared]:
     """Yield the secrets that get another version at a server's site, and that the server shares with other servers."""
     new = secret_references.of_server(wanted, server) - secret_references.of_server(current, server)
-    place = topology.place(wanted.document, server) if new else None
+    place = topology.placement_of(wanted.document, server) if new else None
     servers = () if place is None else topology.servers_of(wanted.document, place.site)
     before = {reference for one in servers for reference in secret_references.of_server(current, one)}
     roles = [role for one in servers for role in wanted.by_server.get(one, ()) if role.enabled]

@@ -35,7 +35,7 @@ class Node(msgspec.Struct, frozen=True):
     roles: tuple[expansion.PlacedRole, ...]
 
 
-class Place(msgspec.Struct, frozen=True):
+class ServerPlacement(msgspec.Struct, frozen=True):
     """A server's name, its site, and the address on which its server agent listens."""
 
     server: names.ServerName
@@ -86,23 +86,23 @@ def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
     return names.NodeName(f"{joined[:max_length]}~{tail}@{address}")
 
 
-def shell_name(place: Place) -> str:
+def shell_name(place: ServerPlacement) -> str:
     """Return the name of a server agent, in the form `server@address`."""
     return f"{place.server}@{place.control_address}"
 
 
-def place(document: model.Document, server: names.ServerName) -> Place | None:
+def placement_of(document: model.Document, server: names.ServerName) -> ServerPlacement | None:
     """Return a server's site and the address of its server agent, or None if the document does not place the server
     on a site.
     """
     for site, servers in document.structure.items():
         if server in servers and server in document.servers:
-            return Place(server, site, _control_address(document, server))
+            return ServerPlacement(server, site, _control_address(document, server))
     return None
 
 
 @model.derived
-def places(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
+def site_by_server(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
     """Return the site of every placed server."""
     return {
         server: site
@@ -161,7 +161,7 @@ def coordinators_from(expanded: expansion.Expanded, site: names.SiteName | None)
 
 def coordinators_of(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
     """Return the addresses at which this server reaches the coordinators."""
-    server_place = place(expanded.document, server)
+    server_place = placement_of(expanded.document, server)
     return coordinators_from(expanded, None if server_place is None else server_place.site)
 
 
@@ -180,7 +180,7 @@ def agents(document: model.Document, site: names.SiteName, origin: names.SiteNam
 
 def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
     """Return the relays of this server's site, sorted by `order`."""
-    server_place = place(expanded.document, server)
+    server_place = placement_of(expanded.document, server)
     site = None if server_place is None else server_place.site
     return tuple(_service(role) for role in instances(expanded, core_params.IC) if role.site == site)
 
@@ -194,7 +194,7 @@ def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Pa
 
 def _parents(expanded: expansion.Expanded, server: names.ServerName) -> Iterator[Parent]:
     document = expanded.document
-    server_place = place(document, server)
+    server_place = placement_of(document, server)
     own_site = servers_of(document, server_place.site) if server_place else ()
     yield from (_service(role) for role in _ics(expanded, own_site))
     origin = None if server_place is None else server_place.site

@@ -59,7 +59,7 @@ class Tries:
         """Count one login attempt against the rate limits, and return 0. If a limit has been reached, do not count
         the attempt, and return the number of seconds until the next attempt is allowed.
         """
-        buckets = self._buckets(account, place(source))
+        buckets = self._buckets(account, source_key_of(source))
         wait_s = max(self._tries.peek(key, pace, now).wait_s for key, pace in buckets)
         if wait_s > 0:
             return wait_s
@@ -72,7 +72,7 @@ class Tries:
         """Record a successful login. The attempt no longer counts against the rate limits, and the source address
         becomes a known address of the account.
         """
-        source_key = place(source)
+        source_key = source_key_of(source)
         self.marks -= (account, source_key) in self._entered
         for key, pace in self._buckets(account, source_key):
             self._tries.spend(key, pace, -1.0, now)
@@ -111,7 +111,7 @@ class Tries:
         return own if (account, source_key) in self._entered else (*own, (("account", account), OF_ACCOUNT))
 
 
-def place(source: str) -> str:
+def source_key_of(source: str) -> str:
     """Return the key under which login attempts from an address are rate-limited. All IPv6 addresses of a /64
     network share one key, because one user may control them all.
     """

@@ -99,7 +99,7 @@ class History:
         """Return the keys as of `revision`, or None if that revision is compacted or in the future."""
         if not self.floor <= revision <= self._revision:
             return None
-        block = self._blocks[self._place(revision)]
+        block = self._blocks[self._block_index(revision)]
         position, keys = (
             self._last if block.revision <= self._last[0] <= revision else (block.revision, block.before)
         )
@@ -117,7 +117,7 @@ class History:
         return None if revision < self.oldest else self._since(revision, prefix)
 
     def _since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]]:
-        first = self._place(revision - 1)
+        first = self._block_index(revision - 1)
         for number in range(first, len(self._blocks)):
             block = self._blocks[number]
             if not block.may_have(prefix):
@@ -127,7 +127,7 @@ class History:
                 if result:
                     yield result
 
-    def _place(self, revision: int) -> int:
+    def _block_index(self, revision: int) -> int:
         """Return the index of the history block that contains the first change made after `revision`."""
         return max(bisect_right(self._blocks, revision, key=lambda block: block.revision) - 1, 0)
 

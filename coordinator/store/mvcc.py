@@ -210,7 +210,7 @@ def _recorded_result(state: State, request: commands.RequestId) -> Result | None
             "session_unknown",
             "the outcome of the request is unknown, because the store has discarded the client's session",
         )
-    position = _place(session.outcomes, request.number)
+    position = _outcome_index(session.outcomes, request.number)
     if position < len(session.outcomes) and session.outcomes[position].number == request.number:
         outcome = session.outcomes[position]
         return Applied(port.TxnResult(outcome.succeeded, outcome.revision, repeated=True))
@@ -219,7 +219,7 @@ def _recorded_result(state: State, request: commands.RequestId) -> Result | None
     return None
 
 
-def _place(outcomes: tuple[Outcome, ...], number: int) -> int:
+def _outcome_index(outcomes: tuple[Outcome, ...], number: int) -> int:
     """Return the index of request `number` in a session's sorted outcomes. If the request has no outcome yet,
     return the index at which to insert one.
     """
@@ -235,8 +235,8 @@ def _remember(state: State, request: commands.RequestId, result: port.TxnResult)
     session = state.sessions.get(key)
     assert session is not None, "the session must have been checked before the command was applied"
     settled = max(session.settled, request.settled)
-    outcomes = session.outcomes[_place(session.outcomes, settled) :]
-    position = _place(outcomes, request.number)
+    outcomes = session.outcomes[_outcome_index(session.outcomes, settled) :]
+    position = _outcome_index(outcomes, request.number)
     outcome = Outcome(request.number, result.succeeded, result.revision)
     outcomes = (*outcomes[:position], outcome, *outcomes[position:])
     if len(outcomes) > limits.STORE_REQUESTS:

@@ -77,7 +77,7 @@ def summary(wrong: BaseException) -> str:
     """
     if isinstance(wrong, BaseExceptionGroup):
         return summary(wrong.exceptions[0])
-    place = _place(wrong.__traceback__)
+    place = _code_location(wrong.__traceback__)
     return _headline(wrong) + (f" (at {place})" if place else "")
 
 
@@ -123,7 +123,7 @@ def _text(error: BaseException) -> str:
     return ""
 
 
-def _place(trace: types.TracebackType | None) -> str:
+def _code_location(trace: types.TracebackType | None) -> str:
     """Return the innermost `module:line` of a traceback, preferring frames in this project."""
     place = ""
     for frame, line in traceback.walk_tb(trace):

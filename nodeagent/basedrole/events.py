@@ -38,7 +38,7 @@ class DesiredRole(msgspec.Struct, frozen=True):
         return expansion.identity(self.name, self.type, self.params)
 
     @property
-    def place(self) -> tuple[str, ...]:
+    def restart_key(self) -> tuple[str, ...]:
         """The role's type, server, site, address and data. Changing any of them requires a restart of the role."""
         return (self.type, self.server, self.site, self.address, self.identity)
 

@@ -363,7 +363,7 @@ class Slot:
         target = self._stand_in() or self.desired
         if target == self.running or target in self._rejected:
             return outputs
-        if target.place != self.running.place:
+        if target.restart_key != self.running.restart_key:
             return (*outputs, *self._stop("change"))
         self.phase, self._trying = Phase.APPLYING, target
         return (*outputs, events.Apply(self.name, self.running, target))
@@ -392,7 +392,7 @@ class Slot:
         for candidate in (self.desired, first_fallback, self.good):
             if (
                 candidate is not None
-                and candidate.place == self.desired.place
+                and candidate.restart_key == self.desired.restart_key
                 and candidate not in self._rejected
                 and not (self._awaits and candidate == self.desired)
             ):
@@ -492,7 +492,12 @@ class Slot:
 
     def _has_fallback(self) -> bool:
         good, running = self.good, self.running
-        return good is not None and running is not None and good != running and good.place == running.place
+        return (
+            good is not None
+            and running is not None
+            and good != running
+            and good.restart_key == running.restart_key
+        )
 
     def _keep_good(self) -> tuple[events.RoleOutput, ...]:
         """Before a change, save the running parameters if the role is healthy, so that the role can fall back to

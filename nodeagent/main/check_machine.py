@@ -47,7 +47,7 @@ class CheckOptions(msgspec.Struct, frozen=True):
     root: pathlib.Path
     """The directory that the server will use."""
     address: str | None
-    at: join_client.Place | None
+    at: join_client.ServerAddress | None
     local_address: str | None = None
 
 
@@ -159,7 +159,7 @@ def _clocks(request: CheckOptions, clock: effects.Clock) -> list[Row]:
     return rows
 
 
-def _compare_clocks(place: join_client.Place, local_address: str | None, clock: effects.Clock) -> Row:
+def _compare_clocks(place: join_client.ServerAddress, local_address: str | None, clock: effects.Clock) -> Row:
     """Compare this machine's clock with the clock of a server. The server's identity is not verified."""
     name = f"clock of {place}"
     try:

@@ -139,7 +139,7 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
         link.unlink()
     # A new standby group takes this record as a sign that the role has data.
     for name in {identity, role}:
-        exits.place(str(layout.logs / f"{name}.log")).unlink(missing_ok=True)
+        exits.history_path(str(layout.logs / f"{name}.log")).unlink(missing_ok=True)
     return f"removed {folder} ({size}){exception}"
 
 

@@ -25,7 +25,7 @@ _Outcome = TypeVar("_Outcome")
 ANSWER_S = 40.0  # longer than a server waits for MIC
 
 
-class Place(msgspec.Struct, frozen=True):
+class ServerAddress(msgspec.Struct, frozen=True):
     """The address at which a server listens."""
 
     address: str
@@ -35,7 +35,7 @@ class Place(msgspec.Struct, frozen=True):
         return f"[{self.address}]:{self.port}" if ":" in self.address else f"{self.address}:{self.port}"
 
 
-def place(text: str) -> Place:
+def parse_address(text: str) -> ServerAddress:
     """Parse `host:port`. The port defaults to the coordinator's port. Raises `UsageError` if the text is not an
     address.
     """
@@ -46,7 +46,7 @@ def place(text: str) -> Place:
             f"invalid address: {text[:80]!r}",
             hint="use the form host:port or [IPv6]:port",
         )
-    return Place(endpoint.host, endpoint.port)
+    return ServerAddress(endpoint.host, endpoint.port)
 
 
 class _TlsSession:
@@ -94,7 +94,9 @@ class _TlsSession:
                 return outcome
 
 
-def _connect(place: Place, local_address: str | None, proxy: http_proxy.Proxy | None) -> socket.socket:
+def _connect(
+    place: ServerAddress, local_address: str | None, proxy: http_proxy.Proxy | None
+) -> socket.socket:
     """Connect through the proxy, or directly if there is none or the proxy fails. Raises `OSError` on failure."""
     source, failure = (local_address, 0) if local_address else None, ""
     if proxy is not None:
@@ -114,12 +116,12 @@ class JoinConnection:
     """A connection from a joining machine to one server. Use it as a context manager."""
 
     def __init__(
-        self, place: Place, local_address: str | None = None, proxy: http_proxy.Proxy | None = None
+        self, place: ServerAddress, local_address: str | None = None, proxy: http_proxy.Proxy | None = None
     ) -> None:
         """Connect to the server. Raises `UnreachableError` if the connection fails, and `ProtocolError` if the
         peer does not speak the join protocol.
         """
-        self.place = place
+        self.endpoint = place
         with contextlib.ExitStack() as opened:
             try:
                 self._plain = opened.enter_context(_connect(place, local_address, proxy))
@@ -150,7 +152,7 @@ class JoinConnection:
             return join_lines.vouched(pin, self.greeting.roots, self._session.certificate())
         except errors.IdentityError as error:
             hint = "check that the join token was created by this system after its last CA rotation, and that no other program listens at this address"
-            raise errors.IdentityError(f"{self.place}: {error.message}", hint=hint) from error
+            raise errors.IdentityError(f"{self.endpoint}: {error.message}", hint=hint) from error
 
     def ask(self, request: join_messages.Request) -> join_messages.Answer:
         """Send the request and return the response. Raises `UnreachableError` if no response arrives; the request
@@ -162,14 +164,14 @@ class JoinConnection:
             return join_messages.answer(self._receive_frame())
         except (OSError, EOFError) as error:
             raise errors.UnreachableError(
-                f"{self.place} did not respond: {_describe_error(error)}"
+                f"{self.endpoint} did not respond: {_describe_error(error)}"
             ) from error
 
     def _receive_frame(self) -> bytes:
         size = int.from_bytes(self._session.receive(join_messages.HEADER_BYTES), "big")
         if size > join_messages.ANSWER_BYTES:
             raise errors.ProtocolError(
-                f"the response from {self.place} is too large: {size} bytes (limit {join_messages.ANSWER_BYTES})"
+                f"the response from {self.endpoint} is too large: {size} bytes (limit {join_messages.ANSWER_BYTES})"
             )
         return self._session.receive(size)
 

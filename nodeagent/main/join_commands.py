@@ -99,7 +99,7 @@ def join(  # noqa: PLR0913 one parameter per option
     layout = _layout(directory)
     wanted = join_server.JoinOptions(
         join_lines.parse(line),
-        tuple(dict.fromkeys(join_client.place(place) for place in places)),
+        tuple(dict.fromkeys(join_client.parse_address(place) for place in places)),
         durations.seconds(timeout),
         any_clock=any_clock,
         proxy=proxy_setting.parse(proxy),
@@ -196,7 +196,10 @@ def check(  # the options of one check
     from nodeagent.main import check_machine, join_client  # noqa: PLC0415 as above
 
     request = check_machine.CheckOptions(
-        _layout(directory).root, address, None if place is None else join_client.place(place), local_address
+        _layout(directory).root,
+        address,
+        None if place is None else join_client.parse_address(place),
+        local_address,
     )
     result = check_machine.run_checks(request, clock.SystemClock())
     click.echo(check_machine.as_json(result) if output == "json" else check_machine.as_table(result))

@@ -47,7 +47,7 @@ class JoinOptions(msgspec.Struct, frozen=True):
     """The options of `tiercast server join`."""
 
     line: join_lines.Line
-    places: tuple[join_client.Place, ...]
+    places: tuple[join_client.ServerAddress, ...]
     """The addresses to try, in order."""
     timeout_s: float
     any_clock: bool = False
@@ -154,7 +154,7 @@ def _verify_membership(keyring: signing.Keyring, raw: bytes, server_id: names.Se
 
 def _granted(
     wanted: JoinOptions, key_pem: bytes, dependencies: Means
-) -> tuple[join_client.Place, names.ClusterId, join_messages.Grant]:
+) -> tuple[join_client.ServerAddress, names.ClusterId, join_messages.Grant]:
     """Send the join request to each address in turn, until one request succeeds or the timeout expires. Return that
     address, the cluster id and the new server's credentials. Raises the same errors as `join`.
     """
@@ -184,7 +184,7 @@ def _granted(
 
 
 def _request_on_machine(
-    place: join_client.Place, wanted: JoinOptions, key_pem: bytes, clock: effects.Clock
+    place: join_client.ServerAddress, wanted: JoinOptions, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
     """Send the join request to one address. If a standby coordinator responds, send the request again to the server
     agent on the same machine. That agent can forward the request to the active coordinator.
@@ -192,7 +192,7 @@ def _request_on_machine(
     try:
         return _request_grant(place, wanted, key_pem, clock)
     except _StandbyError:
-        shell = join_client.Place(place.address, limits.PORT_SHELL)
+        shell = join_client.ServerAddress(place.address, limits.PORT_SHELL)
         if shell not in wanted.places:
             with contextlib.suppress(_TemporaryError, errors.IdentityError):
                 return _request_grant(shell, wanted, key_pem, clock)
@@ -200,7 +200,7 @@ def _request_on_machine(
 
 
 def _request_grant(
-    place: join_client.Place, wanted: JoinOptions, key_pem: bytes, clock: effects.Clock
+    place: join_client.ServerAddress, wanted: JoinOptions, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
     """Send one join request. Raises `_TemporaryError`, `IdentityError`, or the error with which the coordinator
     rejects the request.
@@ -235,7 +235,7 @@ def _request(
     return join_messages.Request(wanted.line.id, der, wall, proof), public
 
 
-def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exception:
+def _refusal(place: join_client.ServerAddress, answer: join_messages.Answer) -> Exception:
     """Return the exception for a rejected join request. The rejection comes from the coordinator, or from a server
     that could not reach the coordinator.
     """

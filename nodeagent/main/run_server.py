@@ -63,7 +63,7 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
     bundle.identity.save(root)
 
 
-def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
+def load_agent_env(layout: settings.Layout, local_address: str | None) -> shell.AgentEnv:
     """Load what a server agent needs to start from the server's directory, such as its identity and its parents'
     addresses. Raises `NotFoundError` if the directory contains no server, and `DamagedError` if the identity is
     corrupt.
@@ -78,7 +78,7 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
     )
     parents = tuple(hop.Parent(names.ServerName(""), address, port) for address, port in joined)
     processes = launcher.LinuxLauncher()
-    return shell.Place(
+    return shell.AgentEnv(
         layout,
         identity,
         trust,
@@ -100,7 +100,7 @@ def save_parent_addresses(layout: settings.Layout, places: tuple[str, ...]) -> N
 
     Raises `UsageError` for an invalid address, and `NotFoundError` if the directory has no server.
     """
-    addresses = [join_client.place(text) for text in places]
+    addresses = [join_client.parse_address(text) for text in places]
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
             f"no server found in {layout.root}", hint="create a server with `tiercast server join`"
@@ -200,7 +200,7 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)
     while True:
         try:
-            agent_setup = place(layout, local_address)
+            agent_setup = load_agent_env(layout, local_address)
             _warn_if_clock_behind(agent_setup)
             event_loop.run(functools.partial(_serve, layout, agent_setup, begun.set, manager, switching.set))
         except (OSError, BaseExceptionGroup) as problem:
@@ -227,7 +227,7 @@ def _describe_shortage(problem: OSError) -> str:
     return "the disk is full" if disk_space.full(problem) else redaction.reason(problem)
 
 
-def _warn_if_clock_behind(place: shell.Place) -> None:
+def _warn_if_clock_behind(place: shell.AgentEnv) -> None:
     behind = clock_behind_s(place.identity, place.ground.clock.wall())
     if behind > 0:
         _LOG.warning(
@@ -238,7 +238,7 @@ def _warn_if_clock_behind(place: shell.Place) -> None:
 
 async def _serve(
     layout: settings.Layout,
-    place: shell.Place,
+    place: shell.AgentEnv,
     begun: Callable[[], None],
     manager: service_manager.Manager,
     switches: Callable[[], None],

@@ -26,7 +26,7 @@ def addresses(expanded: expansion.Expanded | None, server: names.ServerName) -> 
     The current address of its control interface comes first, followed by former addresses that other servers may
     still use. The result is empty for an unassigned server, and for a server with the address `auto`.
     """
-    if expanded is None or topology.place(expanded.document, server) is None:
+    if expanded is None or topology.placement_of(expanded.document, server) is None:
         return ()
     placed = expanded.document.servers[server]
     listed = expansion.listens(placed, expansion.control_interface(placed))

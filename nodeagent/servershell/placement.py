@@ -18,7 +18,7 @@ def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None
     """
     if own is None or expanded is None or own.state is objects.AdmissionState.PARKED:
         return False
-    return topology.place(expanded.document, own.name) is not None
+    return topology.placement_of(expanded.document, own.name) is not None
 
 
 def nodes(own: objects.Admission | None, expanded: expansion.Expanded | None) -> tuple[topology.Node, ...]:
@@ -30,7 +30,7 @@ def nodes(own: objects.Admission | None, expanded: expansion.Expanded | None) ->
 
 def timezone(own: objects.Admission | None, expanded: expansion.Expanded | None) -> str:
     """Return the name of the time zone in which this server's jobs are scheduled, or an empty string if it is unknown."""
-    place = None if own is None or expanded is None else topology.place(expanded.document, own.name)
+    place = None if own is None or expanded is None else topology.placement_of(expanded.document, own.name)
     return (
         "" if place is None or expanded is None else rollout_settings.zone_name(expanded.document, place.site)
     )

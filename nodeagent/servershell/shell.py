@@ -81,7 +81,7 @@ SOCKET = "shell"
 _BOOTS_PER_START = 1 << 20  # starts of nodes during one run of a ServerShell
 
 
-class Place(msgspec.Struct, frozen=True):
+class AgentEnv(msgspec.Struct, frozen=True):
     """The directory, identity and dependencies of a server agent."""
 
     layout: settings.Layout
@@ -106,7 +106,7 @@ def open_cache(layout: settings.Layout) -> ledger.Ledger:
     return ledger.Ledger(disk.DirectoryDisk(layout.ledger, ledger.OFTEN))
 
 
-def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
+def load(place: AgentEnv, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """Load and verify the configuration in the server's local cache. A part that cannot be verified or read is
     ignored, and is fetched again later.
 
@@ -150,9 +150,9 @@ class ServerShell:
     is_switching = False
     """Whether `run` has returned because the launcher must start another version."""
 
-    def __init__(self, place: Place, book: ledger.Ledger) -> None:
+    def __init__(self, place: AgentEnv, book: ledger.Ledger) -> None:
         """Set up the agent inside the running event loop."""
-        self._place = place
+        self._env = place
         self._layout, self._cache = place.layout, book
         self._clock = server_time.KeptClock(place.layout.root, place.ground.clock)
         content, bodies, floor = load(place, self._cache)
@@ -210,7 +210,7 @@ class ServerShell:
 
     def _set_up_streams(self) -> None:
         """Create the handlers of the streams that other servers open to this one."""
-        place = self._place
+        place = self._env
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         assert place.ground.own is not None
         join_endpoint = enrollment.JoinEndpoint(self._presented_identity, join, place.ground.clock)
@@ -223,7 +223,7 @@ class ServerShell:
         )
 
     def _me(self) -> subscriber.Me:
-        identity, kind = self._place.identity, messages.ChildKind.SHELL
+        identity, kind = self._env.identity, messages.ChildKind.SHELL
         return subscriber.Me(identity.cluster, kind, "", identity.server_id, lambda: self._probation.claim)
 
     def _restore_running_revision(self) -> None:
@@ -257,7 +257,7 @@ class ServerShell:
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
-                tasks.start_soon(self._probation.run, self.machine.subscriber, self._place.ground.clock)
+                tasks.start_soon(self._probation.run, self.machine.subscriber, self._env.ground.clock)
                 tasks.start_soon(self._exec.run)
                 tasks.start_soon(self._secrets.run)
                 tasks.start_soon(self._site_revision.run)
@@ -270,8 +270,8 @@ class ServerShell:
                 tasks.start_soon(self._upgrade)
                 tasks.start_soon(idle.run)
                 tasks.start_soon(self._keep_time)
-                if self._place.forks is not None:
-                    tasks.start_soon(self._place.forks.close_when_idle)
+                if self._env.forks is not None:
+                    tasks.start_soon(self._env.forks.close_when_idle)
                 ready()
                 await self._stopped.wait()
                 await self._failover.leave()
@@ -281,8 +281,8 @@ class ServerShell:
                 await self._close()
 
     async def _close(self) -> None:
-        if self._place.forks is not None:
-            self._place.forks.close()
+        if self._env.forks is not None:
+            self._env.forks.close()
         self._voters.close()
         await self.driver.close("ServerShell stops")
         await self._failover.votes.close()
@@ -314,13 +314,13 @@ class ServerShell:
             self._tasks.cancel_scope.cancel()
 
     def _ask(self, number: int, verb: str, data: bytes) -> None:
-        now = self._place.ground.clock.monotonic()
+        now = self._env.ground.clock.monotonic()
         self.driver.act(self.machine.ask(number, verb, data, now))
 
     def _presented_identity(self) -> enrollment.Shown:
         """Return this server's identity and CA certificates, which it presents to machines that want to join."""
-        own = self._place.ground.own
-        identity = own.identity if isinstance(own, credentials.Credentials) else self._place.identity
+        own = self._env.ground.own
+        identity = own.identity if isinstance(own, credentials.Credentials) else self._env.identity
         return enrollment.Shown(identity, self.machine.content.trust.content.roots)
 
     def _local_view(self) -> tuple[local_view.LocalView, bytes]:
@@ -352,7 +352,7 @@ class ServerShell:
                 prepare_check.check_body, own.name, body, now, self._catalogue
             )
             stage = rehearsal.Stage(
-                own.name, self._layout, self._catalogue, self._place.launcher, self._prepares_second_schema()
+                own.name, self._layout, self._catalogue, self._env.launcher, self._prepares_second_schema()
             )
             result += await rehearsal.find_problems(
                 stage, body, now, frozenset(problem.role for problem in result)
@@ -366,7 +366,7 @@ class ServerShell:
         is_second = (
             content.target is not None and content.version.revision in content.target.content.second_schema
         )
-        stage = rehearsal.Stage(server, self._layout, self._catalogue, self._place.launcher, is_second)
+        stage = rehearsal.Stage(server, self._layout, self._catalogue, self._env.launcher, is_second)
         restarts = await restart_check.restarts_all_programs(stage, change.running, change.planned)
         self.driver.feed(events.ChangeAssessed(change.planned, restarts))
 
@@ -383,11 +383,11 @@ class ServerShell:
     async def _counts(self, _request: None) -> measurements.Counts:
         """Report the restart counts and the certificate expiry, which the coordinator aggregates over all servers."""
         histories = await self._programs.histories()
-        return own_metrics.counts(self.machine.status(self._place.ground.clock.monotonic()), histories)
+        return own_metrics.counts(self.machine.status(self._env.ground.clock.monotonic()), histories)
 
     async def _metrics(self, _request: None) -> tuple[measurements.Family, ...]:
         histories = await self._programs.histories()
-        now = self.machine.status(self._place.ground.clock.monotonic())
+        now = self.machine.status(self._env.ground.clock.monotonic())
         machine_ = await anyio.to_thread.run_sync(own_metrics.measure, self._layout, now.nodes)
         facts = await self._machine_facts(None)
         return (*own_metrics.families(now, histories, machine_), *machine_facts.families([({}, facts)]))
@@ -396,7 +396,7 @@ class ServerShell:
         workers = {
             name: self._directory(item.name) for item in self.machine.nodes.values() for name in item.roles
         }
-        clock = self._place.ground.clock
+        clock = self._env.ground.clock
         facts = await anyio.to_thread.run_sync(
             machine_probe.measure, self._layout.root, workers, clock, self._cpu_times
         )
@@ -454,7 +454,7 @@ class ServerShell:
                 code, data = "", operation.encode_response(response)
             except operations.FAILURES as error:
                 code, data = operations.failure(error)
-        now_s = self._place.ground.clock.monotonic()
+        now_s = self._env.ground.clock.monotonic()
         self.driver.act(self.machine.answer(request.link, request.id, code, data, now_s))
 
     async def _promote(self, data: bytes) -> bytes:
@@ -502,7 +502,7 @@ class ServerShell:
         for directory in sorted(self._layout.nodes.iterdir()):
             process = read_process(directory)
             name = names.NodeName(directory.name)
-            if process is not None and self._place.launcher.alive(process):
+            if process is not None and self._env.launcher.alive(process):
                 _LOG.info("node adopted", node=name, pid=process.pid)
                 self.driver.feed(events.NodeAdopted(name, process))
                 self._tasks.start_soon(self._await_end, name, process)
@@ -522,7 +522,7 @@ class ServerShell:
                 self._tasks.start_soon(self._spawn, output, self.machine.content_of(output.name).version)
             case events.SignalNode(name, process, signal, group):
                 _LOG.info("node signalled", node=name, pid=process.pid, signal=signal)
-                self._place.launcher.kill(process, signal, group=group)
+                self._env.launcher.kill(process, signal, group=group)
             case events.NodeGone(name):
                 self._tasks.start_soon(self._remove, name)
             case events.RaiseBoot() | events.UnconfirmedStarted():
@@ -577,7 +577,7 @@ class ServerShell:
     async def _ask_peers(self, asking: events.AskPeers) -> None:
         request = asking.request
         reported = await peer_replicas.ask(
-            self._place.ground,
+            self._env.ground,
             asking.peers,
             counts_fallbacks=request.counts_fallbacks,
             application=request.application,
@@ -589,7 +589,7 @@ class ServerShell:
     async def _ask_partners(self, asking: events.AskPartners) -> None:
         own = self.machine.content.numbers.target
         application = asking.application if self.machine.revisions.documents.is_divided else ""
-        reports = await peer_replicas.progress(self._place.ground, asking.addresses, own, application)
+        reports = await peer_replicas.progress(self._env.ground, asking.addresses, own, application)
         self.driver.feed(events.PartnersResponded(reports, asking.application))
 
     def _store(self, output: events.RaiseBoot | events.UnconfirmedStarted) -> None:
@@ -601,7 +601,7 @@ class ServerShell:
         if isinstance(output, events.RaiseBoot):
             self.driver.act(self.machine.booted(self._cache.raise_boot(output.known + 1)))
             return
-        began = effective.Began(output.version, procfs.boot_id(), self._place.ground.clock.monotonic())
+        began = effective.Began(output.version, procfs.boot_id(), self._env.ground.clock.monotonic())
         try:
             self._cache.record_unconfirmed(began)
         except OSError as problem:
@@ -661,7 +661,7 @@ class ServerShell:
             await self._prepare_folder(name)
             command = self._command(wanted, version)
             forks = self._fork_server_for(name)
-            process = self._place.launcher.spawn(command) if forks is None else await forks.spawn(command)
+            process = self._env.launcher.spawn(command) if forks is None else await forks.spawn(command)
             self._record(directory, process)
         except OSError as problem:
             _LOG.error("could not start the worker process", node=name, reason=redaction.reason(problem))
@@ -675,7 +675,7 @@ class ServerShell:
         """Return the fork server, unless it would cost more memory than it saves. A single worker process can
         share only with the agent, and the process of a job exits again soon.
         """
-        forks, item = self._place.forks, self.machine.nodes.get(name)
+        forks, item = self._env.forks, self.machine.nodes.get(name)
         if forks is None or (len(self._planned()) <= 1 and not forks.is_shared):
             return None
         return None if forks.would_stay and item is not None and item.runs_only_jobs else forks
@@ -687,11 +687,11 @@ class ServerShell:
         directory = self._directory(wanted.name)
         spec_path = spec.write(
             spec.Spec(
-                cluster=self._place.identity.cluster,
+                cluster=self._env.identity.cluster,
                 server=own.name,
                 node=wanted.name,
                 boot=self._node_boots,
-                trust=wanted.trust or self._place.trust,
+                trust=wanted.trust or self._env.trust,
                 socket=self._layout.socket(SOCKET),
                 window=self._layout.socket(view_socket.SOCKET),
                 server_directory=str(self._layout.root),
@@ -715,12 +715,12 @@ class ServerShell:
         try:
             atomic_file.replace(directory, PROCESS_FILE, msgspec.json.encode(process), durable=False)
         except OSError:
-            self._place.launcher.kill(process, machine.SIGKILL, group=True)
-            self._tasks.start_soon(self._place.launcher.wait, process)
+            self._env.launcher.kill(process, machine.SIGKILL, group=True)
+            self._tasks.start_soon(self._env.launcher.wait, process)
             raise
 
     async def _await_end(self, name: names.NodeName, process: effects.ProcessId) -> None:
-        ended = await self._place.launcher.wait(process)
+        ended = await self._env.launcher.wait(process)
         _LOG.info("node ended", node=name, pid=process.pid, status=ended.status)
         async with self._worker_lock(name):
             await self._clear(self._directory(name))

@@ -125,7 +125,7 @@ def _delegated(group: pathlib.Path) -> bool:
     return False
 
 
-def place(directory: pathlib.Path, role: str) -> pathlib.Path | None:
+def ensure(directory: pathlib.Path, role: str) -> pathlib.Path | None:
     """Return the cgroup of a role of the worker process in `directory`, creating it if necessary, or None if that
     fails.
     """

@@ -40,14 +40,14 @@ REQUESTED = frozenset({CHANGE, PROBE, REQUEST, STOP, FAILOVER})
 NO_RESTART = frozenset({STOP, DONE})
 
 
-def place(log: str) -> pathlib.Path:
+def history_path(log: str) -> pathlib.Path:
     return pathlib.Path(log + SUFFIX)
 
 
 def read(log: str) -> program_messages.History:
     """Return the stored history, or an empty history if the file cannot be read."""
     with contextlib.suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
-        return msgspec.json.decode(place(log).read_bytes(), type=program_messages.History)
+        return msgspec.json.decode(history_path(log).read_bytes(), type=program_messages.History)
     return program_messages.History()
 
 
@@ -88,6 +88,6 @@ def write(log: str, history: program_messages.History) -> None:
     """Store a program's history of exits next to its log. If the write fails, for example on a full disk, the error
     is ignored.
     """
-    path = place(log)
+    path = history_path(log)
     with contextlib.suppress(OSError):
         atomic_file.replace(path.parent, path.name, msgspec.json.encode(history), durable=False)

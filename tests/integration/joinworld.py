@@ -21,13 +21,13 @@ GREETER = 9000
 PLACES = {
     at.name: at
     for at in (
-        addresses.Place("c1", "central", "127.0.34.1"),
-        addresses.Place("c2", "central", "127.0.34.2"),
-        addresses.Place("c3", "central", "127.0.34.3"),
-        addresses.Place("n1", "north", "127.0.44.1"),
-        addresses.Place("n2", "north", "127.0.44.2"),
-        addresses.Place("n3", "north", "127.0.44.3"),
-        addresses.Place("n4", "north", "127.0.44.4"),
+        addresses.ServerAddress("c1", "central", "127.0.34.1"),
+        addresses.ServerAddress("c2", "central", "127.0.34.2"),
+        addresses.ServerAddress("c3", "central", "127.0.34.3"),
+        addresses.ServerAddress("n1", "north", "127.0.44.1"),
+        addresses.ServerAddress("n2", "north", "127.0.44.2"),
+        addresses.ServerAddress("n3", "north", "127.0.44.3"),
+        addresses.ServerAddress("n4", "north", "127.0.44.4"),
     )
 }
 DOCUMENT = """

@@ -11,8 +11,8 @@ from tests.integration import two_site_cluster
 from tests.integration.test_example_chain_runs import run
 
 PLACES = {
-    "c1": addresses.Place("c1", "central", "127.0.64.1"),
-    "n1": addresses.Place("n1", "north", "127.0.65.21"),
+    "c1": addresses.ServerAddress("c1", "central", "127.0.64.1"),
+    "n1": addresses.ServerAddress("n1", "north", "127.0.65.21"),
 }
 BRANCH = PLACES["n1"].address
 

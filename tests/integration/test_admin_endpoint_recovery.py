@@ -13,7 +13,7 @@ from tests.support import loaded_commands
 
 pytestmark = pytest.mark.integration
 
-C1 = addresses.Place("c1", "central", "127.0.61.1")
+C1 = addresses.ServerAddress("c1", "central", "127.0.61.1")
 DOCUMENT = """
 schema: tiercast/1
 general: {{master_domain: acme}}

@@ -378,7 +378,7 @@ async def test_a_watch_of_a_history_that_was_replaced_ends(three: etcd_cluster.C
     async with await three.store("/ends") as old, await three.store("/ends") as new:
         watch = old.watch(b"/w/")
         await watch.next()
-        await new.take_place([])
+        await new.replace_content([])
         with pytest.raises(errors.NoQuorumError, match="has ended"):
             await asyncio.wait_for(watch.next(), 60)
 
@@ -493,7 +493,7 @@ async def test_a_history_takes_the_place_of_another_in_one_moment(three: etcd_cl
         await old.commit(put(b"/k", b"old"))
         lease = await old.grant(60)
         items = [port.KeyValue(b"/%d" % n, bytes(50_000), 1, 1, 1) for n in range(40)]
-        assert await new.take_place(items)
+        assert await new.replace_content(items)
         assert (await new.scan(b"")).items[0].key == b"/0"
         with pytest.raises(errors.RefusedError, match="has been replaced"):
             await old.commit(put(b"/k", b"never"))
@@ -508,7 +508,7 @@ async def test_a_restored_store_continues_above_a_revision_and_compacts_the_past
     above = 10**14
     async with await three.store("/above") as store:
         before = (await store.commit(put(b"/undone"))).revision
-        await store.take_place([port.KeyValue(b"/k", b"restored", 1, 1, 1)], above=above)
+        await store.replace_content([port.KeyValue(b"/k", b"restored", 1, 1, 1)], above=above)
         item = await store.get(b"/k")
         assert above < item.create_revision == item.mod_revision <= (await store.status()).revision
         with pytest.raises(errors.ConflictError):

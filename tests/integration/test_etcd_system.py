@@ -24,7 +24,7 @@ pytestmark = [
 ]
 
 PLACES = {
-    name: addresses.Place(name, "central", f"127.0.64.{number}")
+    name: addresses.ServerAddress(name, "central", f"127.0.64.{number}")
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
 TRIES = 5

@@ -19,7 +19,7 @@ pytestmark = [
         not (shutil.which("redis-server") and shutil.which("/usr/sbin/nginx")), reason="needs Redis and nginx"
     ),
 ]
-PLACES = {**example.PLACES, "b001-c": addresses.Place("b001-c", "b001", "127.0.63.13")}
+PLACES = {**example.PLACES, "b001-c": addresses.ServerAddress("b001-c", "b001", "127.0.63.13")}
 SITE = """
 sites:
   NAME:

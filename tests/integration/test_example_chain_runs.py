@@ -23,9 +23,9 @@ pytestmark = [
 PLACES = {
     place.name: place
     for place in (
-        addresses.Place("c1", "central", "127.0.62.1"),
-        addresses.Place("b001-a", "b001", "127.0.63.11"),
-        addresses.Place("b001-b", "b001", "127.0.63.12"),
+        addresses.ServerAddress("c1", "central", "127.0.62.1"),
+        addresses.ServerAddress("b001-a", "b001", "127.0.63.11"),
+        addresses.ServerAddress("b001-b", "b001", "127.0.63.12"),
     )
 }
 

@@ -18,11 +18,11 @@ pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
 PLACES = {
     place.name: place
     for place in (
-        addresses.Place("c1", "central", "127.0.57.1"),
-        addresses.Place("s1", "b1", "127.0.57.11"),
-        addresses.Place("s2", "b2", "127.0.57.21"),
-        addresses.Place("s3", "b3", "127.0.57.31"),
-        addresses.Place("s4", "b3", "127.0.57.32"),
+        addresses.ServerAddress("c1", "central", "127.0.57.1"),
+        addresses.ServerAddress("s1", "b1", "127.0.57.11"),
+        addresses.ServerAddress("s2", "b2", "127.0.57.21"),
+        addresses.ServerAddress("s3", "b3", "127.0.57.31"),
+        addresses.ServerAddress("s4", "b3", "127.0.57.32"),
     )
 }
 CHECK = "echo {server} >> runs; cat {files}/word; test ! -e broken"

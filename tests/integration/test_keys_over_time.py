@@ -23,9 +23,9 @@ DAY_S = 86_400.0
 PLACES = {
     at.name: at
     for at in (
-        addresses.Place("c1", "central", "127.0.32.1"),
-        addresses.Place("n1", "north", "127.0.42.1"),
-        addresses.Place("n2", "north", "127.0.42.2"),
+        addresses.ServerAddress("c1", "central", "127.0.32.1"),
+        addresses.ServerAddress("n1", "north", "127.0.42.1"),
+        addresses.ServerAddress("n2", "north", "127.0.42.2"),
     )
 }
 PORT = 9000

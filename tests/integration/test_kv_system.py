@@ -23,7 +23,10 @@ from tests.support import files_in_use, loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd]
 
-C1, N1 = addresses.Place("c1", "central", "127.0.62.1"), addresses.Place("n1", "north", "127.0.62.2")
+C1, N1 = (
+    addresses.ServerAddress("c1", "central", "127.0.62.1"),
+    addresses.ServerAddress("n1", "north", "127.0.62.2"),
+)
 ETCD_PORT = 2379
 FOLLOWS = pathlib.Path(__file__).parents[2] / "examples" / "local_watch.py"
 KEYS = FOLLOWS.with_name("watch_keys.py")

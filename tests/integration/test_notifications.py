@@ -13,7 +13,7 @@ from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]
 
-C1 = addresses.Place("c1", "central", "127.0.164.1")
+C1 = addresses.ServerAddress("c1", "central", "127.0.164.1")
 
 
 @pytest.fixture

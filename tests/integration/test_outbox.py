@@ -22,9 +22,9 @@ from tests.support import loaded_commands
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
 
 PLACES = {
-    "hq": addresses.Place("hq", "central", "127.0.69.11"),
-    "a1": addresses.Place("a1", "north", "127.0.69.21"),
-    "a2": addresses.Place("a2", "north", "127.0.69.22"),
+    "hq": addresses.ServerAddress("hq", "central", "127.0.69.11"),
+    "a1": addresses.ServerAddress("a1", "north", "127.0.69.21"),
+    "a2": addresses.ServerAddress("a2", "north", "127.0.69.22"),
 }
 CONSUMER = """
 import os, sys, time

@@ -13,7 +13,7 @@ from bench.demo import addresses
 from tests.integration import two_site_cluster
 from tests.support import browser, loaded_commands
 
-C1 = addresses.Place("c1", "central", "127.0.33.1")
+C1 = addresses.ServerAddress("c1", "central", "127.0.33.1")
 pytestmark = pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium")
 
 

@@ -13,7 +13,7 @@ from tests.support import files_in_use, identity_provider, loaded_commands
 
 pytestmark = pytest.mark.integration
 
-C1 = addresses.Place("c1", "central", "127.0.52.1")
+C1 = addresses.ServerAddress("c1", "central", "127.0.52.1")
 WORDS, OTHER = "correct horse battery", "staple apple orchard"
 
 

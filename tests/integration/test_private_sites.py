@@ -14,10 +14,10 @@ pytestmark = [pytest.mark.root, pytest.mark.skipif(shutil.which("nft") is None, 
 
 HEAD_OFFICE = "10.92.0.1"
 PLACES = {
-    "hq1": addresses.Place("hq1", "hq", HEAD_OFFICE),
-    "b1-a": addresses.Place("b1-a", "b1", "192.168.1.11"),
-    "b1-b": addresses.Place("b1-b", "b1", "192.168.1.12"),
-    "b2-a": addresses.Place("b2-a", "b2", "192.168.1.11"),
+    "hq1": addresses.ServerAddress("hq1", "hq", HEAD_OFFICE),
+    "b1-a": addresses.ServerAddress("b1-a", "b1", "192.168.1.11"),
+    "b1-b": addresses.ServerAddress("b1-b", "b1", "192.168.1.12"),
+    "b2-a": addresses.ServerAddress("b2-a", "b2", "192.168.1.11"),
 }
 DOCUMENT = """\
 schema: tiercast/2

@@ -19,7 +19,10 @@ pytestmark = [pytest.mark.integration, pytest.mark.programs]
 
 PLACES = {
     at.name: at
-    for at in (addresses.Place("c1", "central", "127.0.32.1"), addresses.Place("c2", "central", "127.0.32.2"))
+    for at in (
+        addresses.ServerAddress("c1", "central", "127.0.32.1"),
+        addresses.ServerAddress("c2", "central", "127.0.32.2"),
+    )
 }
 WEB, REDIS = 8080, 6379
 PAGE = """

@@ -36,8 +36,11 @@ EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "branch-etcd.yaml"
 HEAD_OFFICE, NORTH = "127.0.63.11", "127.0.64."
 BRANCH = ["north-a", "north-b", "north-c"]
 PLACES = {
-    "c1": addresses.Place("c1", "central", HEAD_OFFICE),
-    **{name: addresses.Place(name, "north", f"{NORTH}{11 + number}") for number, name in enumerate(BRANCH)},
+    "c1": addresses.ServerAddress("c1", "central", HEAD_OFFICE),
+    **{
+        name: addresses.ServerAddress(name, "north", f"{NORTH}{11 + number}")
+        for number, name in enumerate(BRANCH)
+    },
 }
 CUT = f"""
 table ip published_keys {{

@@ -23,7 +23,7 @@ PAGE = (ROOT / "docs" / "how-to" / "role-type.md").read_text(encoding="utf-8")
 FILE = re.compile(r"^`(ticker/[\w./]+)`.*?^```\w+\n(.*?)^```", re.MULTILINE | re.DOTALL)
 EXAMPLES = manual.python_examples("how-to/role-type.md")
 ROLE = re.compile(r"^roles:\n  (ticker1: .*)$", re.MULTILINE)
-C1 = addresses.Place("c1", "central", "127.0.62.1")
+C1 = addresses.ServerAddress("c1", "central", "127.0.62.1")
 DOCUMENT = """
 schema: tiercast/1
 general: {{master_domain: acme}}

@@ -30,10 +30,10 @@ MARKER = "Kq7marker9Zx"
 PLACES = {
     place.name: place
     for place in (
-        addresses.Place("c1", "central", "127.0.31.1"),
-        addresses.Place("n1", "north", "127.0.41.1"),
-        addresses.Place("n2", "north", "127.0.41.2"),
-        addresses.Place("s1", "south", "127.0.51.1"),
+        addresses.ServerAddress("c1", "central", "127.0.31.1"),
+        addresses.ServerAddress("n1", "north", "127.0.41.1"),
+        addresses.ServerAddress("n2", "north", "127.0.41.2"),
+        addresses.ServerAddress("s1", "south", "127.0.51.1"),
     )
 }
 DOCUMENT = """

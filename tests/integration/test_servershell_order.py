@@ -62,8 +62,8 @@ def act(root: pathlib.Path, outputs: Sequence[object], released: threading.Event
     gaps: list[float] = []
 
     async def perform() -> None:
-        place = run_server.place(layout, None)
-        at = shell.Place(layout, place.identity, place.trust, place.joined, place.ground, launcher)
+        place = run_server.load_agent_env(layout, None)
+        at = shell.AgentEnv(layout, place.identity, place.trust, place.joined, place.ground, launcher)
         one = shell.ServerShell(at, shell.open_cache(layout))
         async with anyio.create_task_group() as one._tasks:
             for output in outputs:

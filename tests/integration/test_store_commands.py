@@ -15,7 +15,7 @@ from tests.support import loaded_commands
 
 pytestmark = pytest.mark.integration
 
-C1 = addresses.Place("c1", "central", "127.0.51.1")
+C1 = addresses.ServerAddress("c1", "central", "127.0.51.1")
 
 DOCUMENT = f"""
 schema: tiercast/1

@@ -22,10 +22,12 @@ from tests.support import conditions, loaded_commands, store_page
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.timeout(480)]
 
 PLACES = {
-    name: addresses.Place(name, "central", f"127.0.61.{number}")
+    name: addresses.ServerAddress(name, "central", f"127.0.61.{number}")
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
-LATE = {name: addresses.Place(name, "central", f"127.0.61.{n}") for n, name in enumerate(("p1", "p2"), 4)}
+LATE = {
+    name: addresses.ServerAddress(name, "central", f"127.0.61.{n}") for n, name in enumerate(("p1", "p2"), 4)
+}
 """This server is invited while c1 has the only coordinator, and started when there are three."""
 MEANINGS = {f"10.1.0.1{at.address[-1]}": at.address for at in PLACES.values()}
 ETCD_PORT = 2379
@@ -216,7 +218,7 @@ def test_every_coordinator_serves_etcd_clients(trio: Trio) -> None:
         f"--key={identity / 'server.key'}",
     ]
 
-    def etcdctl(place: addresses.Place, *words: str) -> str:
+    def etcdctl(place: addresses.ServerAddress, *words: str) -> str:
         command = [
             "etcdctl",
             f"--endpoints={place.address}:{ETCD_PORT}",

@@ -17,10 +17,10 @@ from tests.support import loaded_commands
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.system, pytest.mark.timeout(480)]
 
 PLACES = {
-    name: addresses.Place(name, "central", f"127.0.62.{number}")
+    name: addresses.ServerAddress(name, "central", f"127.0.62.{number}")
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
-LATE = addresses.Place("p1", "central", "127.0.62.4")
+LATE = addresses.ServerAddress("p1", "central", "127.0.62.4")
 
 DOCUMENT = """
 schema: tiercast/1

@@ -22,8 +22,8 @@ from tests.support import loaded_commands, store_page
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.timeout(480)]
 
 PLACES = {
-    "c1": addresses.Place("c1", "central", "127.0.71.1"),
-    "n1": addresses.Place("n1", "north", "127.0.72.1"),
+    "c1": addresses.ServerAddress("c1", "central", "127.0.71.1"),
+    "n1": addresses.ServerAddress("n1", "north", "127.0.72.1"),
 }
 DOCUMENT = """
 schema: tiercast/1

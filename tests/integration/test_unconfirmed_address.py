@@ -39,7 +39,8 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
     network = store_network.Network(["c1", "n1"])
     hosts = network.hosts
     places = {
-        name: addresses.Place(name, site, hosts[name]) for name, site in (("c1", "central"), ("n1", "north"))
+        name: addresses.ServerAddress(name, site, hosts[name])
+        for name, site in (("c1", "central"), ("n1", "north"))
     }
     with network, cluster.World(places) as world:
         inside = network.inside()

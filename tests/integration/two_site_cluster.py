@@ -24,10 +24,10 @@ POLL_S = 0.05
 PLACES = {
     at.name: at
     for at in (
-        addresses.Place("c1", "central", "127.0.31.1"),
-        addresses.Place("c2", "central", "127.0.31.2"),
-        addresses.Place("n1", "north", "127.0.41.1"),
-        addresses.Place("n2", "north", "127.0.41.2"),
+        addresses.ServerAddress("c1", "central", "127.0.31.1"),
+        addresses.ServerAddress("c2", "central", "127.0.31.2"),
+        addresses.ServerAddress("n1", "north", "127.0.41.1"),
+        addresses.ServerAddress("n2", "north", "127.0.41.2"),
     )
 }
 GREETER, STAYS, RESTARTS = 9000, 8000, 8001

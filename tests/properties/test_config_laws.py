@@ -118,7 +118,7 @@ def running_nodes(document: model.Document) -> set[tuple[str, str]]:
     expanded = expansion.expand(document)
     return {
         (server, node.name)
-        for server in topology.places(document)
+        for server in topology.site_by_server(document)
         for node in topology.nodes(expanded, server)
     }
 

@@ -122,7 +122,7 @@ def test_a_series_of_edits_gives_the_same_results_with_and_without_a_memo(edits)
     for before, after in zip(bodies, [*bodies[1:], active], strict=False):
         change = undone.Change(active, bodies[0])
         narrowed = (change.narrowed(before), change.narrowed(after), change.active, change.target)
-        assert undone.places(*narrowed) == undone.places(before, after, active, bodies[0])
+        assert undone.find_paths(*narrowed) == undone.find_paths(before, after, active, bodies[0])
 
 
 @pytest.mark.parametrize("template", SYSTEM_EDITS[-2:])

@@ -150,8 +150,8 @@ KNOWN = (
 def _seen(
     active: model.Document, *older: model.Document, members: mic.Places | None = None
 ) -> kinds.Observed:
-    held = mic.places(expansion.expand(active)) if members is None else members
-    everyone = frozenset({*topology.places(_base())})
+    held = mic.member_addresses(expansion.expand(active)) if members is None else members
+    everyone = frozenset({*topology.site_by_server(_base())})
     live = [world.transition.Live(names.Version(1, 9), active)]
     live += [world.transition.Live(names.Version(1, 8), document, everyone) for document in older]
     facts = {mic.FACT: mic.format_members(held)}
@@ -186,7 +186,7 @@ def _check(goal: model.Document) -> None:
         return
     assert not made.refusals, made.refusals
     assert (made.steps[-1].document if made.steps else before) == goal
-    members, runs, stands_by = mic.places(expansion.expand(before)), "n1", None
+    members, runs, stands_by = mic.member_addresses(expansion.expand(before)), "n1", None
     for step in made.steps:
         assert not _wrong(step.document)
         members = members if step.action is None else step.action.arguments["members"]

@@ -56,7 +56,7 @@ def changed(draw: st.DrawFn) -> model.Document:
 
 
 def seen(*documents: model.Document) -> kinds.Observed:
-    everyone = frozenset(topology.places(BEFORE))
+    everyone = frozenset(topology.site_by_server(BEFORE))
     live = [transition.Live(names.Version(1, 9), documents[0])]
     live += [transition.Live(names.Version(1, 8), document, everyone) for document in documents[1:]]
     return kinds.Observed(builders.CATALOGUE, tuple(live))

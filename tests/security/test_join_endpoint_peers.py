@@ -56,7 +56,7 @@ class Stage:
         self.links: list[str] = []
         self.answer: tuple[str, bytes] = ("unauthenticated", b"{}")
         self.wait: anyio.Event | None = None
-        self.place = join_client.Place(ADDRESS, 0)
+        self.place = join_client.ServerAddress(ADDRESS, 0)
 
     async def ask(self, carried: bytes) -> tuple[str, bytes]:
         self.requests.append(join_messages.carried(carried))
@@ -129,7 +129,7 @@ async def listening_stage(**changes: Any) -> AsyncIterator[Stage]:
     shown = enrollment.Shown(stage.identity)
     endpoint = enrollment.JoinEndpoint(lambda: shown, stage.ask, changes.get("clock", clock.SystemClock()))
     listening = await serve.serve(ADDRESS, 0, own, stage, strangers=endpoint)
-    stage.place = join_client.Place(ADDRESS, listening.port)
+    stage.place = join_client.ServerAddress(ADDRESS, listening.port)
     try:
         yield stage
     finally:
@@ -394,7 +394,7 @@ def test_texts_that_people_paste_are_read_or_refused() -> None:
             join_lines.parse("".join(text)[: rng.randrange(1, len(text))])
         assert "cccc" not in raised.value.message + raised.value.hint
         with contextlib.suppress(errors.UsageError):
-            join_client.place("".join(text)[:30])
+            join_client.parse_address("".join(text)[:30])
 
 
 def test_files_of_sealed_keys_are_read_or_refused_and_cost_no_more_than_they_may() -> None:

@@ -186,7 +186,7 @@ class CoordinatorModel:
         self.content = self.content.take_all((recorded, signed))
 
     def _place(self, document: model.Document) -> None:
-        sites = topology.places(document)
+        sites = topology.site_by_server(document)
         for admission in list(self.content.admissions.values()):
             one = admission.content
             site = sites.get(one.name)
@@ -197,7 +197,7 @@ class CoordinatorModel:
     def _ask(self) -> None:
         """Every server of the document, and every other one of which something may still run."""
         assert self._expanded is not None
-        sites = topology.places(self._expanded.document)
+        sites = topology.site_by_server(self._expanded.document)
         self._targets = {
             server: convergence.TargetServer(
                 one.content.name, one.content.site, one.content.name not in sites

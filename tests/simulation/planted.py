@@ -128,7 +128,7 @@ def parked_servers_keep_their_place(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         placement,
         "is_placed",
-        lambda own, expanded: bool(own and expanded and topology.place(expanded.document, own.name)),
+        lambda own, expanded: bool(own and expanded and topology.placement_of(expanded.document, own.name)),
     )
 
 

@@ -59,7 +59,9 @@ class ShellProcess(process.Process):
         """At the address that the accepted document gives this server."""
         own, expanded = self.machine.admission, self.machine.expanded
         placed = (
-            topology.place(expanded.document, own.name) if own is not None and expanded is not None else None
+            topology.placement_of(expanded.document, own.name)
+            if own is not None and expanded is not None
+            else None
         )
         address = "" if placed is None else placed.control_address
         if address == self._listens:
@@ -230,7 +232,7 @@ class Server:
         expanded, own = self.shell.machine.expanded, self.shell.machine.admission
         if own is not None and own.state is objects.AdmissionState.PARKED:
             return False  # its document may be older than its admission: its disk was put back from a copy
-        if expanded is None or topology.place(expanded.document, self.name) is None:
+        if expanded is None or topology.placement_of(expanded.document, self.name) is None:
             return False
         return any(one.name == name for one in topology.nodes(expanded, self.name))
 

@@ -30,8 +30,8 @@ from tests.soak import rounds
 from tests.support import conditions
 from tiercast import transport
 
-HEAD_OFFICE = addresses.Place("hq", "hq", "127.0.92.1")
-BRANCH, OFFLINE = (addresses.Place(f"b{n}-a", f"b{n}", f"127.0.93.{n}") for n in (1, 2))
+HEAD_OFFICE = addresses.ServerAddress("hq", "hq", "127.0.92.1")
+BRANCH, OFFLINE = (addresses.ServerAddress(f"b{n}-a", f"b{n}", f"127.0.93.{n}") for n in (1, 2))
 SITES = 100
 PRICES_BYTES, REPORT_BYTES = 48 * 1024, 224 * 1024
 PERIODS, REFERENCE = 6, 3

@@ -115,7 +115,7 @@ def _network() -> Iterator[None]:
 
 
 class _Chain:
-    def __init__(self, world: cluster.World, places: dict[str, addresses.Place]) -> None:
+    def __init__(self, world: cluster.World, places: dict[str, addresses.ServerAddress]) -> None:
         self.world, self._places, self._head_office = world, places, "old"
         self.passphrase = self._file("passphrase", "a few words for the archive\n")
 
@@ -145,7 +145,7 @@ class _Chain:
         self._file("hosts", f"127.0.0.1 localhost\n{SITES[site][0]} {NAME}\n")
 
     def start(self, server: str, site: str, address: str) -> None:
-        self._places[server] = addresses.Place(server, site, address)
+        self._places[server] = addresses.ServerAddress(server, site, address)
         self.world.inside[server] = self._at(site)
         self.world.start(server)
 
@@ -270,7 +270,7 @@ def _live(chain: _Chain) -> dict[str, float]:
 
 
 def play(seed: int, _base: pathlib.Path) -> rounds.Round:
-    places: dict[str, addresses.Place] = {}
+    places: dict[str, addresses.ServerAddress] = {}
     with _network(), cluster.World(places) as world:
         try:
             return rounds.Round(seed, 0.0, _live(_Chain(world, places)))

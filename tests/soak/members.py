@@ -12,7 +12,7 @@ from tests.soak import rounds
 from tests.support import store_page
 
 PLACES = {
-    name: addresses.Place(name, "central", f"127.0.91.{number}")
+    name: addresses.ServerAddress(name, "central", f"127.0.91.{number}")
     for number, name in enumerate(("c1", "c2", "c3", "c4", "c5"), 1)
 }
 MEANINGS = {f"10.1.0.1{number}": at.address for number, at in enumerate(PLACES.values(), 1)}

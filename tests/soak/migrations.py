@@ -27,10 +27,10 @@ from tests.support import own_network
 PLACES = {
     at.name: at
     for at in (
-        addresses.Place("c1", "central", "127.0.33.1"),
-        addresses.Place("c2", "central", "127.0.33.2"),
-        addresses.Place("n1", "north", "127.0.43.1"),
-        addresses.Place("n2", "north", "127.0.43.2"),
+        addresses.ServerAddress("c1", "central", "127.0.33.1"),
+        addresses.ServerAddress("c2", "central", "127.0.33.2"),
+        addresses.ServerAddress("n1", "north", "127.0.43.1"),
+        addresses.ServerAddress("n2", "north", "127.0.43.2"),
     )
 }
 GREETER = 9000

@@ -24,8 +24,8 @@ from tests.support import etcd_cluster
 CENTRAL, NORTH = "127.0.65.", "127.0.66."
 COORDINATORS, BRANCH = ["c1", "c2", "c3"], ["n1", "n2"]
 PLACES = {
-    **{name: addresses.Place(name, "central", f"{CENTRAL}1{name[1]}") for name in COORDINATORS},
-    **{name: addresses.Place(name, "north", f"{NORTH}1{name[1]}") for name in BRANCH},
+    **{name: addresses.ServerAddress(name, "central", f"{CENTRAL}1{name[1]}") for name in COORDINATORS},
+    **{name: addresses.ServerAddress(name, "north", f"{NORTH}1{name[1]}") for name in BRANCH},
 }
 RELAY, CONSUMERS = f"{PLACES['n1'].address}:2479", PLACES["n2"].address
 DNS_PORT, TRAEFIK_PORT = 5353, 8080

@@ -14,7 +14,7 @@ from tests.released import system
 class World(cluster.World):
     """Leaving it ends the loaded programs, too."""
 
-    def __init__(self, places: Mapping[str, addresses.Place] = addresses.PLACES) -> None:
+    def __init__(self, places: Mapping[str, addresses.ServerAddress] = addresses.PLACES) -> None:
         super().__init__(places)
         self._loaded: dict[str, system.Commands] = {}
 

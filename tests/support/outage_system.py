@@ -162,7 +162,10 @@ class System:
         self.etcd: etcd_cluster.Cluster | None = None
         self.in_etcd = in_etcd
         self.network = store_network.Network([*SITES, OPERATOR])
-        places = {name: addresses.Place(name, site, self.network.hosts[name]) for name, site in SITES.items()}
+        places = {
+            name: addresses.ServerAddress(name, site, self.network.hosts[name])
+            for name, site in SITES.items()
+        }
         self.world = cluster.World(places)
         self.small = small
         if planted:

@@ -114,7 +114,7 @@ class Chain:
         `application`, the other applications keep their revisions.
         """
         state = self.mic.ctx.state
-        target, sites = state.content.target.content, topology.places(state.document)
+        target, sites = state.content.target.content, topology.site_by_server(state.document)
         for name, server in self.ids.items():
             if server not in self.tree.links or site not in {"", sites[name]}:
                 continue

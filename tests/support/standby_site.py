@@ -68,7 +68,7 @@ class Site:
         self.hosts = self.network.hosts
         sites = {HEAD_OFFICE: "central", **dict.fromkeys(self.servers, "north")}
         self.world = cluster.World(
-            {name: addresses.Place(name, site, self.hosts[name]) for name, site in sites.items()}
+            {name: addresses.ServerAddress(name, site, self.hosts[name]) for name, site in sites.items()}
         )
         block = re.search(
             r"```yaml\n(.*?)```", (PAGES / database.page).read_text(encoding="utf-8"), re.DOTALL

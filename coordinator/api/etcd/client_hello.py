@@ -49,17 +49,17 @@ class _Reader:
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._place = 0
+        self._position = 0
 
     @property
     def over(self) -> bool:
-        return self._place >= len(self._data)
+        return self._position >= len(self._data)
 
     def some(self, count: int) -> bytes:
-        begin, self._place = self._place, self._place + count
-        if self._place > len(self._data):
+        begin, self._position = self._position, self._position + count
+        if self._position > len(self._data):
             raise IndexError(count)
-        return self._data[begin : self._place]
+        return self._data[begin : self._position]
 
     def skip(self, count: int) -> None:
         self.some(count)

@@ -49,7 +49,7 @@ def token() -> None:
 @click.option(
     "--at",
     "places",
-    type=options.Place(),
+    type=options.Endpoint(),
     multiple=True,
     metavar="HOST:PORT",
     help="Make the new server join through this address [default: the coordinator's address].",

@@ -56,7 +56,7 @@ class Exchange:
     """One request with its responses. Every method raises `TiercastError` on failure."""
 
     def __init__(self, runtime: runtimes.Runtime, place: str, timeout_s: float | None) -> None:
-        self._runtime, self._place, self._timeout_s = runtime, place, timeout_s
+        self._runtime, self._socket_path, self._timeout_s = runtime, place, timeout_s
         self._socket: socket.socket | None = None
         self._received = bytearray()
         self.is_connected = False
@@ -71,13 +71,13 @@ class Exchange:
             with contextlib.suppress(BrokenPipeError):  # a denial is sent before the request is read
                 await runtimes.send_all(self._runtime, self._socket, line, self._timeout_s)
         except OSError as error:
-            raise unreachable(self._place, error) from error
+            raise unreachable(self._socket_path, error) from error
 
     async def _connect(self, connection: socket.socket) -> None:
         connection.settimeout(0)
         for _ in range(round(RESPONSE_S / _QUEUE_FULL_S)):
             try:
-                connection.connect(self._place)
+                connection.connect(self._socket_path)
             except BlockingIOError:  # the agent's queue of connections is full
                 await self._runtime.sleep(_QUEUE_FULL_S)
             else:
@@ -94,7 +94,7 @@ class Exchange:
             try:
                 data = await runtimes.receive(self._runtime, self._socket, self._timeout_s)
             except OSError as error:
-                raise unreachable(self._place, error) from error
+                raise unreachable(self._socket_path, error) from error
             if not data:
                 break
             self._received += data
@@ -256,7 +256,7 @@ class Sending:
         the connection stays open for the next entry.
         """
         self._keep = {"keep": True} if keep and not wait_s else {}
-        self._runtime, self._place, self._wait_s, self._retry_s = runtime, place, wait_s, retry_s
+        self._runtime, self._socket_path, self._wait_s, self._retry_s = runtime, place, wait_s, retry_s
         self._wait_until = 0.0
 
     async def send(self, prefix: str, value: str | bytes, sender_id: str | None = None) -> bytes:
@@ -286,7 +286,7 @@ class Sending:
             try:
                 return await write(
                     self._runtime,
-                    self._place,
+                    self._socket_path,
                     {**request, **origin, **(self._keep if origin else {})},
                     self._wait_s,
                 )
@@ -307,8 +307,8 @@ class Sending:
 
     def _may_retry(self, waited_s: float) -> bool:
         if self._retry_s is None:
-            return _is_restarting(self._place, waited_s)
-        has_server = os.access(os.path.dirname(self._place), os.F_OK)  # noqa: PTH120 the path is text
+            return _is_restarting(self._socket_path, waited_s)
+        has_server = os.access(os.path.dirname(self._socket_path), os.F_OK)  # noqa: PTH120 the path is text
         return has_server and waited_s < self._retry_s
 
     async def _await_commit(self, line: bytes) -> bytes:
@@ -318,9 +318,9 @@ class Sending:
             await self._runtime.sleep(_RESEND_S)
             request = {"write": "send", "key": written["key"], "stored": True, "wait_s": left_s}
             with contextlib.suppress(exceptions.TiercastError):  # the entry is on disk in any case
-                written["committed"] = json.loads(await write(self._runtime, self._place, request, left_s))[
-                    "committed"
-                ]
+                written["committed"] = json.loads(
+                    await write(self._runtime, self._socket_path, request, left_s)
+                )["committed"]
         return json.dumps(written).encode()
 
 
@@ -328,7 +328,7 @@ class Watch:
     """Follows published keys. Once the agent has responded, the watch reconnects whenever the agent restarts."""
 
     def __init__(self, runtime: runtimes.Runtime, place: str, key: str, *, prefix: bool) -> None:
-        self._runtime, self._place = runtime, place
+        self._runtime, self._socket_path = runtime, place
         self._request = {"watch": "keys", "key": key, "prefix": prefix}
         self._exchange: Exchange | None = None
         self._has_responded = False
@@ -338,7 +338,7 @@ class Watch:
         while True:
             try:
                 if self._exchange is None:
-                    self._exchange = Exchange(self._runtime, self._place, None)
+                    self._exchange = Exchange(self._runtime, self._socket_path, None)
                     await self._exchange.send(self._request)
                 line = await self._exchange.line()
             except exceptions.UnreachableError as error:

@@ -166,7 +166,7 @@ def incomplete_groups(old: model.Document, new: model.Document, goal: model.Docu
 
 def _pair(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> document_pair.Pair:
     places, renamed = (
-        (topology.places(one.document) for one in (old, new)),
+        (topology.site_by_server(one.document) for one in (old, new)),
         identities.renamed_sites(old, new),
     )
     return document_pair.Pair(

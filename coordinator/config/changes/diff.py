@@ -250,7 +250,7 @@ def _changed_servers(old: expansion.Expanded, new: expansion.Expanded) -> set[na
 
 
 def _placements(expanded: expansion.Expanded, servers: Iterable[names.ServerName]) -> Placements:
-    placements, places = {}, topology.places(expanded.document)
+    placements, places = {}, topology.site_by_server(expanded.document)
     for server in sorted(places.keys() & servers):
         for node, roles in topology.roles_by_node(expanded, server):
             location = Placement(places[server], server, node)
@@ -389,7 +389,7 @@ def _sites(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
 def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
     """Return the changed servers. A server that only moves to another site also counts as changed."""
     result = {item.name: item for item in _items(old.servers, new.servers)}
-    before, after = topology.places(old), topology.places(new)
+    before, after = topology.site_by_server(old), topology.site_by_server(new)
     for name in model.differing(before, after):
         if name in old.servers and name in new.servers:
             site_change = Change("site", before.get(name), after.get(name))

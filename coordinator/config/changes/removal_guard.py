@@ -51,7 +51,11 @@ class Removals(msgspec.Struct, frozen=True):
 
 def removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
     """Count what the change from `old` to `new` removes."""
-    before, after, difference = topology.places(old), topology.places(new), renames.merged(difference)
+    before, after, difference = (
+        topology.site_by_server(old),
+        topology.site_by_server(new),
+        renames.merged(difference),
+    )
     removed_servers = before.keys() - after.keys()
     staying = {name for servers in new.structure.values() for name in servers}
     sites = tuple(

@@ -225,9 +225,9 @@ def _obstacles(
 ) -> tuple[change_rules.Obstacle, ...]:
     unguarded = {name for name, one in older.items() if one.agent < features.HANDOVER.since}
     result: dict[tuple[str, str, bool], change_rules.Obstacle] = {}
-    new_places = topology.places(inputs.target.document)
+    new_places = topology.site_by_server(inputs.target.document)
     for index, (live, expanded) in enumerate(inputs.live):
-        old_places = topology.places(expanded.document)
+        old_places = topology.site_by_server(expanded.document)
         pair = document_pair.Pair(
             old=expanded,
             new=inputs.target,
@@ -319,15 +319,15 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
     """Work out, for each offline server, whether it will be able to reconnect after the change. This covers the
     servers in the new or the active document, and any server that still has an older document.
     """
-    servers = set(topology.places(inputs.target.document))
-    servers.update(*(topology.places(expanded.document) for _, expanded in inputs.live[:1]))
+    servers = set(topology.site_by_server(inputs.target.document))
+    servers.update(*(topology.site_by_server(expanded.document) for _, expanded in inputs.live[:1]))
     servers.update(*(live.servers for live, _ in inputs.live))
     offline = sorted(inputs.absent & servers)
     if not offline:
         return ()
     listening = _listening_endpoints(inputs)
     known = [
-        (live, topology.places(expanded.document), _Addresses(expanded, inputs.target.document))
+        (live, topology.site_by_server(expanded.document), _Addresses(expanded, inputs.target.document))
         for live, expanded in inputs.live
     ]
     fates: list[AbsentServer] = []
@@ -404,7 +404,7 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
     coordinator, so the coordinator must be up.
     """
     expanded = inputs.target
-    online = [server for server in topology.places(expanded.document) if server not in inputs.absent]
+    online = [server for server in topology.site_by_server(expanded.document) if server not in inputs.absent]
     servers = expanded.document.servers
     private = networks.private_servers(expanded.document)
     shells = {
@@ -420,7 +420,7 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
         if parent.role is not None
         for address in expansion.listens(servers[parent.server], expanded.roles[parent.role].interface)
     }
-    places = topology.places(expanded.document)
+    places = topology.site_by_server(expanded.document)
     public = (
         parent
         for site in {places[server] for server in online if public_addresses.LABEL in servers[server].labels}

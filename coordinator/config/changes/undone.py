@@ -78,7 +78,7 @@ def format_path(place: Place) -> str:
     return as_written.path(place)
 
 
-def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
+def find_paths(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
     """Check whether a new document (`target`) would revert or overwrite an earlier change, and return the affected
     paths. `before` and `after` are the documents before and after the earlier change. A path is reported only if
     the `active` document still has the value from that change.
@@ -112,7 +112,7 @@ def confirmed(
 ) -> tuple[Place, ...]:
     """Return those of the undone paths that are not a side effect of a removal, of a rename or of the compiler.
 
-    `bodies` holds the same four documents as for `places`, but they must be whole. `renamed_roles` holds the names
+    `bodies` holds the same four documents as for `find_paths`, but they must be whole. `renamed_roles` holds the names
     that roles have in the active document and lose in the new one.
     """
     before, after, active, target = map(_Values, bodies)

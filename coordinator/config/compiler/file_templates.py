@@ -338,7 +338,7 @@ def _may_be_right(
         wanted = _render(context, leaf, compiled, sandbox.Meter(), sample)
     except (*_FAILURES, sandbox.ExceededError):
         return True  # the samples do not suit this template
-    filled = late_values.with_place
+    filled = late_values.fill_placement
     return filled(filled(wanted)) == filled(
         filled(result)
     )  # the value of a variable may have placeholders too

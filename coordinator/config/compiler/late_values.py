@@ -58,7 +58,7 @@ def _replaced(
     return "".join((*pieces, plain(text[end:])))
 
 
-def with_place(value: object) -> object:
+def fill_placement(value: object) -> object:
     """Fill in `{site}`, `{server}` and `{role}` in a text, so that an operation sees their values."""
     if not isinstance(value, str) or "{" not in value:
         return value

@@ -317,7 +317,7 @@ class _Builder:
         check_count("roles", self._inherited, limits.ROLES, path)
         roles = self._roles(path, layer, base)
         places = {key: place for key, place in base.places.items() if key in roles}
-        return Blueprint(layers, roles, places | dict(self._places(path, layer, roles)))
+        return Blueprint(layers, roles, places | dict(self._placements(path, layer, roles)))
 
     def _check_removed_servers(self, path: Path, layer: source.SiteTemplate, base: Blueprint) -> None:
         for key in (key for key, server in layer.servers.items() if server is None):
@@ -343,7 +343,7 @@ class _Builder:
                 roles[key] = Definition(key, ((role_path, role), *(inherited.layers if inherited else ())))
         return roles
 
-    def _places(
+    def _placements(
         self, path: Path, layer: source.SiteTemplate, roles: Mapping[str, Definition]
     ) -> Iterator[tuple[str, tuple[str, Path]]]:
         servers: dict[str, str] = {}
@@ -401,9 +401,9 @@ class _Builder:
                 role = Role(self._name(pattern, site=name, role=key), definition, site, of_site=True)
                 site.roles[key] = role
                 self._add(role)
-        self._place(site)
+        self._assign_roles(site)
 
-    def _place(self, site: Site) -> None:
+    def _assign_roles(self, site: Site) -> None:
         missing: dict[str, list[str]] = collections.defaultdict(list)
         for key, (server_key, path) in site.blueprint.places.items():
             role, server = site.roles.get(key), site.servers.get(server_key)

@@ -114,7 +114,7 @@ def _weigh_search(text: str, arguments: Iterable[object]) -> None:
 def _looped(items: Iterable[object], steps: int) -> Iterator[object]:
     meter = METER.get()
     if isinstance(items, str):
-        items = str(late_values.with_place(items))
+        items = str(late_values.fill_placement(items))
         late_values.require_known("a loop", items)
     for item in items:
         meter.spend(steps)

@@ -46,7 +46,10 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
         return self.getitem(obj, attribute)
 
     def getitem(self, obj: Any, argument: Any) -> Any:
-        obj, key = late_values.with_place(template_values.spelling_of(obj)), late_values.with_place(argument)
+        obj, key = (
+            late_values.fill_placement(template_values.spelling_of(obj)),
+            late_values.fill_placement(argument),
+        )
         if isinstance(obj, str):
             late_values.require_known("an index", obj)
         if isinstance(obj, dict) and key not in obj:
@@ -75,7 +78,7 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
             return super().call(__context, __obj, *args, **kwargs)
         named = {name: value for name, value in kwargs.items() if name not in {"_loop_vars", "_block_vars"}}
         if args and (isinstance(owner, str) or (__obj.__name__ == "get" and args[0] not in owner)):
-            args = (late_values.with_place(template_values.spelling_of(args[0])), *args[1:])
+            args = (late_values.fill_placement(template_values.spelling_of(args[0])), *args[1:])
         return template_filters.method(owner, __obj.__name__, (*args, *named.values()))(*args, **named)
 
 
@@ -145,7 +148,7 @@ def _compared(_context: runtime.Context, left: Any, operators: tuple[str, ...], 
 
 
 def _sliced(_context: runtime.Context, value: Any) -> Any:
-    value = late_values.with_place(template_values.spelling_of(value))
+    value = late_values.fill_placement(template_values.spelling_of(value))
     if isinstance(value, str):
         late_values.require_known("a slice", value)
     return value

@@ -61,7 +61,7 @@ def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, 
     """Check the operands of a comparison or of `in`, and return them in the form in which they are compared."""
     if type(left) is int and type(right) is int:  # the common case in loops needs no checks
         return left, right
-    left, right = late_values.with_place(left), late_values.with_place(right)
+    left, right = late_values.fill_placement(left), late_values.fill_placement(right)
     if operator in _EQUALITY:
         late_values.check_equality("a comparison", left, right)
         for text, other in ((left, right), (right, left)):
@@ -75,7 +75,7 @@ def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, 
         left, right = template_values.spelling_of(left), template_values.spelling_of(right)
         late_values.check_search("`in`", right, left)
     elif isinstance(right, list | tuple | dict):
-        right = [late_values.with_place(item) for item in right]
+        right = [late_values.fill_placement(item) for item in right]
         for item in () if left in right else right:
             late_values.check_equality("`in`", left, item)
     return left, right
@@ -105,7 +105,7 @@ def _fields(text: str, values: Any) -> Any:
     fields = [match for match in _FIELD.finditer(text) if match["form"] != "%"]
 
     def checked(value: Any, forms: set[str]) -> Any:
-        printed = late_values.with_place(template_values.converted(value))
+        printed = late_values.fill_placement(template_values.converted(value))
         if forms == {"s"}:
             return printed
         late_values.require_known("a format other than %s", printed)
@@ -124,7 +124,7 @@ def _fields(text: str, values: Any) -> Any:
 
 def method(owner: Any, name: str, args: tuple[Any, ...]) -> Callable[..., Any]:
     """Check the call of a method of a text or a map, and return the method."""
-    owner, operation = late_values.with_place(owner), f"`{name}`"
+    owner, operation = late_values.fill_placement(owner), f"`{name}`"
     if name == "lower":
         return functools.partial(late_values.lowered, owner)
     if name in {"startswith", "endswith"} and len(args) == 1:
@@ -171,7 +171,7 @@ def _checked_input(
     operation = f"`{name}`"
     if name in {"d", "default"}:
         return value
-    value = late_values.with_place(value)
+    value = late_values.fill_placement(value)
     if name in _OF_TEXT:
         return _checked_text(name, value, args, kwargs)
     if name in _ORDERING and not isinstance(value, str):
@@ -218,7 +218,7 @@ def adapted_test(name: str, function: Any) -> Callable[..., Any]:
         if (name in _EQUALITY or name == "in") and len(args) == 1:
             return function(*compared(name, value, args[0]))
         if name not in _KIND_TESTS or late_values.is_port(value):
-            value = late_values.with_place(value)
+            value = late_values.fill_placement(value)
             late_values.require_known(f"the test `{name}`", value, args)
         return function(value, *args, **kwargs)
 
@@ -239,7 +239,7 @@ def _format(value: str, *args: Any, **kwargs: Any) -> str:
 
 def _urlencode(value: Any) -> str:
     def encoded(item: Any, *, in_query: bool) -> str:
-        text = str(late_values.with_place(template_values.converted(item)))
+        text = str(late_values.fill_placement(template_values.converted(item)))
         return late_values.url_encoded(text, functools.partial(utils.url_quote, for_qs=in_query))
 
     if isinstance(value, str) or not isinstance(value, Iterable):

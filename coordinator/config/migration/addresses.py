@@ -113,7 +113,7 @@ def _next_batch(
     size = max(A_FEW, math.ceil(total / PARTS))
     if len(changing) <= size:
         return frozenset(changing)
-    sites, seen = topology.places(turn.active.document), dict[names.SiteName | None, int]()
+    sites, seen = topology.site_by_server(turn.active.document), dict[names.SiteName | None, int]()
     ranked = []
     for name in changing:
         site = sites.get(name)

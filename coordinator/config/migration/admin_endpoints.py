@@ -58,7 +58,7 @@ def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
 
 def _leaves_former(turn: kinds.Turn, draft: model.Document) -> bool:
     before, after = (
-        admin_access.places(admin_access.endpoints(expanded))
+        admin_access.listen_addresses(admin_access.endpoints(expanded))
         for expanded in (turn.active, expansion.expand(draft))
     )
     return not before <= after
@@ -70,8 +70,8 @@ def _keep_endpoint(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         return kinds.Proposal(draft)
     after = expansion.expand(draft)
     new = admin_access.endpoints(after)
-    new_addresses = admin_access.places(new)
-    staying = tuple(endpoint for endpoint in old if endpoint.place in new_addresses)
+    new_addresses = admin_access.listen_addresses(new)
+    staying = tuple(endpoint for endpoint in old if endpoint.address_and_port in new_addresses)
     if not new or len(staying) == len(old):
         return kinds.Proposal(draft)
     if staying:
@@ -89,7 +89,7 @@ def _remove_endpoints(
     """
     notes = tuple(f"{endpoint.role} stops listening on {endpoint.url}" for endpoint in going)
     reachable = (endpoint for endpoint in staying if endpoint.server not in turn.observed.absent)
-    if any(turn.observed.facts.get(fact(endpoint.place)) == ANSWERED for endpoint in reachable):
+    if any(turn.observed.facts.get(fact(endpoint.address_and_port)) == ANSWERED for endpoint in reachable):
         return kinds.Proposal(draft, notes=notes)
     urls = tuple(endpoint.url for endpoint in staying)
     gate = kinds.Gate(
@@ -109,7 +109,7 @@ def _add_endpoint(
     """
     draft = after.document
     target = admin_access.linked(new, turn.observed.absent)[0]
-    sites, wanted = topology.places(draft), draft.roles[target.role]
+    sites, wanted = topology.site_by_server(draft), draft.roles[target.role]
     next_draft = draft
     for endpoint in old:
         next_draft = _restore_web_role(turn, next_draft, after, turn.active.roles[endpoint.role])
@@ -133,7 +133,7 @@ def _restore_web_role(
     assert old.server is not None
     assert old.site is not None
     active = turn.active.document
-    site = topology.places(draft).get(old.server, turn.renamed.get(old.site, old.site))
+    site = topology.site_by_server(draft).get(old.server, turn.renamed.get(old.site, old.site))
     role = active.roles[old.name]
     if role.like and draft.templates.get(role.like) != active.templates.get(role.like):
         role = msgspec.structs.replace(role, type=core_params.WS, like=None, params=old.params)
@@ -152,7 +152,7 @@ def _urls(endpoints: AdminEndpoints) -> str:
     return ", ".join(endpoint.url for endpoint in endpoints)
 
 
-def place(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:
+def entry_address(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:
     """Return the address and port of the web role that forwarded a request (`through`). Return None if the document
     does not place that web role on the forwarding server.
     """

@@ -22,7 +22,7 @@ def emptied(document: model.Document, server: names.ServerName, active: expansio
     """Remove a server from the document's `structure` section. If a role was going to move to that server, the role
     stays on the server where it runs in the `active` document.
     """
-    sites = topology.places(document)
+    sites = topology.site_by_server(document)
     if server not in sites:
         return document
     roles = document.structure[sites[server]][server]

@@ -32,7 +32,7 @@ class DisagreementError(Exception):
 
     def __init__(self, places: tuple[str, ...]) -> None:
         super().__init__(", ".join(places))
-        self.places = places
+        self.paths = places
 
 
 def merge(active: model.Document, goal: model.Document, base: model.Document, new: model.Document) -> Merged:

@@ -30,8 +30,13 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """Propose the next step of moving the coordinator. The coordinator stays on its old servers until the store's
     new members have all data.
     """
-    old, new = places(turn.active), places(turn.goal)
-    if old and new and _has_members(turn.observed, new) and not new.keys() <= topology.places(draft).keys():
+    old, new = member_addresses(turn.active), member_addresses(turn.goal)
+    if (
+        old
+        and new
+        and _has_members(turn.observed, new)
+        and not new.keys() <= topology.site_by_server(draft).keys()
+    ):
         return kinds.Proposal(_keep_coordinator(turn, draft))  # a server of mic changes its site first
     if not old or not new or _has_members(turn.observed, new):
         moves = bool(old and new) and old.keys() != new.keys()
@@ -59,7 +64,7 @@ def _connection_gates(turn: kinds.Turn, new: Places) -> tuple[kinds.Gate, ...]:
     return (kinds.Gate("each new member of the store is connected", tuple(sorted(away))),) if away else ()
 
 
-def places(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
+def member_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
     """Return the address of each server that runs a coordinator."""
     coordinators = topology.instances(expanded, core_params.MIC)
     return {placed.server: placed.address for placed in coordinators if placed.server is not None}
@@ -90,8 +95,8 @@ def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document
     goal document has another master site, the current master site and its `dc` and `ws` roles are kept too.
     """
     active, goal = turn.active, turn.goal
-    sites, before = topology.places(draft), topology.places(active.document)
-    renamed = document_pair.renamed_sites(active, goal, before, topology.places(goal.document))
+    sites, before = topology.site_by_server(draft), topology.site_by_server(active.document)
+    renamed = document_pair.renamed_sites(active, goal, before, topology.site_by_server(goal.document))
     together = {core_params.MIC}
     pair = (_master(active.document), _master(goal.document))
     if renamed.get(pair[0], pair[0]) != pair[1]:
@@ -173,7 +178,7 @@ def _sites(
 def _keep_old_addresses(draft: model.Document, active: expansion.Expanded) -> model.Document:
     """Keep the coordinator's servers listening on their old addresses until the store uses the new ones."""
     servers = dict(draft.servers)
-    for name in places(active):
+    for name in member_addresses(active):
         before = active.document.servers[name]
         if name in servers and before.former and not servers[name].former:
             servers[name] = before

@@ -22,7 +22,7 @@ def plan_migration(
     """Return all steps of the migration from the old document to the new one, assuming that every server is
     connected and ready.
     """
-    members = mic.places(expansion.expand(old))
+    members = mic.member_addresses(expansion.expand(old))
     observed = kinds.Observed(
         catalogue,
         (transition.Live(None, old),),

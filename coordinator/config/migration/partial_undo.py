@@ -20,7 +20,7 @@ def document(active: expansion.Expanded, goal: expansion.Expanded) -> model.Docu
     draft = msgspec.structs.replace(
         active.document, templates={**active.document.templates, **goal.document.templates}
     )
-    places = topology.places(active.document)
+    places = topology.site_by_server(active.document)
     for name in sorted(active.roles.keys() | goal.roles.keys()):
         current, wanted = active.roles.get(name), goal.roles.get(name)
         if any(placed is not None and placed.type in model.CORE_TYPES for placed in (current, wanted)):

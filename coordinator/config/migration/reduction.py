@@ -132,7 +132,7 @@ def of(documents: Sequence[model.Document], *, servers_too: bool = False) -> Red
         frozenset(first.requirements.every_communication_site),
         _collect_references(documents),
     )
-    places = [topology.places(one) for one in documents]
+    places = [topology.site_by_server(one) for one in documents]
     roles: dict[names.RoleName, model.Role] = {}
     lists, omitted_servers, at = (
         {},

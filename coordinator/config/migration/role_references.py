@@ -26,7 +26,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     if not (has_references or expansion.has_parameter(turn.goal, "standby_on")):
         return kinds.Proposal(draft)
     draft = model.normalised(draft, turn.active.document)
-    expanded, sites = expansion.expand(draft, earlier=turn.active.document), topology.places(draft)
+    expanded, sites = expansion.expand(draft, earlier=turn.active.document), topology.site_by_server(draft)
     roles: dict[names.RoleName, model.Role] = {}
     for placed in expansion.with_unresolved_references(draft):
         unresolved = references.of(placed.params) - placed.references.keys()

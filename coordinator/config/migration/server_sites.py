@@ -16,8 +16,10 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each server that changes its site. One step removes the server from its old site,
     and a later step places the server on the new site.
     """
-    before, after = topology.places(turn.active.document), topology.places(turn.goal.document)
-    older_placements = [(live.servers, topology.places(live.document)) for live in turn.observed.live[1:]]
+    before, after = topology.site_by_server(turn.active.document), topology.site_by_server(turn.goal.document)
+    older_placements = [
+        (live.servers, topology.site_by_server(live.document)) for live in turn.observed.live[1:]
+    ]
     notes, awaited, places_a_server = list[str](), set[names.ServerName](), False
     leaves: dict[names.ServerName, str] = {}
     for server, site in sorted(after.items()):

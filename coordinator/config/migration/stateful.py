@@ -55,7 +55,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             if standby_server and standby_server != new.params.get("standby_on"):
                 gates.append(_has_taken_over(turn, old))
                 notes.append(f"{name} leaves {standby_server}")
-        elif new.server not in topology.places(draft):  # the server changes its site or its address first
+        elif new.server not in topology.site_by_server(
+            draft
+        ):  # the server changes its site or its address first
             draft = _restore_placement(turn, draft, old)
         elif standby_server != new.server and old.server in turn.observed.stranded & turn.observed.absent:
             continue  # no other server has its data: rule D4 rejects the move unless it is overridden

@@ -241,7 +241,10 @@ def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
     if step.action is not None:
         return msgspec.structs.replace(observed, **step.action.effects)
     before = observed.live[0]
-    away = observed.absent & topology.places(before.document).keys() - observed.unenrolled - observed.stranded
+    away = (
+        observed.absent
+        & topology.site_by_server(before.document).keys() - observed.unenrolled - observed.stranded
+    )
     live = [transition.Live(None, step.document, attached=before.attached, inhabited=before.inhabited)]
     if away:
         live.append(transition.Live(None, before.document, away))
@@ -269,7 +272,7 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
     """Compute the next migration step, or the reason why the migration must wait or cannot continue. If `ideal` is
     set, assume that all preconditions are met.
     """
-    places = (topology.places(pair.active.document), topology.places(pair.goal.document))
+    places = (topology.site_by_server(pair.active.document), topology.site_by_server(pair.goal.document))
     renamed = document_pair.renamed_sites(pair.active, pair.goal, *places)
     turn = kinds.Turn(pair.active, pair.goal, observed, renamed)
     draft, proposals = pair.goal.document, []
@@ -311,7 +314,7 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
 
 
 def _notes(proposals: Sequence[kinds.Proposal], draft: model.Document) -> Iterator[str]:
-    sites = topology.places(draft)
+    sites = topology.site_by_server(draft)
     for proposal in proposals:
         yield from (note for server, note in proposal.leaves.items() if server not in sites)
         yield from proposal.notes

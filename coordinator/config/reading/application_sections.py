@@ -78,7 +78,7 @@ def located(
     reported = tuple(reported)
     if not reported:
         return ()
-    result, old, new = (_Places(tuple(files)) for files in (combined, base, other))
+    result, old, new = (_Positions(tuple(files)) for files in (combined, base, other))
     moved = []
     for finding in reported:
         is_given = finding.path[:1] == (KEY,) and any(name in wanted for name in finding.path[1:2])
@@ -88,26 +88,26 @@ def located(
     return tuple(moved)
 
 
-class _Places:
+class _Positions:
     """Looks up positions in the files of one document."""
 
     def __init__(self, files: Files) -> None:
         self._parts = [part for _, _, part in section_index.parts(files)]
         self._lines = {file[0]: section_index.lines(file) for file in files}
 
-    def like(self, finding: findings.Finding, other: "_Places") -> positions.Place:
+    def like(self, finding: findings.Finding, other: "_Positions") -> positions.Position:
         """Return the position that corresponds to that of a finding in the files of `other`."""
         if not self._parts:
-            return positions.Place(finding.file, finding.line, finding.column)
-        here, there = self.place(finding.path), other.place(finding.path)
+            return positions.Position(finding.file, finding.line, finding.column)
+        here, there = self.position(finding.path), other.position(finding.path)
         line = here.line + finding.line - there.line
         own, written = self.line(here.file, line), other.line(finding.file, finding.line)
         if not own or own.lstrip() != written.lstrip():
             return here
-        return positions.Place(here.file, line, finding.column + len(own) - len(written))
+        return positions.Position(here.file, line, finding.column + len(own) - len(written))
 
-    def place(self, path: findings.Path) -> positions.Place:
-        return max(self._parts, key=lambda part: part.depth(path)).place(path)
+    def position(self, path: findings.Path) -> positions.Position:
+        return max(self._parts, key=lambda part: part.depth(path)).position(path)
 
     def line(self, file: str, number: int) -> str:
         return "".join(self._lines.get(file, [])[max(number - 1, 0) : number])

@@ -83,9 +83,9 @@ class Traced(msgspec.Struct, frozen=True):
     compiled: flatten.Compiled | None = None
     """The result of the compilation, or None for a `tiercast/1` document, which is not compiled."""
 
-    def place(self, path: findings.Path) -> positions.Place:
+    def position(self, path: findings.Path) -> positions.Position:
         """Return the file, line and column at which the value at a source path is written."""
-        return _part_with(self.parts, path).place(path)
+        return _part_with(self.parts, path).position(path)
 
 
 class Memo(msgspec.Struct, frozen=True):
@@ -232,7 +232,7 @@ def _checked(
     repaired = _fitted(value, is_source=is_source)
     whole = () not in lost.parts
     _report_shape(parts, repaired.faults, collector, lost, is_source=is_source)
-    missing = (*lost.places, *repaired.lost)
+    missing = (*lost.paths, *repaired.lost)
     if repaired.document is None or not whole or (is_source and (missing or repaired.faults)):
         return None, None, None
     if not is_source and any(fault.at_key and source.has_key(fault.path) for fault in repaired.faults):
@@ -363,7 +363,7 @@ def _add_position(
     place = (
         part.word_position(finding.path, finding.word)
         if isinstance(finding, findings.Pointed)
-        else part.place(finding.path, key=key)
+        else part.position(finding.path, key=key)
     )
     message, hint = finding.message, finding.hint
     if not hint and _TYPOGRAPHIC.search(message):

@@ -24,7 +24,7 @@ class Lost(msgspec.Struct):
     """The paths of maps in which an entry was rejected."""
 
     @property
-    def places(self) -> tuple[findings.Path, ...]:
+    def paths(self) -> tuple[findings.Path, ...]:
         """Return the paths at which the parsed data is incomplete. At each of these paths, the parser has replaced
         an invalid value or rejected a map entry.
         """

@@ -80,7 +80,7 @@ def _value(traced: reading.Traced, name: str, value: object, path: findings.Path
 def _written(traced: reading.Traced, name: str, value: object, path: findings.Path) -> Value:
     if traced.compiled is not None and traced.compiled.origins.is_default(path):
         return Value(name, value, "", 0, "")
-    place = traced.place(path)
+    place = traced.position(path)
     return Value(name, value, place.file, place.line, findings.dotted(path))
 
 

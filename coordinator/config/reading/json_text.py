@@ -147,7 +147,7 @@ class _Marker:
 
     def value(self, position: int, key: tuple[int, int]) -> tuple[Any, positions.Mark, int]:
         """Parse the value at an offset. Return the value, its source position, and the offset after the value."""
-        first, place = self._text[position : position + 1], self._place(position)
+        first, place = self._text[position : position + 1], self._line_and_column(position)
         if first not in {"{", "["}:
             value, end = self._scalar(self._text, position)
             written = "" if first == '"' else self._text[position:end]
@@ -178,7 +178,7 @@ class _Marker:
                 )
             name, end = self._scalar(self._text, position)
             self._path.append(name)
-            place = self._place(position)
+            place = self._line_and_column(position)
             self._check_scalar(name, "", place)
             value, mark, end = self.value(self._after(end, ":"), place)
             if name in values:
@@ -248,6 +248,6 @@ class _Marker:
     def _report(self, place: tuple[int, int], message: str, hint: str) -> None:
         self._source.wrong(place, message, hint, path=tuple(self._path))
 
-    def _place(self, position: int) -> tuple[int, int]:
+    def _line_and_column(self, position: int) -> tuple[int, int]:
         line = bisect.bisect_right(self._lines, position)
         return line, position - self._lines[line - 1] + 1

@@ -44,20 +44,20 @@ class Part:
             return ""
         return positions.nearest(self.marks(), path)[0].written
 
-    def place(self, path: findings.Path, *, key: bool = False) -> positions.Place:
+    def position(self, path: findings.Path, *, key: bool = False) -> positions.Position:
         """Return the file, line and column of the value at a path. If `key` is set, return the position of the
         value's key.
         """
         if not path:
-            return positions.Place(self._text.file, 1 + self._text.lines_before)
+            return positions.Position(self._text.file, 1 + self._text.lines_before)
         place = positions.locate(self._text.file, self.marks(), path, key=key)
         return msgspec.structs.replace(place, line=place.line + self._text.lines_before)
 
-    def word_position(self, path: findings.Path, word: str) -> positions.Place:
+    def word_position(self, path: findings.Path, word: str) -> positions.Position:
         """Return the position of a word in the value at a path. If the word is not there, return the value's
         position.
         """
-        start = self.place(path)
+        start = self.position(path)
         assert self._made is not None or not path
         if not word or self._made is None:
             return start
@@ -68,7 +68,7 @@ class Part:
             line = lines[number - 1][: end[1] - 1 if number == end[0] else None]
             column = line.find(word, start.column - 1 if number == first else 0)
             if column >= 0:
-                return positions.Place(start.file, number + self._text.lines_before, column + 1)
+                return positions.Position(start.file, number + self._text.lines_before, column + 1)
         return start
 
     def depth(self, path: findings.Path) -> int:
@@ -181,7 +181,7 @@ def _report_second_document(first: Part, part: Part, collector: findings.Finding
     """Report that two files each contain a complete document, as a file and its copy do. This gives one error
     instead of one error per duplicate name.
     """
-    position, first_position = part.place(()), first.place(())
+    position, first_position = part.position(()), first.position(())
     message = f"this file is a second complete document in addition to {first_position.file}"
     hint = "pass only one of the two files, or move the other out of the folder"
     collector.add(
@@ -202,8 +202,8 @@ def _report_duplicates(
     define. Reporting stops at the maximum number of errors.
     """
     for path in twice[: max(0, limits.FINDINGS - len(lost.parts))]:
-        first = next(item for item in parts if item.depth(path) == len(path)).place(path, key=True)
-        position = part.place(path, key=True)
+        first = next(item for item in parts if item.depth(path) == len(path)).position(path, key=True)
+        position = part.position(path, key=True)
         message = f"{findings.dotted(path)} is defined both here and in {first}"
         place = (position.file, position.line, position.column)
         collector.add(

@@ -22,7 +22,7 @@ class Mark(msgspec.Struct, frozen=True, gc=False):
     """The original spelling of a number, boolean or null, such as `0644` for the number 644."""
 
 
-class Place(msgspec.Struct, frozen=True, order=True):
+class Position(msgspec.Struct, frozen=True, order=True):
     """A position in a file."""
 
     file: str
@@ -33,11 +33,11 @@ class Place(msgspec.Struct, frozen=True, order=True):
         return f"{self.file}:{self.line}:{self.column}"
 
 
-def at_key(file: str, mark: Mark) -> Place:
+def at_key(file: str, mark: Mark) -> Position:
     """Return the position of a value's key, or the position of the value itself if it has no key."""
     if mark.key_line:
-        return Place(file, mark.key_line, mark.key_column)
-    return Place(file, mark.line, mark.column)
+        return Position(file, mark.key_line, mark.key_column)
+    return Position(file, mark.line, mark.column)
 
 
 def nearest(root: Mark, path: findings.Path) -> tuple[Mark, bool]:
@@ -51,15 +51,15 @@ def nearest(root: Mark, path: findings.Path) -> tuple[Mark, bool]:
     return mark, True
 
 
-def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> Place:
+def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> Position:
     """Return the position of a scalar value. For a map or list, or if `key` is set, return the position of its
     key.
     """
     mark, is_exact = nearest(root, path)
     if mark is root:
-        return Place(file)
+        return Position(file)
     if is_exact and not key and mark.below is None:
-        return Place(file, mark.line, mark.column)
+        return Position(file, mark.line, mark.column)
     return at_key(file, mark)
 
 

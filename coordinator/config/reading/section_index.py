@@ -95,7 +95,7 @@ def of(files: Files) -> Index:
     for _, _, part in parsed:
         if not isinstance(part.value.get(KEY), dict | None):
             raise errors.UsageError(
-                f"{part.place((KEY,))}: `{KEY}` must be a map",
+                f"{part.position((KEY,))}: `{KEY}` must be a map",
                 hint="write the name of each application as a key",
             )
         for key, value in content(part).items():
@@ -109,7 +109,7 @@ def _decoded(name: str, text: str) -> str:
     try:
         return decoding.document(text.encode(errors="surrogatepass"))
     except decoding.NotTextError as error:
-        place = positions.Place(name, error.line, error.column)
+        place = positions.Position(name, error.line, error.column)
         raise errors.UsageError(
             f"{place}: the file is not {error.expected_encoding}", hint=error.hint
         ) from None
@@ -118,7 +118,7 @@ def _decoded(name: str, text: str) -> str:
 def _raise_first_error(collector: findings.Findings) -> None:
     if failed := [one for one in collector.result() if one.severity == "error"]:
         first = min(failed, key=lambda one: (one.line, one.column))
-        place = positions.Place(first.file, first.line, first.column)
+        place = positions.Position(first.file, first.line, first.column)
         raise errors.UsageError(f"{place}: {first.message}", hint=first.hint)
 
 

@@ -21,7 +21,7 @@ _Role = expansion.PlacedRole
 _SAME_APPLICATION = "move both templates into one application"
 
 
-class _Place(NamedTuple):
+class _TieSource(NamedTuple):
     """A role, and the value in it that makes a tie. Without a field, the place is the role's template or the role."""
 
     role: _Role
@@ -30,8 +30,8 @@ class _Place(NamedTuple):
 
 
 class _Tie(NamedTuple):
-    one: _Place
-    other: _Place
+    one: _TieSource
+    other: _TieSource
     verb: str
     """What the role of `one` does with the role of `other`."""
     remedy: str
@@ -74,22 +74,22 @@ def _check_core_roles(scope: rule_input.Scope, collector: findings.Findings) -> 
     for kind in model.CORE_TYPES:
         for role in scope.expanded.by_type.get(names.RoleTypeName(kind), ()):
             if (name := applications.of_role(scope.document, role.name)) != applications.DEFAULT:
-                template = findings.dotted(collector.source_path(_path(scope, _Place(role))))
+                template = findings.dotted(collector.source_path(_path(scope, _TieSource(role))))
                 message = f"{role.name} is a core role of type {kind}, so it cannot belong to the application {name} (see {template})"
                 hint = "move the template to the top-level section `templates`"
                 collector.error("S08", ("roles", role.name, "like"), message, hint)
 
 
-def _path(scope: rule_input.Scope, place: _Place) -> findings.Path:
+def _path(scope: rule_input.Scope, place: _TieSource) -> findings.Path:
     if place.field:
         return rule_input.written_at(scope, place.role, place.field, place.below)
     like = scope.document.roles[place.role.name].like
     return ("roles", place.role.name) if like is None else ("templates", like)
 
 
-def _sharing(users: Iterable[tuple[Hashable, _Place]]) -> Iterator[tuple[_Place, _Place]]:
+def _sharing(users: Iterable[tuple[Hashable, _TieSource]]) -> Iterator[tuple[_TieSource, _TieSource]]:
     """Pair each user of a thing with the first user of that thing."""
-    first: dict[Hashable, _Place] = {}
+    first: dict[Hashable, _TieSource] = {}
     return (
         (place, other) for thing, place in users if (other := first.setdefault(thing, place)) is not place
     )
@@ -107,19 +107,19 @@ def _workers(scope: rule_input.Scope) -> Iterator[_Tie]:
     for server in scope.places:
         for _name, roles in topology.roles_by_node(scope.expanded, server):
             for role in roles[1:] if roles[0].node is not None else ():
-                places = _Place(role, "node"), _Place(roles[0], "node")
+                places = _TieSource(role, "node"), _TieSource(roles[0], "node")
                 yield _Tie(*places, "shares a worker process with", "give the roles different `node` names")
 
 
 def _standby_groups(scope: rule_input.Scope) -> Iterator[_Tie]:
     members = (role for role in _with_parameter(scope, "standby") if role.type == references.PROCESS)
-    for places in _sharing((role.group, _Place(role, "group")) for role in members if role.group):
+    for places in _sharing((role.group, _TieSource(role, "group")) for role in members if role.group):
         yield _Tie(*places, "shares a standby group with", "give the roles different `group` names")
 
 
 def _secrets(scope: rule_input.Scope) -> Iterator[_Tie]:
     users = (
-        (name, _Place(role, "params", (secret_references.PARAMETER, key, secret_references.SOURCE)))
+        (name, _TieSource(role, "params", (secret_references.PARAMETER, key, secret_references.SOURCE)))
         for role in _with_parameter(scope, secret_references.PARAMETER)
         if secret_references.are_taken(scope.catalogue, role.type)
         for key, name, _pin in secret_references.entries(role.params)
@@ -134,13 +134,16 @@ def _dependencies(scope: rule_input.Scope) -> Iterator[_Tie]:
         listed = role.params["start_after"]
         for name in listed if role.type in references.PROGRAMS and isinstance(listed, list) else ():
             if isinstance(name, str) and (other := expanded.roles.get(names.RoleName(name))):
-                place = _Place(role, "params", ("start_after",))
-                yield _Tie(place, _Place(other), "starts after", "remove the role from `start_after`")
+                place = _TieSource(role, "params", ("start_after",))
+                yield _Tie(place, _TieSource(other), "starts after", "remove the role from `start_after`")
     for job in _with_parameter(scope, "follows"):
         name = job.params["follows"]
         if job.type in references.JOBS and job.server and isinstance(name, str):
             for other in expanded.by_server.get(job.server, ()):
                 if other.type == references.PROCESS and expansion.belongs_to(other, name, expanded.roles):
                     yield _Tie(
-                        _Place(job, "params", ("follows",)), _Place(other), "follows", "remove `follows`"
+                        _TieSource(job, "params", ("follows",)),
+                        _TieSource(other),
+                        "follows",
+                        "remove `follows`",
                     )

@@ -183,7 +183,7 @@ def _stateful_moves(between: document_pair.Pair) -> Iterator[Obstacle]:
     for old, new in document_pair.moved(between):
         if old.type == core_params.MIC or not document_pair.stateful(between, old):
             continue
-        if document_pair.replaced_in_place(between, new) or document_pair.stood_by(old, new):
+        if document_pair.is_replaced_in_place(between, new) or document_pair.stood_by(old, new):
             continue
         message = f"{old.name} is stateful ({old.type}) and would move from {old.server} to {new.server} without its data"
         if old.type in core_params.MIRRORS or "standby" in new.params:
@@ -312,7 +312,7 @@ def _last_ic(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
     for old, new in document_pair.moved(between):
-        if old.server not in between.silent or document_pair.replaced_in_place(between, new):
+        if old.server not in between.silent or document_pair.is_replaced_in_place(between, new):
             continue
         if document_pair.stood_by(old, new):
             message = f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because the role may still be active on {old.server}"

@@ -46,7 +46,7 @@ def of(
     return Scope(
         ordered,
         expanded,
-        topology.places(ordered),
+        topology.site_by_server(ordered),
         catalogue,
         model.canonical(ordered),
         unknown_parts.of(expanded, catalogue, lost),

@@ -183,7 +183,7 @@ class Service:
         base = await self._prepare(stream, want)
         path = self._cache.store.pack(want.digest, base)
         store.touch(path)
-        with path.open("rb") as file, self._turns.place() as turn:
+        with path.open("rb") as file, self._turns.slot() as turn:
             offer = messages.Offer(pack.identity(path), base, os.fstat(file.fileno()).st_size)
             terms, chunks = self._policy.terms(client), _Chunks(file)
             is_urgent = terms.uses_uplink and await self._policy.is_urgent(client, want.digest)

@@ -43,7 +43,7 @@ class Turns:
         self._served: frozenset[Turn] = frozenset()
 
     @contextlib.contextmanager
-    def place(self) -> Iterator[Turn]:
+    def slot(self) -> Iterator[Turn]:
         """Provide a turn, which enters the queue with `rank` and leaves it at the end of the block."""
         turn = Turn()
         try:

@@ -21,7 +21,7 @@ class Users:
         self._releases = {one.digest for one in release_labels.of(document).references}
         self._sites: dict[str, set[str]] = collections.defaultdict(set)
         self._servers: dict[str, set[str]] = collections.defaultdict(set)
-        expanded, places = expansion.expand(document), topology.places(document)
+        expanded, places = expansion.expand(document), topology.site_by_server(document)
         for server in places:
             for placed in expanded.by_server.get(server, ()):
                 for reference in artifact_references.of(placed.type, placed.params):

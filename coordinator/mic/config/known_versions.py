@@ -122,7 +122,7 @@ def _of_rollout(
             "apply the change with --now at a suitable time",
         )
     if frozen:
-        places = topology.places(ctx.state.document)
+        places = topology.site_by_server(ctx.state.document)
         yield (
             features.SKIPPED_FREEZE,
             [name for name in changed if places.get(name) in frozen],

@@ -209,7 +209,9 @@ def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[nam
         for admission in ctx.state.content.admissions.values()
         if admission.content.server_id in linked
     }
-    return frozenset({*topology.places(target), *topology.places(ctx.state.document)} - online)
+    return frozenset(
+        {*topology.site_by_server(target), *topology.site_by_server(ctx.state.document)} - online
+    )
 
 
 async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:

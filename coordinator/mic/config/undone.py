@@ -106,7 +106,7 @@ def _add_revision(
     document.
     """
     before, after, active, target = bodies
-    changes = undone.places(before, after, active, target)
+    changes = undone.find_paths(before, after, active, target)
     replaced = [place for newer in by_revision.values() for place in newer.replaced]
     if not changes.undone and not changes.replaced and not undone.touches(before, after, replaced):
         return by_revision

@@ -101,7 +101,9 @@ def reached(
 ) -> dict[names.SiteName | None, list[str]]:
     """Return what a change affects at each site. The key None stands for all sites."""
     result: dict[names.SiteName | None, list[str]] = {}
-    for site, description in _affected_items(difference, (topology.places(old), topology.places(new))):
+    for site, description in _affected_items(
+        difference, (topology.site_by_server(old), topology.site_by_server(new))
+    ):
         items = result.setdefault(site, [])
         if description not in items:
             items.append(description)

@@ -306,7 +306,7 @@ def _event(
     ctx: context.RequestContext, author: str, subject: tuple[str, str, str], reason: str
 ) -> records.Event:
     _, server, site = subject
-    known = topology.places(ctx.state.document) if server else {}
+    known = topology.site_by_server(ctx.state.document) if server else {}
     site = site or known.get(names.ServerName(server), "")
     return records.Event(
         ctx.clock.wall(), KIND, ctx.state.version, site=site, server=server, reason=reason, author=author

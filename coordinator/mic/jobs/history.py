@@ -8,7 +8,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import jobs
 from coordinator.config import references
 from coordinator.mic.jobs import servers
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, program_output
 from coordinator.mic.state import job_history
 from coordinator.store import commands
@@ -21,7 +21,7 @@ async def read(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.ReadHistory
 ) -> jobs.JobHistory:
     """Return the past runs of a job. Raises `NotFoundError` if there is no such job."""
-    placed = places.role(ctx, caller, request.role)
+    placed = role_lookup.role(ctx, caller, request.role)
     if placed.type not in references.JOBS:
         raise errors.NotFoundError(
             f"{placed.name} is a role of type {placed.type}, and only jobs have runs",

@@ -22,7 +22,7 @@ async def commit(
     is given, the change is audited with `detail`. The write lock must be held.
     """
     log, wall, version = await past_events.log(ctx), ctx.clock.wall(), ctx.state.version
-    sites = topology.places(ctx.state.document) if event_fields else {}
+    sites = topology.site_by_server(ctx.state.document) if event_fields else {}
     events = tuple(
         records.Event(wall, "job", version, sites.get(server, ""), server, now=state, reason=reason)
         for server, state, reason in event_fields

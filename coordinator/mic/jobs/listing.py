@@ -8,7 +8,7 @@ from coordinator import names
 from coordinator.apitypes import jobs, programs
 from coordinator.config import job_parameters, selection
 from coordinator.mic.jobs import history, servers
-from coordinator.mic.programs import describe, places
+from coordinator.mic.programs import describe, role_lookup
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import job_table
 from coordinator.support import job_messages, measurements
@@ -47,7 +47,7 @@ async def described(
     ctx: context.RequestContext, caller: context.Caller, request: programs.DescribeRole
 ) -> programs.RoleDescribed:
     """Describe a role and, if it is a job, add its runs. Raises `NotFoundError` if the role does not exist."""
-    placed = places.role(ctx, caller, request.role)
+    placed = role_lookup.role(ctx, caller, request.role)
     view = await describe.describe(ctx, caller, request)
     for job in servers.placed(ctx, (placed,)):
         table = await servers.table(ctx)

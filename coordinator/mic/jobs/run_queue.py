@@ -14,7 +14,7 @@ from coordinator.apitypes import base, jobs, routes
 from coordinator.config import applications
 from coordinator.domains import requesters
 from coordinator.mic.jobs import job_events, servers
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, permissions, visibility
 from coordinator.mic.state import job_table
 from coordinator.propagation.protocol import by_application, messages
@@ -162,7 +162,7 @@ async def cancel(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.CancelRuns
 ) -> jobs.RunsView:
     """Remove the queued runs of the given jobs, and return those runs. Raises `NotFoundError` for an unknown role."""
-    sites = {name: places.role(ctx, caller, name).site or "" for name in request.roles}
+    sites = {name: role_lookup.role(ctx, caller, name).site or "" for name in request.roles}
     queue, deliveries = (await servers.table(ctx)).queue, ctx.component(_Deliveries)
     cancelled = []
     async with ctx.write_lock:

@@ -15,7 +15,7 @@ from coordinator import errors
 from coordinator.apitypes import jobs
 from coordinator.config import job_parameters, references
 from coordinator.mic.jobs import run_queue, servers
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
@@ -87,7 +87,7 @@ def _state(failure: server_requests.Failure | None) -> tuple[str, str]:
 
 
 def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[str]) -> list[servers.Job]:
-    roles = [places.role(ctx, caller, name) for name in dict.fromkeys(names)]
+    roles = [role_lookup.role(ctx, caller, name) for name in dict.fromkeys(names)]
     selected = servers.placed(ctx, roles)
     runnable = {job.role for job in selected}
     for role in roles:

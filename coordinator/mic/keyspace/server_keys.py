@@ -53,7 +53,7 @@ class ServerKeys:
         for key, size_bytes in sizes.items() if self.templates.both or self.former else ():
             self.count(key, 0, size_bytes)
 
-    def place(self, places: Mapping[names.ServerName, names.SiteName]) -> None:
+    def set_servers(self, places: Mapping[names.ServerName, names.SiteName]) -> None:
         """Set the document's servers."""
         self._prefixes = len(places) * len(self.templates.both)
         self.reporters = {

@@ -117,7 +117,7 @@ class Keyspace:
         if self._document is not None and (document := self._document()) is not self._followed:
             self._followed, templates = document, upward_keys.of(document)
             self.usage.count_server_keys(templates, self._known_outboxes)
-            self.usage.of_servers.place(topology.places(document) if templates.both else {})
+            self.usage.of_servers.set_servers(topology.site_by_server(document) if templates.both else {})
         return self.usage.of_servers
 
     def remember_outboxes(self, templates: tuple[str, ...]) -> None:

@@ -26,7 +26,7 @@ def note(ctx: context.RequestContext, caller: context.Caller) -> None:
     person, through = caller.person, caller.entry.through
     if through is None or person.rank < accounts.Rank.ADMINISTRATOR or person.domain != ctx.master_domain:
         return
-    place = admin_endpoints.place(ctx.state.expanded, through)
+    place = admin_endpoints.entry_address(ctx.state.expanded, through)
     if place is not None and place not in ctx.component(Access).endpoints:
         ctx.component(Access).endpoints |= {place}
         ctx.notifier.notify()

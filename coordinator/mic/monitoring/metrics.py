@@ -14,7 +14,7 @@ from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, health, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import restart_status
@@ -82,7 +82,7 @@ async def metrics(
 
 
 async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[measurements.Family, ...]:
-    server = places.server(ctx, name)
+    server = role_lookup.server(ctx, name)
     families = [
         family for family in await ctx.servers.call(operations.METRICS, server, None) if family.usable
     ]

@@ -89,7 +89,7 @@ def _described(name: names.ServerName, known: backlog.Backlog | None) -> str:
 
 def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.Warned]:
     """Warn if a new document removes servers that have or may have a backlog."""
-    remaining = topology.places(document)
+    remaining = topology.site_by_server(document)
     found = [
         text
         for server, item in ctx.master.convergence.targets.items()

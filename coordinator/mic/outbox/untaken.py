@@ -47,7 +47,7 @@ def of_server(ctx: context.RequestContext, name: names.ServerName) -> backlog.Ba
 
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the untaken entries of each site that has sent any. A removed server has an empty site."""
-    places, records = topology.places(ctx.state.document), ctx.component(senders.Senders).records
+    places, records = topology.site_by_server(ctx.state.document), ctx.component(senders.Senders).records
     sites: dict[str, list[backlog.Backlog]] = {
         places[one.name]: [] for one in records.values() if one.cursors and one.name in places
     }

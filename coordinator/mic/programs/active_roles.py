@@ -235,7 +235,7 @@ class ActiveRoles:
                 )
                 contacts[name] = records.Contact(name, admission.server_id, address)
             by_site: dict[names.SiteName, list[names.ServerName]] = {}
-            for name, site in sorted(topology.places(document).items()):
+            for name, site in sorted(topology.site_by_server(document).items()):
                 if (
                     expansion.control_address(document.servers[name]) != model.AUTO
                 ):  # voters connect to each other
@@ -363,7 +363,7 @@ class ActiveRoles:
         )
         reason += f" ({record.failure or record.cause}; fencing number {record.fence})"
         state, server = self._ctx.state, record.holder.server
-        site = topology.places(state.document).get(server, "")
+        site = topology.site_by_server(state.document).get(server, "")
         return stored.Event(
             self._ctx.clock.wall(), EVENT, state.version, site, server, now=activity.ACTIVE, reason=reason
         )

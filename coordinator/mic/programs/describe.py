@@ -7,7 +7,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.config import expansion, standby
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, server_requests, visibility
 from coordinator.mic.state import failover
 from coordinator.mic.views import histories, lists
@@ -20,11 +20,11 @@ async def describe(
     ctx: context.RequestContext, caller: context.Caller, asked: programs.DescribeRole
 ) -> programs.RoleDescribed:
     """Request a role's state from its server. Raises `NotFoundError` if the role does not exist."""
-    placed = places.role(ctx, caller, asked.role)
+    placed = role_lookup.role(ctx, caller, asked.role)
     node, state, history, reason = "", None, program_messages.History(), ""
     is_offline = False
     try:
-        place = places.find(ctx, caller, asked.role)
+        place = role_lookup.find(ctx, caller, asked.role)
     except errors.NotFoundError as error:
         reason = error.message
     else:
@@ -53,7 +53,9 @@ def _without_secrets(params: expansion.Params) -> expansion.Params:
     }
 
 
-async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str, base.RoleView | None, str]:
+async def _state(
+    ctx: context.RequestContext, place: role_lookup.RoleLocation
+) -> tuple[str, base.RoleView | None, str]:
     """Ask a server about one role. Return the name of the role's worker process, the role's state, and the reason
     if the state is not available.
     """

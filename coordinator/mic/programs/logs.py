@@ -11,7 +11,7 @@ from coordinator import errors
 from coordinator.apitypes import programs
 from coordinator.config import model
 from coordinator.domains import accounts
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
 from coordinator.support import program_messages
@@ -33,7 +33,7 @@ async def read(
     `UnreachableError` if the server does not respond, and `RefusedError` if the server's Tiercast version is too
     old.
     """
-    place = places.find(ctx, caller, request.role, request.on)
+    place = role_lookup.find(ctx, caller, request.role, request.on)
     _check_rank(ctx, caller, place)
     wait_s = (
         min(request.wait_s, WAIT_S) if request.follow and ctx.component(Followers).waiting < WAITING else 0.0
@@ -61,14 +61,14 @@ async def read(
     return programs.LogView(place.role, place.server, page.lines, page.next, page.more, page.lost)
 
 
-def _runs_there(ctx: context.RequestContext, place: places.Place) -> bool:
+def _runs_there(ctx: context.RequestContext, place: role_lookup.RoleLocation) -> bool:
     return any(
         role.name == place.role and role.enabled
         for role in ctx.state.expanded.by_server.get(place.server, ())
     )
 
 
-def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: places.Place) -> None:
+def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: role_lookup.RoleLocation) -> None:
     """Raise `NotAllowedError` if a caller who is not an administrator requests the log of one of Tiercast's own
     roles.
 
@@ -83,7 +83,7 @@ def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: plac
         )
 
 
-def _explain_missing_page(ctx: context.RequestContext, place: places.Place, code: str) -> None:
+def _explain_missing_page(ctx: context.RequestContext, place: role_lookup.RoleLocation, code: str) -> None:
     """If the error code says that the requested page does not exist, raise an error that explains why."""
     if code == program_messages.NO_LOG:
         placed = ctx.state.expanded.roles.get(place.role)

@@ -6,7 +6,7 @@ import functools
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
@@ -21,14 +21,14 @@ async def restart(
     offline, `NotAllowedError` if an account with a site limit names a role that serves every site, and
     `UnknownOutcomeError` if the server does not confirm the request.
     """
-    placed = places.role(ctx, caller, request.role)
+    placed = role_lookup.role(ctx, caller, request.role)
     visibility.check_may_act(ctx, caller.person, placed.server, placed.name)
     if not placed.enabled:
         raise errors.RefusedError(
             f"{placed.name} is disabled, so it cannot be restarted",
             hint="enable the role in the document and apply the change",
         )
-    place = places.find(ctx, caller, request.role)
+    place = role_lookup.find(ctx, caller, request.role)
     if ctx.servers.ack(place.server_id) is None:
         raise errors.UnreachableError(
             f"{place.server} has not reported its state yet",

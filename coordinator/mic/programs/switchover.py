@@ -8,7 +8,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import programs
 from coordinator.config import findings, standby, topology
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import failover
 from coordinator.propagation.failover import explanations, succession
@@ -17,7 +17,7 @@ from coordinator.propagation.protocol import activity
 PENDING_S = 90.0  # longer than `succession.FORCED_STOP_S`
 SYNCED_WITHIN_S = 10.0
 """How long a request waits for a standby that has only just started."""
-_SHOWN = places.SHOWN
+_SHOWN = role_lookup.SHOWN
 
 
 async def switch(
@@ -122,7 +122,7 @@ def _former_group(
     """Return a set that the active revision no longer defines, but that its servers still run, or whose only
     remaining instance cannot become active without a forced switchover.
     """
-    site_of = topology.places(ctx.state.document)
+    site_of = topology.site_by_server(ctx.state.document)
     for name, (record, view) in ctx.component(failover.FailoverState).sets.items():
         addresses = {one.instance: one.address for one in record.settings.members}
         if standby.title(name) != group or record.holder is None or not addresses:

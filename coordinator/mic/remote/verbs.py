@@ -16,7 +16,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.apitypes import remote
 from coordinator.config import exec_policy, expansion, findings, model, selection, topology
-from coordinator.mic.programs import places
+from coordinator.mic.programs import role_lookup
 from coordinator.mic.remote import audit_entries, inputs, sessions, transfer
 from coordinator.mic.request import context, health, server_requests, visibility
 from coordinator.propagation import operations
@@ -52,7 +52,7 @@ async def targets(
         ]
         selector = msgspec.structs.replace(selector, server=",".join(hosts))
     for unknown in selection.unmatched(document, selector, visible):
-        kind, _, name = unknown[: places.SHOWN].partition("=")
+        kind, _, name = unknown[: role_lookup.SHOWN].partition("=")
         known = set(sites.values()) if kind == "site" else set(sites)
         hint = findings.near(name, sorted(known), f"run `tiercast {kind}s` to list the {kind}s")
         raise errors.NotFoundError(f"there is no {kind} {name}", hint=hint)
@@ -189,12 +189,12 @@ async def connect(
 
 def _program_place(
     ctx: context.RequestContext, caller: context.Caller, role: str, on: str, path: str = ""
-) -> places.Place:
+) -> role_lookup.RoleLocation:
     if "\0" in path:
         raise errors.UsageError("the path must not contain a NUL byte")
-    if places.role(ctx, caller, role).type in model.CORE_TYPES:
+    if role_lookup.role(ctx, caller, role).type in model.CORE_TYPES:
         raise errors.RefusedError(f"cannot use {role}, because it is one of Tiercast's own roles")
-    return places.find(ctx, caller, role, on)
+    return role_lookup.find(ctx, caller, role, on)
 
 
 async def _begin(
@@ -306,7 +306,9 @@ async def type_keys(
     group = ctx.component(sessions.Table).groups.get((caller.person.token, request.id))
     session = None if group is None else group.sessions.get(request.server)
     if session is None:
-        raise errors.NotFoundError(f"there is no session {request.id} on {request.server[: places.SHOWN]}")
+        raise errors.NotFoundError(
+            f"there is no session {request.id} on {request.server[: role_lookup.SHOWN]}"
+        )
     _check_sites(ctx, caller, [session])
     if not session.ticket or not session.is_connected:
         return remote.Typed(request.offset)
@@ -323,7 +325,7 @@ async def type_keys(
 
 def _sites(ctx: context.RequestContext, caller: context.Caller) -> dict[_Server, _Site]:
     """Return the site of each server that the caller can see."""
-    visible, everywhere = visibility.sites(ctx, caller.person), topology.places(ctx.state.document)
+    visible, everywhere = visibility.sites(ctx, caller.person), topology.site_by_server(ctx.state.document)
     return {server: site for server, site in everywhere.items() if visible is None or site in visible}
 
 
@@ -331,7 +333,7 @@ def _check_visible(sites: Mapping[_Server, _Site], servers: Sequence[_Server]) -
     for server in servers:
         if server not in sites:
             raise errors.NotFoundError(
-                f"there is no server {server[: places.SHOWN]}",
+                f"there is no server {server[: role_lookup.SHOWN]}",
                 hint="run `tiercast servers` to see the existing servers",
             )
 

@@ -16,7 +16,9 @@ def hint(document: model.Document, word: str, seen: Collection[names.SiteName] |
     `seen` holds the sites that the caller may see, or None for all sites.
     """
     places = {
-        server: site for server, site in topology.places(document).items() if seen is None or site in seen
+        server: site
+        for server, site in topology.site_by_server(document).items()
+        if seen is None or site in seen
     }
     sites = document.sites if seen is None else seen
     same = (site for site in sites if site.casefold() == word.casefold())

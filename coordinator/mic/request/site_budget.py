@@ -11,7 +11,7 @@ def bytes_per_s(ctx: context.RequestContext, site: names.SiteName) -> float | No
     """Return the limit for the traffic with a site. The traffic within the leader's own site has no limit."""
     document = ctx.state.document
     limit = bandwidth.bytes_per_s(document, site)
-    return None if limit is None or topology.places(document).get(ctx.deps.server) == site else limit
+    return None if limit is None or topology.site_by_server(document).get(ctx.deps.server) == site else limit
 
 
 async def send(ctx: context.RequestContext, site: names.SiteName, piece: pacing.Piece) -> None:

@@ -38,7 +38,7 @@ def check_may_act(
         return
     expanded, hint = ctx.state.expanded, "use an account without a site limit, or ask an administrator"
     limit = f"your account is limited to the sites {person.sites}"
-    if server is not None and topology.places(expanded.document).get(server) not in (
+    if server is not None and topology.site_by_server(expanded.document).get(server) not in (
         sites(ctx, person) or ()
     ):
         raise errors.NotAllowedError(f"{server} is at another site, but {limit}", hint=hint)

@@ -219,7 +219,7 @@ class Revisions:
             found = programs_of(self.difference(old, new), before, after)
             is_upgrade = release_labels.current(before) != release_labels.current(after)
             if is_upgrade and self._application in {"", applications.DEFAULT}:
-                found |= {name: (*found.get(name, ()), _UPGRADE) for name in topology.places(after)}
+                found |= {name: (*found.get(name, ()), _UPGRADE) for name in topology.site_by_server(after)}
             self.comparisons[key] = found
         return self.comparisons[key].get(server.name, ())
 

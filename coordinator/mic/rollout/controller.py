@@ -60,7 +60,7 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
 
 async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     await recovered_pause.restore(ctx)
-    await successors.take_places(ctx)
+    await successors.replace_canaries(ctx)
     is_owed = False
     if ctx.track or not ctx.applications:  # the pending changes of a joint release belong to its applications
         is_owed = await _delay_restarts(ctx)

@@ -189,7 +189,7 @@ def _joining(
         return
     enrolled, active = membership.by_name(ctx.state.content), after.version.revision
     wanted = revisions.document(record.version.revision)
-    for name, site in topology.places(after.document).items():
+    for name, site in topology.site_by_server(after.document).items():
         if name not in enrolled:
             server = projection.Server(
                 names.ServerId(""),

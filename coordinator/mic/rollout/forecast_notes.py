@@ -64,7 +64,7 @@ def _replicas(
         for server, entry in view.targets.items()
         if not replicas.is_offline(view, server) and replicas.down(view.facts[server]) == frozenset()
     }
-    troubled = {site for server, site in topology.places(document).items() if server not in working}
+    troubled = {site for server, site in topology.site_by_server(document).items() if server not in working}
     stops = [
         (one, tuple((role, replica_sets.name_of(active, active.roles[role])) for role in roles))
         for one in found

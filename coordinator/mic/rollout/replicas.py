@@ -155,7 +155,7 @@ def announced(
     view, active = ctx.master.convergence, ctx.state.expanded
     sites = {entry.site for server, entry in view.targets.items() if is_offline(view, server)}
     sites.update(
-        site for name, site in topology.places(wanted).items() if name not in active.document.servers
+        site for name, site in topology.site_by_server(wanted).items() if name not in active.document.servers
     )
     if not (policy.keep and sites):
         return ()

@@ -99,6 +99,6 @@ def site_windows(
     own = frozenset("" if one is None else one.window for one in entries)
     if (own and all(own)) or not any(map(maintenance_windows.has_site_windows, (document, active))):
         return own - {""}
-    places = topology.places(active)
+    places = topology.site_by_server(active)
     sites = {places[server] for server in difference.affected_servers if server in places}
     return (own - {""}).union(maintenance_windows.of_change(active, document, site) for site in sites)

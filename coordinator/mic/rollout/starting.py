@@ -279,7 +279,7 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
         hint = "to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
         yield f"--urgent found nothing to change; {guards.naming_application(hint, txn.ctx.track)}"
     enrolled = membership.by_name(txn.ctx.state.content)
-    if missing := sorted(topology.places(proposal.document.document).keys() - enrolled.keys()):
+    if missing := sorted(topology.site_by_server(proposal.document.document).keys() - enrolled.keys()):
         yield f"not installed yet: {wording.listing(missing)}; each server receives the revision when it joins"
     record = txn.state.latest_rollout.in_progress
     if record is None or record.confirmation is None or not record.awaits_confirmation:

@@ -244,7 +244,7 @@ def _obstacle_to_stages(
     active: model.Document, document: model.Document, difference: diff.Difference, *, is_migration: bool
 ) -> str:
     """Return the reason why the change cannot be rolled out in stages, or an empty string if it can."""
-    before, after = topology.places(active), topology.places(document)
+    before, after = topology.site_by_server(active), topology.site_by_server(document)
     # The servers of a new site are in no stage. They start their roles when the revision becomes active.
     running_sites = {*before.values(), *(site for server, site in after.items() if server in before)}
     for change in difference.roles:

@@ -39,7 +39,7 @@ def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names
     }
 
 
-async def take_places(ctx: context.RequestContext) -> None:
+async def replace_canaries(ctx: context.RequestContext) -> None:
     """Put each new machine into the stage of the canary that it replaces. Raises the errors of a commit."""
     if not replaced_canaries(ctx):
         return

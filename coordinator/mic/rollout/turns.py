@@ -166,7 +166,7 @@ class _Round:
 
     def _is_removed(self, server: names.ServerId) -> bool:
         """Return whether the document no longer has the server, so that its relay cannot find the other replicas."""
-        return topology.place(self._state.document, self._view.targets[server].name) is None
+        return topology.placement_of(self._state.document, self._view.targets[server].name) is None
 
     def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
         """Evaluate a restart, but leave the count within a site to a relay that sees the whole site."""

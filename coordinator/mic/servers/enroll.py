@@ -94,7 +94,7 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
     """
     current = ctx.state
     server_id = names.ServerId(ctx.deps.random.token(SERVER_ID_BYTES))
-    place = topology.place(current.document, name) if name else None
+    place = topology.placement_of(current.document, name) if name else None
     state = objects.AdmissionState.PARKED if place is None else objects.AdmissionState.PLACED
     site = names.SiteName("") if place is None else place.site
     parents = bootstrap.coordinator_addresses(current.expanded, site)

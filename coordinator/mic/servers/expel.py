@@ -114,7 +114,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             )
         copies.check(ctx, caller, request.server_id)
         member = admission.content
-        placed = topology.place(ctx.state.document, member.name) is not None
+        placed = topology.placement_of(ctx.state.document, member.name) is not None
         left = join_messages.Left(member.name, placed, ctx.state.version)
         if member.state is objects.AdmissionState.EXPELLED:
             return left

@@ -277,7 +277,7 @@ async def accept(
                 f"cannot give server {admission.server_id} the name {name}, because it is already named {admission.name}"
             )
         _check_name_is_free(ctx, name)
-        place = topology.place(ctx.state.document, name)
+        place = topology.placement_of(ctx.state.document, name)
         parked, placed = objects.AdmissionState.PARKED, objects.AdmissionState.PLACED
         renamed = msgspec.structs.replace(
             admission,

@@ -247,7 +247,7 @@ def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission)
     parked = admission.state is objects.AdmissionState.PARKED
     view, server = ctx.master.convergence, admission.server_id
     is_held = _has_old_signing_key(ctx) and server in view.facts and view.defers(server)
-    return Waited(admission.name, server, parked, unplaced.place(ctx, server), is_held)
+    return Waited(admission.name, server, parked, unplaced.describe_connection(ctx, server), is_held)
 
 
 def _has_old_signing_key(ctx: context.RequestContext) -> bool:

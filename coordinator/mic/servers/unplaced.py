@@ -36,7 +36,7 @@ def views(ctx: context.RequestContext) -> tuple[base.ServerView, ...]:
 def view(ctx: context.RequestContext, admission: objects.Admission) -> base.ServerView:
     """Describe an unassigned server for `status` and `describe`."""
     server = admission.server_id
-    link = place(ctx, server)
+    link = describe_connection(ctx, server)
     reason = "waiting for a name" if membership.is_unnamed(admission.name) else "not listed in the document"
     parts = [_note(ctx, server), reason, link]
     return base.ServerView(
@@ -53,7 +53,7 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
     )
 
 
-def place(ctx: context.RequestContext, server: names.ServerId) -> str:
+def describe_connection(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Describe the server's connection for display, or return an empty string if the server is offline."""
     facts = ctx.master.convergence.facts.get(server)
     if facts is not None and facts.links:

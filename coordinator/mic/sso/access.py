@@ -41,7 +41,7 @@ async def provider(
     calls to the provider, or any error of `provider.discover`.
     """
     calls = ctx.component(_Calls)
-    if not calls.by_source.admits(login_limits.place(caller.source), _PACE, ctx.clock.monotonic()):
+    if not calls.by_source.admits(login_limits.source_key_of(caller.source), _PACE, ctx.clock.monotonic()):
         raise password_workers.CrowdedError(
             f"too many single sign-on requests from {caller.source or 'this address'}",
             hint="try again in a minute",

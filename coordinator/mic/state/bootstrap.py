@@ -61,7 +61,7 @@ def first_objects(
     """Create and sign the initial configuration (the seed) of a new system. `document` must place the first server,
     `server`, at a site.
     """
-    place = topology.place(document, server.name)
+    place = topology.placement_of(document, server.name)
     assert place is not None
     signer, body = authority.signer(), model.canonical(document)
     digest = model.digest(body)

@@ -56,7 +56,7 @@ def target_servers(
     content: mirror.Content, expanded: expansion.Expanded
 ) -> dict[names.ServerId, convergence.TargetServer]:
     """Return all servers that must acknowledge this configuration."""
-    places, live = topology.places(expanded.document), by_name(content)
+    places, live = topology.site_by_server(expanded.document), by_name(content)
     result = {
         live[server].server_id if server in live else placeholder(server): convergence.TargetServer(
             server, site
@@ -78,16 +78,16 @@ class TargetsCache:
 
     def __init__(self) -> None:
         self._admissions: object = None
-        self._places: Mapping[names.ServerName, names.SiteName] = {}
+        self._server_sites: Mapping[names.ServerName, names.SiteName] = {}
         self._targets: dict[names.ServerId, convergence.TargetServer] = {}
 
     def of(
         self, content: mirror.Content, expanded: expansion.Expanded
     ) -> Mapping[names.ServerId, convergence.TargetServer]:
-        places = topology.places(expanded.document)
-        if self._admissions is not content.admissions or self._places != places:
+        places = topology.site_by_server(expanded.document)
+        if self._admissions is not content.admissions or self._server_sites != places:
             self._targets = target_servers(content, expanded)
-            self._admissions, self._places = content.admissions, places
+            self._admissions, self._server_sites = content.admissions, places
         return self._targets
 
 
@@ -100,7 +100,7 @@ def updates_on_activation(
     A server's record is updated if the document adds the server to a site or moves it to another site. The record
     of an unassigned server is also updated if the coordinator's addresses change.
     """
-    places = topology.places(expanded.document)
+    places = topology.site_by_server(expanded.document)
     parents = functools.cache(functools.partial(bootstrap.coordinator_addresses, expanded))
     changed = []
     for admission in by_name(content).values():
@@ -130,7 +130,7 @@ def readmitted(
     """Return a replacement for a membership record that the store has lost. `shown` is the copy that the server
     still has. The replacement has a higher serial number, and the site that the document gives the server.
     """
-    place = topology.place(expanded.document, shown.name)
+    place = topology.placement_of(expanded.document, shown.name)
     if place is not None:
         shown = msgspec.structs.replace(shown, state=objects.AdmissionState.PLACED, site=place.site)
     new = msgspec.structs.replace(shown, parents=bootstrap.coordinator_addresses(expanded, shown.site))

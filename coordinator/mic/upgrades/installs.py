@@ -82,7 +82,7 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
         raise errors.NotAllowedError(
             f"this join token {'was revoked' if token.revoked else 'has expired'}", hint=hint
         )
-    place = topology.place(ctx.state.document, token.server)
+    place = topology.placement_of(ctx.state.document, token.server)
     limit = None if place is None else bandwidth.bytes_per_s(ctx.state.document, place.site)
     script = await _script(ctx, reference, converts=token.converts)
     return messages.InstallPermit(

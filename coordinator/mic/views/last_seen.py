@@ -50,7 +50,7 @@ def _age(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
     return names.Epoch(0, 0) if seen.ack is None else seen.ack.epoch, seen.last, seen.oldest
 
 
-class Places:
+class ServersBySite:
     """The known servers, grouped by the store key of their site.
 
     The grouping is cached until the membership records change. Without the cache, the function `take_snapshot` would take
@@ -75,14 +75,16 @@ class Places:
         return self._sites
 
 
-def take_snapshot(ctx: context.RequestContext, places: Places | None = None) -> dict[str, records.SiteSeen]:
+def take_snapshot(
+    ctx: context.RequestContext, places: ServersBySite | None = None
+) -> dict[str, records.SiteSeen]:
     """Return the current state of all servers, grouped by the store key of their site."""
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
     protocol = versions.OLDEST if ctx.store.level <= commands.RELEASED else messages.PROTOCOL
     remember, nothing_owed, seen_of = ctx.master.convergence.remember, names.RolloutId(""), convergence.Seen
     restated, result = versions.restates(protocol), dict[str, records.SiteSeen]()
-    for site, servers in (places or Places()).sites(ctx).items():
+    for site, servers in (places or ServersBySite()).sites(ctx).items():
         rows: dict[names.ServerId, convergence.Seen] = {}
         for server, facts in servers:
             ack = facts.ack
@@ -163,7 +165,7 @@ class Watcher:
         self._index = -1
         self._settled = False
         self._links: frozenset[names.ServerId] = frozenset()
-        self._places = Places()
+        self._servers_by_site = ServersBySite()
         self._rest_s = limits.SEEN_COMMIT_S
         self._due: float | None = None
 
@@ -235,7 +237,7 @@ class Watcher:
         """
         ctx = self._ctx
         operations, changed = list[commands.Operation](), dict[str, records.SiteSeen]()
-        for site, item in take_snapshot(ctx, self._places).items():
+        for site, item in take_snapshot(ctx, self._servers_by_site).items():
             before = ctx.state.seen.get(site)
             part, encoded = _fit_into_value(item) if before is not None and before.left_out else (item, b"")
             if _is_unchanged(part, before) and moved.isdisjoint(part.servers):

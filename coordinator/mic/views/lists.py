@@ -34,7 +34,7 @@ _Key = tuple[str, str, str]
 """The sort key of a list entry: its site, its server and its name."""
 
 
-class _Place(msgspec.Struct, frozen=True, gc=False):
+class _ServerEntry(msgspec.Struct, frozen=True, gc=False):
     """One server of the active document with its state."""
 
     site: names.SiteName
@@ -132,9 +132,9 @@ def _first(entry: tuple[str, object]) -> str:
 # --- nodes and roles --------------------------------------------------------------------------------------------------
 
 
-def _places(
+def _server_entries(
     ctx: context.RequestContext, caller: context.Caller, request: views.Nodes | views.Roles
-) -> list[_Place]:
+) -> list[_ServerEntry]:
     """Return the servers of the active document that match the request and that the caller may see, sorted by
     site and name.
     """
@@ -145,22 +145,22 @@ def _places(
     for laid in placement_index.of(ctx):
         if laid.server in selected.servers:
             if (server := ids.get(laid.server)) is None:
-                result.append(_Place(laid.site, laid.server, None, only=selected.roles))
+                result.append(_ServerEntry(laid.site, laid.server, None, only=selected.roles))
                 continue
             facts, condition = observed.facts[server], health.of_server(ctx, server)
             speaks = bool(facts.links and facts.ack and health.has_revision(ctx, server, facts.ack))
-            result.append(_Place(laid.site, laid.server, facts, speaks, selected.roles, condition))
+            result.append(_ServerEntry(laid.site, laid.server, facts, speaks, selected.roles, condition))
     return result
 
 
-def _reported_problems(place: _Place) -> Mapping[names.RoleName, messages.RoleAck]:
+def _reported_problems(place: _ServerEntry) -> Mapping[names.RoleName, messages.RoleAck]:
     """Return the roles that a server's last ack reports as unhealthy or not ready yet, keyed by name."""
     if place.facts is None or place.facts.ack is None:
         return {}
     return {role.role: role for role in place.facts.ack.roles}
 
 
-def _lists_all_problems(place: _Place) -> bool:
+def _lists_all_problems(place: _ServerEntry) -> bool:
     """Return whether the server's ack lists every role that is not ready. If it does, all unlisted roles are
     ready.
     """
@@ -168,7 +168,7 @@ def _lists_all_problems(place: _Place) -> bool:
     return ack is not None and role_states.lists_all_problems(ack)
 
 
-def _state(place: _Place, problem: messages.RoleAck | None) -> tuple[str, str]:
+def _state(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, str]:
     """Return the state of a role and the reason for that state."""
     if problem is not None:
         return role_states.of(
@@ -182,7 +182,7 @@ def _state(place: _Place, problem: messages.RoleAck | None) -> tuple[str, str]:
 
 
 def _condition(
-    place: _Place, role: names.RoleName, scheduled: Mapping[names.RoleName, bool] | None
+    place: _ServerEntry, role: names.RoleName, scheduled: Mapping[names.RoleName, bool] | None
 ) -> conditions.Condition:
     """Return the condition of a role. `scheduled` is the result of `health.scheduled_roles` if its server waits."""
     server = place.condition
@@ -204,7 +204,7 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     uses: dict[tuple[str, ...], usage.Use] = {(use.server, use.role): use for use in await usage.uses(ctx)}
     await health.load_revisions(ctx)
     await placement_index.update(ctx)
-    places = _places(ctx, caller, request)
+    places = _server_entries(ctx, caller, request)
     counts: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     for place in places:
         if place.only is None:
@@ -233,7 +233,7 @@ async def condition_of(
     """Return the condition that the list of roles shows for one role, or None if the role is not listed."""
     await health.load_revisions(ctx)
     await placement_index.update(ctx)
-    places = _places(ctx, caller, views.Roles(server=placed.server)) if placed.server else []
+    places = _server_entries(ctx, caller, views.Roles(server=placed.server)) if placed.server else []
     rows = (row for place in places for row in _roles(ctx, place, "") if row.role == placed.name)
     row = next((_with_failed_run(ctx, one) for one in rows), None)
     return None if row is None else conditions.Condition(row.health, row.progress, row.presence)
@@ -259,7 +259,7 @@ def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:
 
 
 def _count_roles(
-    laid: placement_index.Laid, place: _Place, wanted: str, counts: dict[str, collections.Counter[str]]
+    laid: placement_index.Laid, place: _ServerEntry, wanted: str, counts: dict[str, collections.Counter[str]]
 ) -> None:
     """Add a server's roles to `counts`, by type and state. Only the roles that the server's ack lists are
     examined individually.
@@ -280,7 +280,7 @@ def _role_key(row: views.RoleRow) -> _Key:
     return row.site, row.server, row.role
 
 
-def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[views.RoleRow]:
+def _roles(ctx: context.RequestContext, place: _ServerEntry, wanted: str) -> Iterator[views.RoleRow]:
     problems, documented = _reported_problems(place), ctx.state.expanded.document.roles
     ack = None if place.facts is None else place.facts.ack
     is_scheduled = place.condition.progress == conditions.SCHEDULED
@@ -310,7 +310,7 @@ def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[
 async def nodes(ctx: context.RequestContext, caller: context.Caller, request: views.Nodes) -> views.NodesView:
     """Return one page of the matching worker processes, and the number of matching worker processes by state."""
     await placement_index.update(ctx)
-    places = _places(ctx, caller, request)
+    places = _server_entries(ctx, caller, request)
     counts: collections.Counter[str] = collections.Counter()
     for place in places:
         if _reported_problems(place) or place.only is not None:
@@ -329,7 +329,7 @@ def _node_key(row: views.NodeRow) -> _Key:
     return row.site, row.server, row.node
 
 
-def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow]:
+def _nodes(ctx: context.RequestContext, place: _ServerEntry) -> Iterator[views.NodeRow]:
     problems = _reported_problems(place)
     for node in placement_index.on(ctx, place.server).nodes:
         states = [_state(place, problems.get(role.name))[0] for role in node.roles]
@@ -339,7 +339,7 @@ def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow
             yield views.NodeRow(node.name, place.server, place.site, worst, placed)
 
 
-def _from_cursor(places: Sequence[_Place], after: str) -> Iterable[_Place]:
+def _from_cursor(places: Sequence[_ServerEntry], after: str) -> Iterable[_ServerEntry]:
     """Skip the servers that earlier pages of a list have covered. The result starts with the server that the
     pagination cursor `after` refers to.
     """
@@ -400,7 +400,7 @@ def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator
     if not status.good(ctx, server):
         reason = status.reason(ctx, server)
         yield views.Deviation(item.site, item.name, "", str(facts.sync), reason, ago)
-    place = _Place(item.site, item.name, facts)
+    place = _ServerEntry(item.site, item.name, facts)
     for name, problem in sorted(_reported_problems(place).items()):
         if _is_deviation(problem):
             yield views.Deviation(item.site, item.name, name, *_state(place, problem), ago)

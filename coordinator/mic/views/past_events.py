@@ -86,7 +86,7 @@ def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: rec
         return False
     if not request.server or event.server:
         return name_lists.admits(request.server, event.server)
-    places = topology.places(ctx.state.document)
+    places = topology.site_by_server(ctx.state.document)
     return event.site in {
         "",
         *(places.get(names.ServerName(name)) for name in name_lists.split(request.server)),

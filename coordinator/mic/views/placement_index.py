@@ -73,7 +73,7 @@ def _indexed(
             and earlier.document.servers[server] == expanded.document.servers[server]
         )
 
-    places = sorted((site, server) for server, site in topology.places(expanded.document).items())
+    places = sorted((site, server) for server, site in topology.site_by_server(expanded.document).items())
     every = [known[place[1]] if is_unchanged(*place) else _index_server(expanded, *place) for place in places]
     return every, {laid.server: laid for laid in every}
 

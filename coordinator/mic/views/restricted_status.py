@@ -48,7 +48,10 @@ async def describe(
     """
     visible_sites = visibility.sites(ctx, caller.person)
     name = names.ServerName(request.server)
-    if visible_sites is not None and topology.places(ctx.state.document).get(name) not in visible_sites:
+    if (
+        visible_sites is not None
+        and topology.site_by_server(ctx.state.document).get(name) not in visible_sites
+    ):
         raise errors.NotFoundError(f"server {name[:64]} does not exist")
     described = await views_status.describe(ctx, caller, request)
     name = names.ServerName(described.server.server)  # the request may give the ID

@@ -612,5 +612,5 @@ def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.Ser
 
 def _address(ctx: context.RequestContext, name: names.ServerName) -> str:
     known = ctx.state.document.servers.get(name)
-    placed = known is not None and topology.place(ctx.state.document, name) is not None
+    placed = known is not None and topology.placement_of(ctx.state.document, name) is not None
     return expansion.control_address(known) if known is not None and placed else ""

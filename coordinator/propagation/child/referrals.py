@@ -29,12 +29,12 @@ class Referrals:
 
     def __init__(self, given: tuple[events.Parent, ...]) -> None:
         self.given = given
-        self._places = frozenset((parent.address, parent.port) for parent in given)
+        self._endpoints = frozenset((parent.address, parent.port) for parent in given)
         addresses = dict.fromkeys(parent.address for parent in given)
         self.referrers = tuple(
             events.Parent(names.ServerName(""), address, limits.PORT_SHELL)
             for address in addresses
-            if (address, limits.PORT_SHELL) not in self._places
+            if (address, limits.PORT_SHELL) not in self._endpoints
         )
         """The server agents on the machines of the configured parents. The child asks these agents for the
         addresses of other parents, but never uses them as its parent.
@@ -62,14 +62,14 @@ class Referrals:
         if source not in self._named or not addresses:
             return False
         # A server with a public address is listed twice, and a configured address says which one applies here.
-        known = {one.server for one in addresses if one.server and (one.address, one.port) in self._places}
+        known = {one.server for one in addresses if one.server and (one.address, one.port) in self._endpoints}
         referred_parents = tuple(
             events.Parent(referral.server, referral.address, referral.port)
             for referral in addresses[: limits.REFERRALS]
             if (endpoints.is_address(referral.address) or endpoints.is_host(referral.address))
             and referral.server not in known
             and referral.port in _PORTS
-            and (referral.address, referral.port) not in self._places
+            and (referral.address, referral.port) not in self._endpoints
         )
         before, self._named[source] = self._named[source], referred_parents
         return referred_parents != before

@@ -78,7 +78,7 @@ def other_replicas(
     expanded: expansion.Expanded, server: names.ServerName, request: Request
 ) -> tuple[restart_gate.Replica, ...]:
     """Return the replicas on the other servers of the site that matter to a request, all marked as offline."""
-    place = topology.place(expanded.document, server)
+    place = topology.placement_of(expanded.document, server)
     return tuple(
         restart_gate.Replica(role, name, other, place.site, _Health.OFFLINE)
         for name in sorted({name for _, name in request.restarts})

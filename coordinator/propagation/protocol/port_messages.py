@@ -12,7 +12,7 @@ class PortCheck(msgspec.Struct, frozen=True):
     places: tuple[tuple[str, int], ...]
 
 
-class Place(msgspec.Struct, frozen=True):
+class UnavailablePort(msgspec.Struct, frozen=True):
     """An address and port on which a role cannot listen."""
 
     address: str
@@ -24,4 +24,4 @@ class Place(msgspec.Struct, frozen=True):
 class Held(msgspec.Struct, frozen=True):
     """A server's response to a port check, which lists the requested addresses and ports that are unavailable."""
 
-    places: tuple[Place, ...]
+    places: tuple[UnavailablePort, ...]

@@ -281,7 +281,7 @@ class MicRole:
         async with self._move.alone():
             await self._store.close()
             self._move.copies.deaf()
-            await anyio.to_thread.run_sync(self._move.follow if late else self._move.place)
+            await anyio.to_thread.run_sync(self._move.follow if late else self._move.install_member)
         await self._open_when_released()
         self._met = False
         self._reopened.set()
@@ -631,6 +631,6 @@ def _connections(
     ctx: request_context.RequestContext, links: driver.Driver, keys: publishing.Publisher, site: str
 ) -> list[site_lines.Transport]:
     """Return the connections that carry a site's configuration, requests and published keys."""
-    places, children = topology.places(ctx.state.document), ctx.master.publisher.children.values()
+    places, children = topology.site_by_server(ctx.state.document), ctx.master.publisher.children.values()
     of_site = (child.link for child in children if places.get(child.admit.server) == site)
     return links.transports(of_site) + keys.service.transports(names.SiteName(site))

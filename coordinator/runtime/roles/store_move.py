@@ -103,7 +103,7 @@ class StoreMove:
 
         The old member must be closed. The call blocks, and raises `OSError` on failure.
         """
-        next_group.place_late(self._layout)
+        next_group.install_late_member(self._layout)
 
     @staticmethod
     def _created_by_move(store: raft.RaftStore) -> bool:
@@ -186,12 +186,12 @@ class StoreMove:
             await anyio.to_thread.run_sync(stack.enter_context, next_group.alone(self._layout, wait=True))
             yield
 
-    def place(self) -> None:
+    def install_member(self) -> None:
         """Replace this server's old store member on disk with its member of the new Raft group. The old member must
         be closed. The call blocks, and raises `OSError` on failure.
         """
         assert self._ended is not None
-        next_group.place(self._layout, self._me, self._ended.source().state)
+        next_group.install_member(self._layout, self._me, self._ended.source().state)
 
     def waits_for(self) -> tuple[names.ServerId, ...]:
         """Return the new members that have not yet reported a complete copy of the store. Return an empty tuple if

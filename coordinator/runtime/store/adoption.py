@@ -129,7 +129,7 @@ def _puts(
         wall,
         roles=sum(role.running for role in expanded.roles.values()),
         sites=len(expanded.document.sites),
-        asked=len(topology.places(expanded.document)),
+        asked=len(topology.site_by_server(expanded.document)),
         author=recovered_limits.AUTHOR,
         keep=owed.keep,
         keep_per=owed.keep_per,

@@ -70,7 +70,7 @@ class EtcdAt(inspect.StoreAt, frozen=True):
                     f"etcd already has a store under {self.used.address.prefix}",
                     hint="to replace the existing store, run `tiercast store recover --snapshot FILE`",
                 )
-            await store.take_place(items, loaded.state.level, loaded.state.revision)
+            await store.replace_content(items, loaded.state.level, loaded.state.revision)
 
         self._run(act)
         yield f"restored  {inspected.version}, {inspected.keys} keys, to {self.used.address}"
@@ -124,7 +124,7 @@ def begin(used: access.Access, cluster: names.ClusterId, state: mvcc.State) -> s
     keys remain, or an empty string if there was no store.
     """
     items = tuple(item for _key, item in state.keys.pairs())
-    before = done(used, cluster, lambda store: store.take_place(items, state.level, state.revision))
+    before = done(used, cluster, lambda store: store.replace_content(items, state.level, state.revision))
     return f"the old keys are under {used.address.prefix}/{before}/ in etcd; " if before else ""
 
 

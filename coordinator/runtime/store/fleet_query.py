@@ -40,7 +40,7 @@ class QueryResult(msgspec.Struct, frozen=True):
     """The server's own membership record."""
 
 
-class Place(msgspec.Struct, frozen=True):
+class QueryTarget(msgspec.Struct, frozen=True):
     """The name and address of a server to query. The name may be empty, in which case it is taken from the
     server's response.
     """
@@ -54,7 +54,7 @@ class Place(msgspec.Struct, frozen=True):
         return self.server or self.address
 
 
-def announced(places: Sequence[Place]) -> str:
+def announced(places: Sequence[QueryTarget]) -> str:
     """Return the progress message to show while the servers in `places` are being queried."""
     listing = wording.listing(place.title for place in places)
     longest_s = math.ceil(len(places) / AT_ONCE) * ANSWER_S
@@ -84,15 +84,18 @@ class _RecordingSubscriber:
 
 
 async def ask(
-    here: server_state.ServerState, clock: effects.Clock, random: effects.Random, places: Sequence[Place]
-) -> Mapping[Place, QueryResult]:
+    here: server_state.ServerState,
+    clock: effects.Clock,
+    random: effects.Random,
+    places: Sequence[QueryTarget],
+) -> Mapping[QueryTarget, QueryResult]:
     """Query the servers concurrently for their newest configuration, allowing `ANSWER_S` seconds for each server.
     Servers that did not respond are missing from the result.
     """
-    result: dict[Place, QueryResult] = {}
+    result: dict[QueryTarget, QueryResult] = {}
     slots = anyio.Semaphore(AT_ONCE)
 
-    async def one(place: Place) -> None:
+    async def one(place: QueryTarget) -> None:
         async with slots:
             content = await _query(here, clock, random, place)
         if content is not None:
@@ -105,7 +108,7 @@ async def ask(
 
 
 async def _query(
-    local_state: server_state.ServerState, clock: effects.Clock, random: effects.Random, place: Place
+    local_state: server_state.ServerState, clock: effects.Clock, random: effects.Random, place: QueryTarget
 ) -> QueryResult | None:
     content = msgspec.structs.replace(local_state.content, target=None, record=None)
     body_cache = encoding.BodyCache()

@@ -119,7 +119,7 @@ def create(
         make(layout, cluster, server, ended, random)
         if layout.store.exists():
             _check_ended(layout, cluster)
-        place(layout, server, ended)
+        install_member(layout, server, ended)
 
 
 def make(
@@ -144,7 +144,7 @@ def make(
         recovery.begin_from(store_files, identity, random, copying.first(cluster, ended))
 
 
-def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
+def install_member(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
     """Move the old store member's directory aside, and put the new member that `make` created in its place. The old
     member must be closed. Raises `OSError` on failure.
     """
@@ -186,7 +186,7 @@ def begin_late(layout: settings.Layout, identity: journal.Identity, random: effe
     shutil.rmtree(late(layout), ignore_errors=True)
     member_setup.rename(part, late(layout))
     if not is_open:
-        place_late(layout)
+        install_late_member(layout)
 
 
 def _running_member(layout: settings.Layout) -> str:
@@ -217,7 +217,7 @@ def is_late(layout: settings.Layout, member: str) -> bool:
     return False
 
 
-def place_late(layout: settings.Layout) -> None:
+def install_late_member(layout: settings.Layout) -> None:
     """Replace the local store with the new member in the staging directory (see `late`). This step lets the server
     join a Raft group that is already running. Raises `OSError` on failure.
     """

@@ -166,7 +166,7 @@ class Found(msgspec.Struct, frozen=True, dict=True):
         """Return the servers in the document for which no membership record was found."""
         document = model.decode(self.best.body or b"")
         known = {item.content.name for item in self.admissions.values()}
-        return tuple(sorted(name for name in topology.places(document) if name not in known))
+        return tuple(sorted(name for name in topology.site_by_server(document) if name not in known))
 
 
 # --- searching --------------------------------------------------------------------------------------------------------
@@ -221,7 +221,7 @@ def search(
 ) -> Found:
     """Search for a newer configuration than the one in `stored`. Raises the same errors as `find_newest_config`."""
     progress = _Search(ground, stored.state, say)
-    places = [fleet_query.Place(names.ServerName(""), address) for address in addresses]
+    places = [fleet_query.QueryTarget(names.ServerName(""), address) for address in addresses]
     address = "" if listen is None or _best(progress.sources) is None else progress.own_address(listen)
     progress.query(places)
     if listen is not None:
@@ -283,7 +283,7 @@ class _Search:
         self.running: dict[names.ServerName, Running] = {}
         self.unanswered: list[str] = []
         self.refusals: list[str] = []
-        self._queried: set[fleet_query.Place] = set()
+        self._queried: set[fleet_query.QueryTarget] = set()
 
     @property
     def best(self) -> Source:
@@ -295,12 +295,12 @@ class _Search:
             )
         return best
 
-    def query(self, places: Sequence[fleet_query.Place]) -> None:
+    def query(self, places: Sequence[fleet_query.QueryTarget]) -> None:
         """Query the `places` and the servers of the newest configuration, until no newer one lists more servers."""
         env = self._env
         while places := [
             place
-            for place in (*places, *_places(_best(self.sources), self.local_state))
+            for place in (*places, *_query_targets(_best(self.sources), self.local_state))
             if place not in self._queried and place.server not in self.running
         ]:
             self._print_progress(fleet_query.announced(places))
@@ -386,7 +386,7 @@ def unreported_sites(
     """Return the sites from which no server has reported its revision. A site that has no other server than this
     one, `own`, is left out.
     """
-    sites = topology.places(document)
+    sites = topology.site_by_server(document)
     reported = {sites.get(source.server) for source in sources}
     return tuple(sorted({site for server, site in sites.items() if server != own and site not in reported}))
 
@@ -437,7 +437,9 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
     return result
 
 
-def _places(best: Source | None, local_state: server_state.ServerState) -> list[fleet_query.Place]:
+def _query_targets(
+    best: Source | None, local_state: server_state.ServerState
+) -> list[fleet_query.QueryTarget]:
     """Return the servers that the recovery should ask for their configuration. These are the other servers listed
     in `best`, the newest configuration found so far. If a newer configuration is found later, it may list different
     servers.
@@ -448,11 +450,11 @@ def _places(best: Source | None, local_state: server_state.ServerState) -> list[
         return []
     document = model.decode(best.body or b"")
     own = local_state.content.admissions.get(local_state.identity.server_id)
-    sites = topology.places(document)
+    sites = topology.site_by_server(document)
     own_name = None if own is None else own.content.name
     own_site = None if own_name is None else sites.get(own_name)
     return [
-        fleet_query.Place(agent.server, agent.address, agent.port)
+        fleet_query.QueryTarget(agent.server, agent.address, agent.port)
         for site in sorted(document.structure)
         for agent in topology.agents(document, site, own_site)
         if agent.server != own_name

@@ -54,7 +54,7 @@ def _found(result: recovery.Found) -> Iterator[str]:
 
 def _sites(result: recovery.Found, document: model.Document) -> str:
     """Return a sentence such as `98 sites run revision 13, the backup has 11, and 2 sites have not connected`."""
-    sites, newest = topology.places(document), dict[names.SiteName, names.Version]()
+    sites, newest = topology.site_by_server(document), dict[names.SiteName, names.Version]()
     for source in result.sources:
         if site := sites.get(source.server):
             newest[site] = max(source.content.version, newest.get(site, names.NO_VERSION))
@@ -94,7 +94,7 @@ def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[
             for digest in (running.digest, *running.others)
         )
     ]
-    unknown = sorted(topology.places(expanded.document).keys() - {result.server, *result.running})
+    unknown = sorted(topology.site_by_server(expanded.document).keys() - {result.server, *result.running})
     revision, target = result.best.version.revision, result.best.content.target
     if changed:
         window = "" if target is None or target.content.window is None else target.content.window.period

@@ -235,7 +235,7 @@ class Program:
         limit_note.write(pathlib.Path(self.context.node_directory), self.context.role, note)
 
     def _group(self) -> pathlib.Path | None:
-        return control_group.place(pathlib.Path(self.context.node_directory), self.context.role)
+        return control_group.ensure(pathlib.Path(self.context.node_directory), self.context.role)
 
     @property
     def owns_state(self) -> bool:

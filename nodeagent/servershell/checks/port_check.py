@@ -22,12 +22,14 @@ async def check(query: port_messages.PortCheck) -> port_messages.Held:
     return port_messages.Held(await anyio.to_thread.run_sync(lambda: tuple(_ports_in_use(query))))
 
 
-def _ports_in_use(query: port_messages.PortCheck) -> Iterator[port_messages.Place]:
+def _ports_in_use(query: port_messages.PortCheck) -> Iterator[port_messages.UnavailablePort]:
     for address, port in query.places[: port_messages.PLACES]:
         reason = prepare_check.unbindable(address, port)
         if reason is not None:
             holder = _holder(port)
-            yield port_messages.Place(address, port, f"{holder} listens there" if holder else reason)
+            yield port_messages.UnavailablePort(
+                address, port, f"{holder} listens there" if holder else reason
+            )
 
 
 def _holder(port: int) -> str:

@@ -55,7 +55,7 @@ def of_roles(
 ) -> tuple[RoleProblem, ...]:
     """Return the problems that the `new` roles would have if they replaced the roles `now`."""
     before = {item.name: item for item in now if item.running}
-    ports_in_use = {place for item in before.values() for place in _places(item, catalogue)}
+    ports_in_use = {place for item in before.values() for place in _endpoints(item, catalogue)}
     result: list[RoleProblem] = []
     for placed in new:
         if placed.running and placed != before.get(placed.name):
@@ -97,7 +97,7 @@ def _of_role(
         yield RoleProblem(placed.name, "local", sentence[:SENTENCE])
 
 
-def _places(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tuple[str, int]]:
+def _endpoints(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tuple[str, int]]:
     role_type = catalogue.get(placed.type)
     if role_type is None:
         return []

@@ -173,7 +173,7 @@ class LocalKeys:
             return
         if any(placed.params.get("keys") for placed in expanded.by_server.get(own.content.name, ())):
             self.listed.set()
-        place = topology.place(expanded.document, own.content.name)
+        place = topology.placement_of(expanded.document, own.content.name)
         self._published = () if place is None else published_keys.of_site(expanded.document, place.site)
         if not self._published:
             self._follower.follow(None)

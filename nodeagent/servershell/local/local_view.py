@@ -46,7 +46,7 @@ def of(
     version = content.version
     if own is None:
         return LocalView(version.generation, version.revision, content.digest, "", "", "parked", "", {})
-    place = None if expanded is None else topology.place(expanded.document, own.name)
+    place = None if expanded is None else topology.placement_of(expanded.document, own.name)
     if place is None or expanded is None:
         return LocalView(
             version.generation, version.revision, content.digest, own.name, "", own.state.value, "", {}

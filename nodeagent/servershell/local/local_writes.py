@@ -47,7 +47,7 @@ class LocalWrites:
         """Update the prefixes and the route after the configuration or the leader may have changed."""
         shell, own = self._shell, self._own
         admission, expanded = shell.content.admissions.get(shell.me.server_id), shell.expanded
-        place = admission and expanded and topology.place(expanded.document, admission.content.name)
+        place = admission and expanded and topology.placement_of(expanded.document, admission.content.name)
         if admission is None or expanded is None or not place or not isinstance(own, credentials.Credentials):
             self._reports = self._outboxes = {}
             self._uplink.follow(None)

@@ -73,7 +73,7 @@ class AcceptedTerms:
             return None
         if self._read_for != (digest, own):
             expanded = site_reader.read(body, own.name, own.site)
-            site = topology.places(expanded.document).get(own.name)
+            site = topology.site_by_server(expanded.document).get(own.name)
             consent = exec_policy.Consent() if site is None else exec_policy.consent(expanded.document, site)
             placed = expanded.by_server.get(own.name, ())
             roles: dict[str, str] = {

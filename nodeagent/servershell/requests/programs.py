@@ -38,7 +38,7 @@ class Programs:
 
     async def log(self, request: program_messages.LogRequest) -> program_messages.LogPage:
         """Return a page of a role's output. Raises `RejectedError` if there is no such page."""
-        place = self._place(request.role)
+        place = self._log_path(request.role)
         if place is None:
             raise operations.RejectedError(program_messages.NO_LOG)
         try:
@@ -56,7 +56,7 @@ class Programs:
             raise operations.RejectedError(program_messages.BAD_CURSOR) from error
         return page
 
-    def _place(self, role: str) -> pathlib.Path | None:
+    def _log_path(self, role: str) -> pathlib.Path | None:
         """Return the role's own log or, for a role without a program, the log of its worker process."""
         if not _NAME.fullmatch(role):
             return None

@@ -15,7 +15,7 @@ PEERS = 16  # so that a large site does not ask every pair of servers
 def peers(expanded: expansion.Expanded, own: objects.Admission) -> dict[names.ServerName, str]:
     """Return the addresses of the other servers of a site."""
     others = sorted(set(topology.servers_of(expanded.document, own.site)) - {own.name})[:PEERS]
-    places = ((name, topology.place(expanded.document, name)) for name in others)
+    places = ((name, topology.placement_of(expanded.document, name)) for name in others)
     return {name: place.control_address for name, place in places if place is not None}
 
 

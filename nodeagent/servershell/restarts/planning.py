@@ -113,7 +113,7 @@ def schedule(
     own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
     is_in_use = switch.is_server_in_use or topology.nodes(current, own.name)
     # After a rename of the site, the membership record can arrive before the target that renames the freeze.
-    sites = own.site, topology.places(wanted.document).get(own.name, own.site)
+    sites = own.site, topology.site_by_server(wanted.document).get(own.name, own.site)
     document = wanted.document if own.site in wanted.document.sites else current.document
     facts = restart_gate.situation(window, owed, own.server_id, sites, document)
     shared = rotations.of(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
@@ -221,7 +221,7 @@ def _peers(
             place.control_address, tuple(listed), (turns[other], other) < (turns.get(server, 0), server)
         )
         for other, listed in roles.items()
-        if (place := topology.place(switch.current.document, other)) is not None
+        if (place := topology.placement_of(switch.current.document, other)) is not None
     )
 
 

@@ -74,7 +74,9 @@ def of(
         targets = first.union(sorted(shared.servers - first - {server})[:PARTNERS])
         for name in sorted(targets):
             # The partner listens at the address of the revision that it runs.
-            place = topology.place(current.document, name) or topology.place(wanted.document, name)
+            place = topology.placement_of(current.document, name) or topology.placement_of(
+                wanted.document, name
+            )
             assert place is not None
             partners[name] = place.control_address
         secrets.append(

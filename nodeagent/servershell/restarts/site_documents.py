@@ -202,7 +202,9 @@ class Documents:
         sites = [site for digest in dict.fromkeys(running.values()) if (site := self.site(digest, own))]
         document = _merged(base.document, (site.document for site in sites))
         roles = {name: placed for site in (*sites, base) for name, placed in site.roles.items()}
-        by_server: dict[names.ServerName, tuple[_Role, ...]] = dict.fromkeys(topology.places(document), ())
+        by_server: dict[names.ServerName, tuple[_Role, ...]] = dict.fromkeys(
+            topology.site_by_server(document), ()
+        )
         for application, digest in running.items():
             part = self.part(digest, own, application)
             for server, hosted in () if part is None else part.by_server.items():
@@ -221,9 +223,9 @@ class Documents:
 def _merged(base: model.Document, others: Iterable[model.Document]) -> model.Document:
     """Return `base` with the servers, roles and templates that only the other documents have."""
     for other in others:
-        placed = topology.places(base)
+        placed = topology.site_by_server(base)
         structure = {site: dict(servers) for site, servers in base.structure.items()}
-        for server, site in topology.places(other).items():
+        for server, site in topology.site_by_server(other).items():
             if server not in placed:
                 structure.setdefault(site, {})[server] = other.structure[site][server]
         base = msgspec.structs.replace(

@@ -232,7 +232,7 @@ def state(
     has_run = (
         instance_report.was_active
         or data.has_content()
-        or exits.place(str(layout.logs / f"{role}.log")).exists()
+        or exits.history_path(str(layout.logs / f"{role}.log")).exists()
     )
     is_running = reported is not None and reported.mode is not Mode.STOPPED and not reported.is_idle
     # A stateful program has data even if that data is in a place that the document does not name.

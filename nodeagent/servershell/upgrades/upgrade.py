@@ -108,7 +108,7 @@ def turn_s(expanded: expansion.Expanded, server: names.ServerName) -> float:
     """Return how long a server waits before it switches, so that the relays, coordinators and standbys of a site do not
     all restart together.
     """
-    place = topology.place(expanded.document, server)
+    place = topology.placement_of(expanded.document, server)
     servers = () if place is None else topology.servers_of(expanded.document, place.site)
     in_turn = sorted(
         name

@@ -85,7 +85,7 @@ async def _greeting(endpoint: str, tls: ssl.SSLContext | None) -> bytes:
     """Send the HTTP/2 preface to the endpoint, and return the header of the server's first frame. Return empty
     bytes if the server closes the connection instead.
     """
-    reader, writer = await asyncio.open_connection(*_place(endpoint), ssl=tls)
+    reader, writer = await asyncio.open_connection(*_host_and_port(endpoint), ssl=tls)
     try:
         writer.write(_PREFACE)
         return await reader.readexactly(_HEAD_BYTES)
@@ -100,7 +100,7 @@ async def _serves_tls(endpoint: str) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:
-        _reader, writer = await asyncio.open_connection(*_place(endpoint), ssl=context)
+        _reader, writer = await asyncio.open_connection(*_host_and_port(endpoint), ssl=context)
     except ssl.SSLError as error:
         return "ALERT" in (error.reason or "")
     except ConnectionError:
@@ -109,6 +109,6 @@ async def _serves_tls(endpoint: str) -> bool:
     return True
 
 
-def _place(endpoint: str) -> tuple[str, int]:
+def _host_and_port(endpoint: str) -> tuple[str, int]:
     host, _, port = endpoint.rpartition(":")
     return host.strip("[]"), int(port)

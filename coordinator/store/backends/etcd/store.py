@@ -395,7 +395,7 @@ class EtcdStore:
             hint="use `etcdctl member add` to add a member to etcd",
         )
 
-    async def take_place(
+    async def replace_content(
         self, items: Iterable[port.KeyValue], level: int = commands.RELEASED, above: int = 0
     ) -> str:
         """Atomically replace the store's content with `items`. The items are written under a new root prefix, which

@@ -230,6 +230,8 @@ def test_every_accepted_change_keeps_a_reachable_admin_endpoint(
     before, after = placed(old), placed(new)
     passes = not refusals(plan(before, after, absent=away))
     known = admin_access.endpoints(expansion.expand(before))
-    answering = {one.place for one in known if one.server not in away} or {one.place for one in known}
-    left = answering & {one.place for one in admin_access.endpoints(expansion.expand(after))}
+    answering = {one.address_and_port for one in known if one.server not in away} or {
+        one.address_and_port for one in known
+    }
+    left = answering & {one.address_and_port for one in admin_access.endpoints(expansion.expand(after))}
     assert passes == (bool(left) or not known)

@@ -114,14 +114,14 @@ def test_a_text_from_an_older_base_takes_back_what_came_since(
     base = builders.modify(web(TEXT))
     active, new = builders.modify(changed, base), builders.modify(target, base)
     bodies = [model.canonical(one) for one in (base, active, active, new)]
-    assert tuple(map(undone.format_path, undone.places(*bodies).undone)) == places
+    assert tuple(map(undone.format_path, undone.find_paths(*bodies).undone)) == places
 
 
 def test_what_was_overwritten_since_is_not_taken_back() -> None:
     first, second, third = (model.canonical(builders.modify(web(text))) for text in ("a", "b", "c"))
     place = ("roles", "web1", "params", "files", "web.conf")
-    assert undone.places(first, second, third, first) == undone.Found((), ())
-    assert undone.places(second, third, third, first) == undone.Found((), (place,))
-    assert undone.places(second, third, third, second) == undone.Found((place,), ())
+    assert undone.find_paths(first, second, third, first) == undone.Found((), ())
+    assert undone.find_paths(second, third, third, first) == undone.Found((), (place,))
+    assert undone.find_paths(second, third, third, second) == undone.Found((place,), ())
     assert undone.holding(first, third, first, [place, ("servers", "n9")]) == {place, ("servers", "n9")}
     assert undone.holding(second, third, first, [place]) == frozenset()

@@ -86,7 +86,7 @@ def test_a_move_of_mic_goes_on_from_each_of_its_documents_and_back(change: world
         rest = plan_migration(step.document, goal)
         assert not rest.refusals, rest.refusals
         assert rest.steps[-1].document == goal
-    members = mic.format_members(mic.places(steps.expansion.expand(goal)))
+    members = mic.format_members(mic.member_addresses(steps.expansion.expand(goal)))
     back = plan_migration(goal, world.base(), members)
     assert not back.refusals, back.refusals
     assert back.steps[-1].document == world.base()

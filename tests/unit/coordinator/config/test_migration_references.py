@@ -66,7 +66,7 @@ def test_every_step_is_valid_and_no_program_loses_the_address_that_it_knows(chan
 
 def test_a_program_runs_without_its_standby_while_the_server_of_that_one_changes_its_site() -> None:
     made = [step.document for step in plan_migration(system(to_central("n3"))).steps]
-    assert ["n3" in topology.places(document) for document in made] == [False, True]
+    assert ["n3" in topology.site_by_server(document) for document in made] == [False, True]
     assert [len(expansion.expand(document).seconds) for document in made] == [0, 1]
 
 

@@ -206,7 +206,7 @@ def test_the_old_server_may_leave_with_the_role() -> None:
         ("n2", "n1"),
         ("n2", None),
     ]
-    assert all(N1 in topology.places(step.document) for step in migration_plan.steps[:2])
+    assert all(N1 in topology.site_by_server(step.document) for step in migration_plan.steps[:2])
     assert migration_plan.steps[-1].document == gone
 
 

@@ -37,7 +37,7 @@ def test_a_plan_shows_no_internal_label(old, new, line):
     assert shown.text.splitlines()[:-1] == [line]
     data = json.loads(bytes(shown.data))["difference"]
     bodies = [model.canonical(document) for document in (before, after, after, before)]
-    reverted = [undone.format_path(place) for place in undone.places(*bodies).undone]
+    reverted = [undone.format_path(place) for place in undone.find_paths(*bodies).undone]
     assert "tiercast." not in str(
         (data["groups"], data["texts"], change_summary.summary(plan.difference), reverted)
     )

@@ -36,7 +36,7 @@ def test_a_name_of_another_kind_of_object_gets_a_hint_with_its_command(word: str
 def test_people_of_other_domains_hear_of_their_sites_alone() -> None:
     central = {names.SiteName("central")}
     every = [
-        *topology.places(DOCUMENT),
+        *topology.site_by_server(DOCUMENT),
         *DOCUMENT.sites,
         "NORTH",
         *DOCUMENT.roles,

@@ -65,12 +65,12 @@ def test_what_is_remembered_is_bounded() -> None:
 
 def test_a_network_of_one_person_is_one_place() -> None:
     assert (
-        login_limits.place("2001:db8:1:2:3::4")
-        == login_limits.place("2001:db8:1:2::9%eth0")
+        login_limits.source_key_of("2001:db8:1:2:3::4")
+        == login_limits.source_key_of("2001:db8:1:2::9%eth0")
         == "2001:db8:1:2::/64"
     )
-    assert login_limits.place("::ffff:192.0.2.66") == ATTACKER
-    assert login_limits.place("nonsense" * 100) == ("nonsense" * 100)[:64]
+    assert login_limits.source_key_of("::ffff:192.0.2.66") == ATTACKER
+    assert login_limits.source_key_of("nonsense" * 100) == ("nonsense" * 100)[:64]
 
 
 @settings(max_examples=50)

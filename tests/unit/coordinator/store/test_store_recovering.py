@@ -88,7 +88,7 @@ def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(
 
 
 def test_the_output_names_the_queried_servers_and_the_timeout() -> None:
-    places = [fleet_query.Place(names.ServerName(f"n{number}"), "10.1.0.1") for number in range(65)]
+    places = [fleet_query.QueryTarget(names.ServerName(f"n{number}"), "10.1.0.1") for number in range(65)]
     assert fleet_query.announced(places[:2]) == "querying n0, n1; this takes at most 15.0 s"
     assert (
         fleet_query.announced(places) == "querying n0, n1, n2, n3, n4 and 60 more; this takes at most 30.0 s"
@@ -129,7 +129,7 @@ def test_the_servers_of_a_private_site_are_not_queried(labels, queried):
     document = builders.modify(lambda plain: plain["sites"]["north"].update(labels=labels))
     best = msgspec.structs.replace(found(mic_world.World(), ()).best, body=model.canonical(document))
     here = types.SimpleNamespace(content=best.content, identity=types.SimpleNamespace(server_id=A))
-    servers = {place.server for place in recovery._places(best, here)}
+    servers = {place.server for place in recovery._query_targets(best, here)}
     assert ("c1" in servers, "n1" in servers) == (True, queried)
 
 

@@ -52,7 +52,7 @@ def test_what_is_no_address_is_wrong_usage_wherever_it_is_typed(text: str) -> No
         (https.address, f"https://{text}"),
         (https.address, text),
         (access.parse_address, f"etcd://10.0.0.1,{text}/x"),
-        (join_client.place, text),
+        (join_client.parse_address, text),
     ):
         with pytest.raises(errors.UsageError):
             read(typed)
@@ -64,7 +64,7 @@ def test_no_text_breaks_a_reader(text: str) -> None:
         (https.address, text),
         (https.address, f"https://{text}"),
         (access.parse_address, f"etcd://{text}"),
-        (join_client.place, text),
+        (join_client.parse_address, text),
     ):
         try:
             read(typed)
@@ -91,5 +91,5 @@ def test_a_password_in_a_url_is_refused_and_not_shown(read: Callable[[str], obje
 
 
 def test_an_address_of_ipv6_alone_may_go_without_brackets_to_join_at() -> None:
-    assert join_client.place("fd00::11") == join_client.Place("fd00::11", 7401)
-    assert str(join_client.place("[fd00::11]:1")) == "[fd00::11]:1"
+    assert join_client.parse_address("fd00::11") == join_client.ServerAddress("fd00::11", 7401)
+    assert str(join_client.parse_address("[fd00::11]:1")) == "[fd00::11]:1"

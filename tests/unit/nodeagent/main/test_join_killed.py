@@ -18,7 +18,7 @@ from tests.support import mic_world
 
 WALL = 1_700_000_000.0
 CLUSTER = names.ClusterId("acme")
-PLACE = join_client.Place("10.0.0.1", 7401)
+PLACE = join_client.ServerAddress("10.0.0.1", 7401)
 LINE = join_lines.Line("0" * 64, "1" * 16, "2" * 64)
 PASSPHRASE = "correct horse battery staple"
 WANTED = mechanics.JoinOptions(LINE, (PLACE,), 0.0)
@@ -63,7 +63,7 @@ class Mic:
 
     def granted(
         self, _wanted: mechanics.JoinOptions, key_pem: bytes, _means: mechanics.Means
-    ) -> tuple[join_client.Place, names.ClusterId, join_messages.Grant]:
+    ) -> tuple[join_client.ServerAddress, names.ClusterId, join_messages.Grant]:
         key = certificates.key_digest(certificates.private_key(key_pem).public_key())
         if self.keys and key not in self.keys:
             raise errors.NotAllowedError("this join line was used by another key")

@@ -28,5 +28,5 @@ def test_a_server_that_takes_its_leave_within_a_word_is_not_waited_for() -> None
         other = threading.Thread(target=_closes_within_its_first_word, args=(listener,), daemon=True)
         other.start()
         with pytest.raises(errors.UnreachableError, match="the server closed the connection"):
-            join_client.JoinConnection(join_client.Place("127.0.0.1", listener.getsockname()[1]))
+            join_client.JoinConnection(join_client.ServerAddress("127.0.0.1", listener.getsockname()[1]))
         other.join()

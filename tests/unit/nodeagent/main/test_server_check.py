@@ -89,7 +89,7 @@ def test_too_few_descriptors_fail(tmp_path: pathlib.Path) -> None:
 
 
 def test_a_server_that_does_not_answer_the_clock_query_fails_the_check(tmp_path: pathlib.Path) -> None:
-    request = check_machine.CheckOptions(tmp_path, None, join_client.place(f"{ADDRESS}:1"))
+    request = check_machine.CheckOptions(tmp_path, None, join_client.parse_address(f"{ADDRESS}:1"))
     found = {one.what: one for one in check_machine.run_checks(request, mic_world.Clock())}
     assert found[f"clock of {ADDRESS}:1"].state == check_machine.FAIL
 

@@ -16,7 +16,7 @@ def group(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> pathlib.Pa
     monkeypatch.setattr(control_group.os, "access", lambda *_: True)
     directory = tmp_path / "node"
     directory.mkdir()
-    made = control_group.place(directory, "web")
+    made = control_group.ensure(directory, "web")
     assert made is not None
     assert made.parent.parent == above
     for one in (above, made.parent):
@@ -27,14 +27,14 @@ def group(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> pathlib.Pa
 def test_members_are_those_of_the_role_or_of_the_whole_node(
     group: pathlib.Path, tmp_path: pathlib.Path
 ) -> None:
-    other = control_group.place(tmp_path / "node", "db")
+    other = control_group.ensure(tmp_path / "node", "db")
     assert other is not None
     (group / "cgroup.procs").write_text("11\n12\n", encoding="ascii")
     (other / "cgroup.procs").write_text("13\n", encoding="ascii")
     assert control_group.members(tmp_path / "node", "web") == {11, 12}
     assert control_group.members(tmp_path / "node", None) == {11, 12, 13}
     assert control_group.members(tmp_path / "elsewhere", None) == frozenset()
-    assert control_group.place(tmp_path / "elsewhere", "web") is None
+    assert control_group.ensure(tmp_path / "elsewhere", "web") is None
     assert len(list(group.parent.parent.glob("tiercast-*"))) == 1, "none is left that nobody would find again"
 
 

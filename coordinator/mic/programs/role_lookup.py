@@ -10,7 +10,7 @@ from coordinator.mic.state import membership
 SHOWN = 64
 
 
-class Place(msgspec.Struct, frozen=True):
+class RoleLocation(msgspec.Struct, frozen=True):
     """A role, and the server to which a request about that role is sent."""
 
     role: names.RoleName
@@ -42,14 +42,14 @@ def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerI
     if member is None:
         hint = other_names.hint(ctx.state.document, name, None) or findings.near(
             name[:SHOWN],
-            list(topology.places(ctx.state.document)),
+            list(topology.site_by_server(ctx.state.document)),
             "run `tiercast servers` to see the existing servers",
         )
         raise errors.NotFoundError(f"there is no server {name[:SHOWN]}", hint=hint)
     return member.server_id
 
 
-def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str = "") -> Place:
+def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str = "") -> RoleLocation:
     """Return the server to which a request about a role must be sent. This is the role's current server, unless
     `on` names another server, for example to read the log that the role left there before it moved.
 
@@ -59,16 +59,16 @@ def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str
         visible_sites = visibility.sites(ctx, caller.person)
         if (
             visible_sites is not None
-            and topology.places(ctx.state.document).get(names.ServerName(on)) not in visible_sites
+            and topology.site_by_server(ctx.state.document).get(names.ServerName(on)) not in visible_sites
         ):
             raise errors.NotFoundError(
                 f"there is no server {on[:SHOWN]}", hint="run `tiercast servers` to see the existing servers"
             )
-        return Place(names.RoleName(name), names.ServerName(on), server(ctx, names.ServerName(on)))
+        return RoleLocation(names.RoleName(name), names.ServerName(on), server(ctx, names.ServerName(on)))
     placed = role(ctx, caller, name)
     if placed.server is None:
         raise errors.NotFoundError(
             f"the role {name} is not assigned to a server",
             hint=f"assign {name} to a server in the document, or use --on SERVER to read the log on a server where it ran before",
         )
-    return Place(placed.name, placed.server, server(ctx, placed.server))
+    return RoleLocation(placed.name, placed.server, server(ctx, placed.server))
