@@ -42,6 +42,8 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.compiler.template_warnings": "Doubt=TemplateWarning",
     "coordinator.config.document_pair": "replaced_in_place=is_replaced_in_place",
     "coordinator.config.migration.admin_endpoints": "Ways=AdminEndpoints place=entry_address",
+    "coordinator.config.migration.free_ports": "gates=preconditions",
+    "coordinator.config.migration.kinds": "Gate=Precondition",
     "coordinator.config.migration.merge": "DisagreementError.places=paths",
     "coordinator.config.migration.mic": "places=member_addresses told=format_members",
     "coordinator.config.migration.offline": "way=plan_migration",

@@ -104,7 +104,7 @@ class Shell:
         """The revision of the application `default`, which governs everything that is not a role."""
         self.workers.stock = self.running.stock
         self.subscriber = subscriber.Subscriber(me, self.verifier, boot)
-        self.peers = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._gate_peer)
+        self.peers = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize_peer)
         excerpts = worker_excerpts.Excerpts(shelf, self.revisions.documents)
         self._workers = worker_links.WorkerLinks(
             me, self.verifier, self.workers, excerpts, lambda: self.admission
@@ -178,7 +178,7 @@ class Shell:
 
     # --- authorization of peers ------------------------------------------------------------------------------------
 
-    def _gate_peer(
+    def _authorize_peer(
         self, peer: names.ServerId, hello: messages.Hello, proof: hop.Proof
     ) -> authorization.Verdict:
         situation = authorization.Situation(self.content, self.verifier.keyring, None)

@@ -35,7 +35,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         for address in server.interfaces.values()
     }
     servers, notes = dict(draft.servers), list[str]()
-    gates: list[kinds.Gate] = []
+    gates: list[kinds.Precondition] = []
     for name, old_addresses in old.items():
         if name in postponed:
             servers[name] = active[name]

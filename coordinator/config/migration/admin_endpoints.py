@@ -45,11 +45,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     url = turn.observed.facts.get(FOLLOWED)
     if url is None or not _leaves_former(turn, proposal.document):
         return proposal
-    gate = kinds.Gate(f"{_KNOWN} {url}", closed=f"for at most {LEARN_S:g} s")
+    gate = kinds.Precondition(f"{_KNOWN} {url}", closed=f"for at most {LEARN_S:g} s")
     return msgspec.structs.replace(proposal, gates=(*proposal.gates, gate))
 
 
-def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
+def is_waited_for(gates: Iterable[kinds.Precondition]) -> bool:
     """Return whether the migration is waiting until its watching clients know the new API address. The
     coordinator's next response to such a client satisfies this precondition.
     """
@@ -92,7 +92,7 @@ def _remove_endpoints(
     if any(turn.observed.facts.get(fact(endpoint.address_and_port)) == ANSWERED for endpoint in reachable):
         return kinds.Proposal(draft, notes=notes)
     urls = tuple(endpoint.url for endpoint in staying)
-    gate = kinds.Gate(
+    gate = kinds.Precondition(
         f"an administrator has connected to {' or '.join(urls)}",
         tuple(sorted({endpoint.server for endpoint in staying} & turn.observed.absent)),
         f"tiercast status --server {urls[0]}",

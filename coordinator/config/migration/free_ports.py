@@ -60,7 +60,7 @@ def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterato
         yield endpoints.Endpoint(placed.address, port)
 
 
-def gates(places: Places, observed: kinds.Observed) -> tuple[kinds.Gate, ...]:
+def preconditions(places: Places, observed: kinds.Observed) -> tuple[kinds.Precondition, ...]:
     """Return an unmet precondition for each port that a migration step needs but that is in use. The result
     reflects the last check of the servers.
     """
@@ -70,7 +70,7 @@ def gates(places: Places, observed: kinds.Observed) -> tuple[kinds.Gate, ...]:
         for place in sorted(server_places, key=str)
     )
     return tuple(
-        kinds.Gate(f"{server} can listen on {place}", closed=reason)
+        kinds.Precondition(f"{server} can listen on {place}", closed=reason)
         for server, place, reason in observations
         if reason
     )

@@ -83,7 +83,7 @@ class Observed(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, live=(self.live[0], *live), unready=unready)
 
 
-class Gate(msgspec.Struct, frozen=True):
+class Precondition(msgspec.Struct, frozen=True):
     """A precondition of a migration step. It is evaluated again each time the coordinator tries to take the step."""
 
     text: str
@@ -144,7 +144,7 @@ class Proposal(msgspec.Struct, frozen=True):
     """
 
     document: model.Document
-    gates: tuple[Gate, ...] = ()
+    gates: tuple[Precondition, ...] = ()
     """The preconditions that must all be met before the next step is issued."""
     actions: tuple[Action, ...] = ()
     """The actions to run, such as copying the store. The first action runs only after the document edits of all
@@ -166,16 +166,18 @@ class Kind(Protocol):
     def __call__(self, turn: Turn, draft: model.Document) -> Proposal: ...
 
 
-def settled(observed: Observed) -> tuple[Gate, ...]:
+def settled(observed: Observed) -> tuple[Precondition, ...]:
     """Return the usual precondition for a migration step that depends on the previous step: every server must have
     the active document, and every connected server must be ready on it.
     """
     waited = sorted(observed.holders | observed.unready.keys())
-    return (Gate("every server has applied the previous step", tuple(waited)),)
+    return (Precondition("every server has applied the previous step", tuple(waited)),)
 
 
-def running(observed: Observed) -> tuple[Gate, ...]:
+def running(observed: Observed) -> tuple[Precondition, ...]:
     """Return the precondition for starting the next batch of servers in a migration: every connected server must be
     ready on the active document.
     """
-    return (Gate("every connected server is ready on the previous step", tuple(sorted(observed.unready))),)
+    return (
+        Precondition("every connected server is ready on the previous step", tuple(sorted(observed.unready))),
+    )

@@ -58,10 +58,14 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     return kinds.Proposal(interim_document, gates, actions=(action,))
 
 
-def _connection_gates(turn: kinds.Turn, new: Places) -> tuple[kinds.Gate, ...]:
+def _connection_gates(turn: kinds.Turn, new: Places) -> tuple[kinds.Precondition, ...]:
     """Return the precondition for copying the store: every new member is connected."""
     away = new.keys() & turn.observed.absent - (turn.observed.members or frozenset())
-    return (kinds.Gate("each new member of the store is connected", tuple(sorted(away))),) if away else ()
+    return (
+        (kinds.Precondition("each new member of the store is connected", tuple(sorted(away))),)
+        if away
+        else ()
+    )
 
 
 def member_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:

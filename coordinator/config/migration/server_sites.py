@@ -35,7 +35,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
                 for holders, places in older_placements
                 if server in holders and places.get(server, site) != site
             }
-    gate = kinds.Gate("every server that changes its site has stopped its roles", tuple(sorted(awaited)))
+    gate = kinds.Precondition(
+        "every server that changes its site has stopped its roles", tuple(sorted(awaited))
+    )
     draft = _drop_sites_without_relay(turn, _with_old_ics(turn, draft)) if leaves else draft
     return kinds.Proposal(draft, (gate,) if places_a_server else (), notes=tuple(notes), leaves=leaves)
 

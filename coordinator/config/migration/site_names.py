@@ -33,7 +33,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     if notes:
         draft = msgspec.structs.replace(draft, sites=sites)
     behind = awaited & (turn.observed.holders | turn.observed.unready.keys())
-    gate = kinds.Gate("every server of the renamed site has applied the previous step", tuple(sorted(behind)))
+    gate = kinds.Precondition(
+        "every server of the renamed site has applied the previous step", tuple(sorted(behind))
+    )
     return kinds.Proposal(draft, (gate,) if in_progress else (), notes=tuple(notes))
 
 

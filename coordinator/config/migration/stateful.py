@@ -42,7 +42,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     if not expansion.has_parameter(turn.goal, "standby"):
         return kinds.Proposal(draft)
     notes: list[str] = []
-    gates: list[kinds.Gate] = []
+    gates: list[kinds.Precondition] = []
     with_standby = {name for name, placed in turn.goal.roles.items() if "standby" in placed.params}
     for name in sorted(with_standby & turn.active.roles.keys()):
         old, new = turn.active.roles[name], turn.goal.roles[name]
@@ -70,7 +70,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         else:
             draft = edits.with_role(draft, name, _with_standby_on(draft.roles[name], old.server))
             draft = _with_server(turn, draft, old)
-            gates.append(_gate(turn, old, new.server, (SYNCED, ACTIVE), "is synced"))
+            gates.append(_precondition(turn, old, new.server, (SYNCED, ACTIVE), "is synced"))
             notes.append(_handover_note(turn, old, new.server))
     return kinds.Proposal(draft, tuple(gates), notes=tuple(notes))
 
@@ -114,7 +114,7 @@ def _handover_note(turn: kinds.Turn, old: expansion.PlacedRole, server: names.Se
     return note if is_certain else f"{note}, if it is the active instance of its group"
 
 
-def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Gate:
+def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Precondition:
     """Return the precondition for removing a role's second instance, which runs on the `standby_on` server. The
     last step of a move is one such removal.
 
@@ -123,32 +123,32 @@ def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Gat
     """
     assert placed.server is not None
     if not _others(turn, placed):
-        return _gate(turn, placed, placed.server, (ACTIVE,), "is active")
+        return _precondition(turn, placed, placed.server, (ACTIVE,), "is active")
     states = (ACTIVE,) if _other_active(turn, placed) is None else (ACTIVE, SYNCED)
-    return _gate(
+    return _precondition(
         turn, placed, placed.server, states, "is active, or is synced with another role of its group"
     )
 
 
-def _gate(
+def _precondition(
     turn: kinds.Turn,
     placed: expansion.PlacedRole,
     server: names.ServerName,
     states: tuple[str, ...],
     condition: str,
-) -> kinds.Gate:
+) -> kinds.Precondition:
     text, state = (
         f"{placed.name} on {server} {condition}",
         turn.observed.facts.get(fact(placed.name, server), ""),
     )
     if state in states:
-        return kinds.Gate(text)
+        return kinds.Precondition(text)
     problem = f"its state is {state}" if state else "not yet"
     if state == SYNCED and _others(turn, placed):
         problem = "it is still a standby, and no other role of its group is active"
     standby_group = standby.name_of(placed) if placed.lease else placed.name
     if SYNCED not in states and (abandoned := turn.observed.facts.get(failure(standby_group), "")):
-        return kinds.Gate(text, closed=abandoned, halts=True)
+        return kinds.Precondition(text, closed=abandoned, halts=True)
     if explanation := turn.observed.facts.get(reason(standby_group), ""):
         problem += f"; {explanation}"
     others = {placed.server, placed.params.get("standby_on")} - {server}
@@ -158,7 +158,7 @@ def _gate(
             f". If {offline[0]} is permanently down, make sure that it is switched off, then run "
             f"`tiercast switchover {standby.title(standby_group)} --to {server} --force`"
         )
-    return kinds.Gate(text, offline, problem, protects_data=True)
+    return kinds.Precondition(text, offline, problem, protects_data=True)
 
 
 def _at_old_place(

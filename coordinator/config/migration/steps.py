@@ -60,7 +60,7 @@ class Step(msgspec.Struct, frozen=True):
 
     document: model.Document
     notes: tuple[str, ...] = ()
-    gates: tuple[kinds.Gate, ...] = ()
+    gates: tuple[kinds.Precondition, ...] = ()
     """The preconditions of the step."""
     action: kinds.Action | None = None
     plan: transition.Plan | None = None
@@ -72,7 +72,7 @@ class Step(msgspec.Struct, frozen=True):
 class Wait(msgspec.Struct, frozen=True):
     """A result of `next_step`: the next step must wait, because some of its preconditions are not met yet."""
 
-    gates: tuple[kinds.Gate, ...]
+    gates: tuple[kinds.Precondition, ...]
     """The preconditions that are not met."""
 
 
@@ -299,7 +299,7 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
     invalid = _findings(draft, pair, observed)
     if invalid:
         return Refused(invalid)
-    port_gates = free_ports.gates(
+    port_gates = free_ports.preconditions(
         free_ports.needed(pair.active, expansion.expand(draft), observed.catalogue), observed
     )
     if port_gates and not ideal:
@@ -405,9 +405,9 @@ def _replace_advice(refusal: transition.Refusal) -> transition.Refusal:
     return msgspec.structs.replace(refusal, steps=advice)
 
 
-def _still_held(refusal: transition.Refusal) -> kinds.Gate:
+def _still_held(refusal: transition.Refusal) -> kinds.Precondition:
     servers = tuple(names.ServerName(server) for server in refusal.held_by)
-    return kinds.Gate(refusal.message, servers, protects_data=refusal.rule in data_sets.RULES)
+    return kinds.Precondition(refusal.message, servers, protects_data=refusal.rule in data_sets.RULES)
 
 
 def _too_many_steps() -> transition.Refusal:

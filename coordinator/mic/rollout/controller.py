@@ -290,7 +290,7 @@ async def _count_action(ctx: context.RequestContext, record: Record) -> None:
 
 
 def _show_action(ctx: context.RequestContext, action: kinds.Action, status: str) -> None:
-    gates = (kinds.Gate(action.text, closed=status),)
+    gates = (kinds.Precondition(action.text, closed=status),)
     _show(ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates))
 
 

@@ -134,7 +134,7 @@ class Wait(msgspec.Struct, frozen=True):
     """How an operator can end the wait."""
     override: Release | Activate | Advance | Skip | None = None
     """The decision that replaces this wait if an operator runs `tiercast rollout skip`."""
-    gates: tuple[kinds.Gate, ...] = ()
+    gates: tuple[kinds.Precondition, ...] = ()
 
 
 Decision = objects.Hold | Release | Activate | Advance | Skip | Stop | Revert | Migrate | Finish | Wait

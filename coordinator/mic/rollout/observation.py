@@ -229,7 +229,7 @@ class Observer:
             and returning.concerns(outcome.refusals)
             and returning.present(ctx)
         ):
-            gate = kinds.Gate(
+            gate = kinds.Precondition(
                 "the servers have reconnected",
                 tuple(sorted(returning.present(ctx))),
                 "they disconnected moments ago",

@@ -15,7 +15,7 @@ class Waiting(msgspec.Struct, frozen=True):
     code: str = ""
     text: str = ""
     hint: str = ""
-    gates: tuple[kinds.Gate, ...] = ()
+    gates: tuple[kinds.Precondition, ...] = ()
 
 
 class Progress:

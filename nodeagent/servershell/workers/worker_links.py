@@ -37,7 +37,7 @@ class WorkerLinks:
         self._published: dict[str, mirror.Content] = {}
         self._owners: Mapping[names.NodeName, str] = {}
         self.publisher = publisher.Publisher(
-            me.cluster, me.server_id, self._nothing, accepted.bodies, self._gate
+            me.cluster, me.server_id, self._nothing, accepted.bodies, self._authorize
         )
         self.publisher.excerpt_for = self._excerpt_for
 
@@ -96,7 +96,7 @@ class WorkerLinks:
             return None
         return self._workers.nodes.get(names.NodeName(child.hello.name))
 
-    def _gate(
+    def _authorize(
         self, peer: names.ServerId, hello: messages.Hello, _proof: events.Proof
     ) -> authorization.Verdict:
         if not peer.startswith(UNIX_PEER):
