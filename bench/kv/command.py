@@ -148,7 +148,7 @@ async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[m
         systems.check_extra()
     if {"https", "etcd-api"} & set(wanted):
         async with systems.ours() as running:
-            for name, connected in (("https", systems.Http.made), ("etcd-api", systems.listener)):
+            for name, connected in (("https", systems.Http.connect), ("etcd-api", systems.listener)):
                 if name in wanted:
                     async with connected(running) as system:
                         result += await _measure_system(system, seconds, events)

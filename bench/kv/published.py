@@ -227,7 +227,7 @@ async def measure(servers: int, sites: int, changes: int) -> list[measures.Measu
     ]
     with cluster.World({"c1": systems.C1, **{relay.name: relay for relay in relays}}) as world:
         await asyncio.to_thread(_begin, world, relays)
-        async with systems.Http.made(world) as http:
+        async with systems.Http.connect(world) as http:
             tree = _Tree(world, relays, http)
             results = [*await tree.servers(servers, changes), *await tree.burst()]
             results += await tree.verifying_servers(servers, changes)

@@ -115,7 +115,7 @@ class Http:
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def made(cls, running: cluster.World) -> AsyncIterator["Http"]:
+    async def connect(cls, running: cluster.World) -> AsyncIterator["Http"]:
         saved_contexts = contexts.read(running.context_file)
         context = saved_contexts.contexts[saved_contexts.current]
         connector = aiohttp.TCPConnector(limit=0, ssl=tls.pinned_client_context(context.ca.encode()))

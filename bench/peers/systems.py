@@ -151,7 +151,7 @@ class _Launcher:
     """Starts processes of a system under test, and registers each as a publisher, a relay or a group of agents."""
 
     def __init__(self, order: running_system.Order, made: running_system.Stand, *command: str) -> None:
-        self._order, self._made, self._command = order, made, command
+        self._order, self._system, self._command = order, made, command
 
     async def __call__(
         self, role: str, part: str, *arguments: str, behind: Sequence[int] = ()
@@ -159,10 +159,10 @@ class _Launcher:
         """Start one process of the system under test. `behind` identifies the agents or the relay in that process
         by number. If the run emulates network links, these numbers determine which links the process uses.
         """
-        name = f"{part}{len(self._made.programs.get(role, []))}"
+        name = f"{part}{len(self._system.programs.get(role, []))}"
         argv = (*self._command, part, *arguments)
         environment = self._order.behind_lines(behind) if behind else {}
-        return self._made.add(role, await programs.start(name, argv, self._order.directory, environment))
+        return self._system.add(role, await programs.start(name, argv, self._order.directory, environment))
 
 
 class _Python(_Launcher):

@@ -113,7 +113,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
     """
 
     __slots__ = (
-        "_above", "_below", "_closing", "_has_sent", "_made", "_problem", "_queued", "_response_s", "_session", "_socket",
+        "_above", "_below", "_closing", "_has_sent", "_is_connected", "_problem", "_queued", "_response_s", "_session", "_socket",
         "_timer", "_turns", "handshake", "may_reject",
     )  # fmt: skip
 
@@ -135,7 +135,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self.may_reject = True
         self._above = above
         self._below: asyncio.Transport
-        self._made = self._closing = False
+        self._is_connected = self._closing = False
         self._problem: Exception | None = None
         self.handshake: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         """Resolves to None after the handshake, or to the error if the connection closes before then."""
@@ -148,7 +148,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self._queue(b"")
 
     def data_received(self, data: bytes) -> None:
-        if self._made:
+        if self._is_connected:
             self._receive(data)
         elif data == BUSY_ALERT:
             self._fail(BusyError("the server rejected the TLS handshake because it is overloaded"))
@@ -165,11 +165,11 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             return
         if session.unsent:
             self._below.write(session.unsent)
-        if not self._made and session.established and not self.handshake.done():
-            self._made = True
+        if not self._is_connected and session.established and not self.handshake.done():
+            self._is_connected = True
             self.handshake.set_result(None)
             self._above.connection_made(self)
-        if plain and self._made and not self._closing:
+        if plain and self._is_connected and not self._closing:
             self._above.data_received(plain)
         if session.ended:
             self.close()
@@ -187,7 +187,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self._turns.queue.remove(self)
         problem, self._problem = self._problem or exc, None
         above, self._above = self._above, asyncio.Protocol()  # a cycle would keep the session in memory
-        if self._made:
+        if self._is_connected:
             above.connection_lost(problem)
         elif not self.handshake.done():
             self.handshake.set_result(
@@ -195,11 +195,11 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             )
 
     def pause_writing(self) -> None:
-        if self._made:
+        if self._is_connected:
             self._above.pause_writing()
 
     def resume_writing(self) -> None:
-        if self._made:
+        if self._is_connected:
             self._above.resume_writing()
 
     def _fail(self, problem: Exception) -> None:
@@ -250,7 +250,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self._fail(problem)  # as the event loop does if a protocol raises an exception
             raise
         self._has_sent = self._has_sent or bool(self._session.unsent)
-        if self._response_s is not None and not (self._made or self._closing):
+        if self._response_s is not None and not (self._is_connected or self._closing):
             self._timer = asyncio.get_running_loop().call_later(self._response_s, self._expire)
 
     def _expire(self) -> None:

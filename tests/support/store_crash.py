@@ -61,7 +61,10 @@ class Place:
         anyio.run(self._plant, at, made, held)
 
     async def _plant(
-        self, at: handover.StoreEnv, made: server_commands_bootstrap.Made, held: authority.Authority
+        self,
+        at: handover.StoreEnv,
+        made: server_commands_bootstrap.BootstrapResult,
+        held: authority.Authority,
     ) -> None:
         here = server_state.load(at.layout, at.clock)
         data = here.root.read(bootstrap.FILE)

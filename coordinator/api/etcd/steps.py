@@ -28,7 +28,7 @@ class Step(msgspec.Struct, frozen=True):
     """Builds etcd's response to the operation (`ResponseOp`) from the store's results."""
 
 
-async def made(item: Any, view: snapshot.Snapshot | None) -> Step:
+async def from_operation(item: Any, view: snapshot.Snapshot | None) -> Step:
     """Translate one operation of an etcd transaction into a `Step`, which holds the store commands and builds the
     response.
 

@@ -81,7 +81,7 @@ async def done(call: service.Call, request: Any) -> Any:
 
 async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
     branches = [
-        Taken(succeeded, tuple([await steps.made(item, None) for item in operations]))
+        Taken(succeeded, tuple([await steps.from_operation(item, None) for item in operations]))
         for succeeded, operations in ((True, request.success), (False, request.failure))
     ]
     success, failure = (_operations(branch) for branch in branches)
@@ -149,7 +149,9 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> Taken:
     for entry in request.success if holds else request.failure:
         is_nested = entry.WhichOneof("request") == "request_txn"
         parts.append(
-            await (_choose_branch(view, entry.request_txn) if is_nested else steps.made(entry, view))
+            await (
+                _choose_branch(view, entry.request_txn) if is_nested else steps.from_operation(entry, view)
+            )
         )
     return Taken(holds, tuple(parts))
 

@@ -29,12 +29,12 @@ class Part:
         self.value = value
         self._text = text
         self._make = mark
-        self._made: positions.Mark | None = None
+        self._cached_marks: positions.Mark | None = None
 
     def marks(self) -> positions.Mark:
         """Return the positions of all values, with lines that count from the start of this text."""
-        self._made = self._made or self._make()
-        return self._made
+        self._cached_marks = self._cached_marks or self._make()
+        return self._cached_marks
 
     def written(self, path: findings.Path) -> str:
         """Return the number or boolean at a path as it is spelled in the text, or an empty string if there is
@@ -58,11 +58,11 @@ class Part:
         position.
         """
         start = self.position(path)
-        assert self._made is not None or not path
-        if not word or self._made is None:
+        assert self._cached_marks is not None or not path
+        if not word or self._cached_marks is None:
             return start
         lines = self._text.text.split("\n")
-        end = positions.following(self._made, path) or (len(lines) + 1, 1)
+        end = positions.following(self._cached_marks, path) or (len(lines) + 1, 1)
         first = start.line - self._text.lines_before
         for number in range(first, min(end[0], len(lines)) + 1):
             line = lines[number - 1][: end[1] - 1 if number == end[0] else None]

@@ -103,7 +103,7 @@ class Keyspace:
         self._number = 0
         self._in_flight: set[int] = set()
         self._marker_lease = 0
-        self._marker_made = 0.0
+        self._marker_created_at = 0.0
         self._remembered: deque[tuple[float, int]] = deque()
         """The leases that make idempotency records (`_Marker`) expire. Each lease has its creation time and the
         number of records attached to it.
@@ -341,8 +341,8 @@ class Keyspace:
 
     async def _marker(self, arguments: Branches, request: str) -> "_Marker":
         now = self._clock.monotonic()
-        if not self._marker_lease or now - self._marker_made > MARKER_RENEWED_S:
-            self._marker_lease, self._marker_made = await self.grant(MARKER_TTL_S), now
+        if not self._marker_lease or now - self._marker_created_at > MARKER_RENEWED_S:
+            self._marker_lease, self._marker_created_at = await self.grant(MARKER_TTL_S), now
             self._remembered.append((now, 0))
         while now - self._remembered[0][0] > MARKER_TTL_S:
             self._remembered.popleft()

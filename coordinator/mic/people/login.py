@@ -38,7 +38,7 @@ async def login(
         if current is None or current.password != person.password:
             raise errors.UnauthenticatedError(f"wrong name or password (for {account!r})")
         authenticated = _authenticated_caller(ctx, caller, current)
-        record, token, operations = await tokens.made(
+        record, token, operations = await tokens.build_token(
             ctx, authenticated, tokens.TokenOptions(current, accounts.Kind.LOGIN, ttl_s)
         )
         operations += keeping.drops(await _one_time_secrets_to_revoke(ctx, current))
@@ -103,7 +103,7 @@ async def claim(
             caller.name,
         )
         authenticated = _authenticated_caller(ctx, caller, person)
-        record, token, operations = await tokens.made(
+        record, token, operations = await tokens.build_token(
             ctx, authenticated, tokens.TokenOptions(person, accounts.Kind.LOGIN, ttl_s)
         )
         operations += [*keeping.puts(person), *keeping.drops(await last_administrator.firsts(ctx))]

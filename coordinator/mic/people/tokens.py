@@ -51,7 +51,7 @@ def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") ->
     return seconds
 
 
-async def made(
+async def build_token(
     ctx: context.RequestContext, caller: context.Caller, wanted: TokenOptions
 ) -> tuple[accounts.TokenRecord, tokens.Token, list[commands.Operation]]:
     """Create a token, and return it with the operations that store it.
@@ -137,7 +137,7 @@ async def create(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.CreateToken
 ) -> apitypes_people.Issued:
     """Create an API token. Raises `UsageError` for invalid properties, `NotFoundError` for an unknown account,
-    `NotAllowedError` if the caller may not grant these rights, and the errors of `made`.
+    `NotAllowedError` if the caller may not grant these rights, and the errors of `build_token`.
     """
     if caller.person.first and not request.name:
         raise errors.UsageError(
@@ -161,7 +161,7 @@ async def create(
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
         wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
-        record, token, operations = await made(ctx, caller, wanted)
+        record, token, operations = await build_token(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
         scope_list = ", ".join(map(str, token_scopes))
         await keeping.commit(

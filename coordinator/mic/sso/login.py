@@ -130,7 +130,7 @@ async def _issue(
         user, accounts.Kind.SSO, min(ttl_s, current.session_ttl_s), scopes=grant.scopes, groups=groups
     )
     caller = msgspec.structs.replace(caller, name=identity.name)
-    record, token, operations = await tokens.made(ctx, caller, wanted)
+    record, token, operations = await tokens.build_token(ctx, caller, wanted)
     detail = (
         f"logged in as {grant.rank.label}{site_limits.suffix(grant.sites)} with token {record.id} "
         f"(subject {identity.subject[:_SUBJECT_CHARACTERS]!r}, groups: {wording.listing(groups)})"

@@ -34,7 +34,7 @@ class First(msgspec.Struct, frozen=True, kw_only=True):
     fqdn: str
 
 
-class Made(msgspec.Struct, frozen=True):
+class BootstrapResult(msgspec.Struct, frozen=True):
     """The result of creating the first server. The login token in the result is written to the CLI context file and
     is never displayed.
     """
@@ -52,7 +52,7 @@ def initialise(
     clock: effects.Clock,
     random: effects.Random,
     etcd: access.Access | None = None,
-) -> Made:
+) -> BootstrapResult:
     """Create the directory of the first server, with its keys, identity and initial configuration.
 
     Raises `InUseError` if the directory or a required port is in use, and `UsageError` if the address is unusable.
@@ -79,7 +79,7 @@ def initialise(
         engine.save(root, etcd)
         _first_ledger(root, seed, cluster)
         identity.save(root)
-    return Made(cluster, server_id, keys.ca_pem, token)
+    return BootstrapResult(cluster, server_id, keys.ca_pem, token)
 
 
 def _first_ledger(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId) -> None:

@@ -201,7 +201,7 @@ def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...
 # --- sessions -------------------------------------------------------------------------------------------------------------
 
 
-def session_made(ours: transactions.Ours, session: int) -> messages.Message:
+def create_session_request(ours: transactions.Ours, session: int) -> messages.Message:
     """Return the etcd request that creates a session."""
     guard, name = keys.guard(ours.prefix), ours.keys.session(session)
     unchanged = transactions.compared(

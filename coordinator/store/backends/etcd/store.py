@@ -246,7 +246,7 @@ class EtcdStore:
     async def _open_session(self) -> int:
         opened = await self._open_for_write()
         session = self._number()
-        request = administration.session_made(opened.ours, session)
+        request = administration.create_session_request(opened.ours, session)
         answer = await self.gateway.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
         if not answer.succeeded:
             transactions.known(answer, opened.ours)
