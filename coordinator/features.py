@@ -165,7 +165,7 @@ HANDOVER: Final = behaviour(6, "a handover before the active instance is removed
 
 
 @functools.lru_cache(maxsize=256)
-def newer(kind: str, owner: str, protocol: int) -> tuple[tuple[str, Feature], ...]:
+def newer_features(kind: str, owner: str, protocol: int) -> tuple[tuple[str, Feature], ...]:
     """Return the keys of a struct, or the parameters of a role type, that are newer than `protocol`. Each feature is
     preceded by its path within `owner`.
     """
@@ -180,7 +180,7 @@ def newer_parameters(
     role_type: str, params: Mapping[str, Any], protocol: int
 ) -> Iterator[tuple[str, Feature]]:
     """Yield the path and the feature of each parameter in `params` that is newer than `protocol`."""
-    for path, feature in newer("parameter", role_type, protocol):
+    for path, feature in newer_features("parameter", role_type, protocol):
         if any(map(feature.is_used_by, _values(params, path.split(".")))):
             yield path, feature
 

@@ -60,6 +60,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.unknown_parts": "Doubt=UnknownParts",
     "coordinator.domains.accounts": "Rank.word=label",
     "coordinator.domains.login_limits": "place=source_key_of",
+    "coordinator.features": "newer=newer_features",
     "coordinator.hop.artifacts.artifact_cache": "Depot=ArtifactCache",
     "coordinator.hop.artifacts.turns": "Turns.place=slot",
     "coordinator.hop.bundle_forwarder": "Courier=BundleForwarder",

@@ -33,7 +33,7 @@ def _used(value: object, path: str, protocol: int) -> Iterator[str]:
         for item in value.values():
             yield from _used(item, path, protocol)
     elif isinstance(value, msgspec.Struct):
-        unknown = features.newer("key", type(value).__name__, protocol)
+        unknown = features.newer_features("key", type(value).__name__, protocol)
         written = msgspec.to_builtins(value) if unknown else {}
         used = {name for name, feature in unknown if name in written and feature.is_used_by(written[name])}
         for name in value.__struct_fields__:

@@ -58,7 +58,7 @@ def _mark(target: program.Program) -> bytes:
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}
     values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet))
-    for path, feature in features.newer("parameter", "process", MARKS_SINCE):
+    for path, feature in features.newer_features("parameter", "process", MARKS_SINCE):
         if not feature.matching:
             _drop_if_unset(values, path.split("."))
     return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest().encode()

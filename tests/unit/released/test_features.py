@@ -43,7 +43,7 @@ def test_every_key_of_the_document_that_a_release_lacks_is_in_the_table(release)
         if not part.__name__.startswith("_")
         and part.__module__ != receivers.__name__  # stored in a label; see `features.NOTIFICATIONS`
         and field not in known.get(part.__name__, {}).get("properties", ())
-        and field not in dict(features.newer("key", part.__name__, protocol_of(release)))
+        and field not in dict(features.newer_features("key", part.__name__, protocol_of(release)))
     ]
     assert not missing, HOW_TO_ADD
 
@@ -51,7 +51,7 @@ def test_every_key_of_the_document_that_a_release_lacks_is_in_the_table(release)
 @pytest.mark.parametrize("role_type", PARAMETERS)
 @pytest.mark.parametrize("release", releases.ALL, ids=str)
 def test_every_parameter_that_a_release_lacks_is_in_the_table(release, role_type):
-    rows = features.newer("parameter", role_type, protocol_of(release))
+    rows = features.newer_features("parameter", role_type, protocol_of(release))
     listed = [path for path, feature in rows if not feature.matching]
     frozen = formats.released(release)["types"].get(PARAMETERS[role_type].name)
     if frozen is None:

@@ -118,7 +118,7 @@ def test_both_types_are_found_by_entry_point_and_have_a_schema() -> None:
 def test_every_parameter_that_the_first_release_does_not_know_says_since_when() -> None:
     released = formats.released()["types"]["parameters of process"]["lines"]
     known = {line.split(":")[0].split(".")[1] for line in released if line.startswith(".")}
-    newer = {path for path, _ in features.newer("parameter", "process", 1)}
+    newer = {path for path, _ in features.newer_features("parameter", "process", 1)}
     fields = {one.name for one in msgspec.structs.fields(process_params.ProcessParams)}
     assert fields - {re.sub(r"\W.*", "", name) for name in known} <= newer
     probes = {one.name for one in msgspec.structs.fields(process_params.Ready)} - {"tcp", "exec", "after"}
