@@ -6,16 +6,57 @@ one string, which takes less memory than a mapping.
 """
 
 BY_MODULE: dict[str, str] = {
-    "coordinator.api.etcd.http2_server": "Server.guests=client_connections",
-    "coordinator.api.etcd.json_messages": "TOLD_CHARACTERS=ERROR_CHARACTERS",
+    "coordinator.api.etcd.client_certificates": "identified=identify_owner",
+    "coordinator.api.etcd.forms": "allowed=check_permissions plain=is_native writes=has_writes",
+    "coordinator.api.etcd.forwarded_writes": "Remainders=PendingResponses carry_out=execute_write",
+    "coordinator.api.etcd.http2_server": (
+        "Exchange.hold=reserve_request Exchange.room=reserve_response Exchange.scanning=scan_slot "
+        "Server.guests=client_connections"
+    ),
+    "coordinator.api.etcd.http_calls": "Call.room=reserve_response",
+    "coordinator.api.etcd.json_messages": "Requests=RequestParser TOLD_CHARACTERS=ERROR_CHARACTERS message=to_message written=encode",
+    "coordinator.api.etcd.leases": "listed=list_leases",
+    "coordinator.api.etcd.ranges": "bounded=check_response_size pair=to_key_value ranged=build_response",
+    "coordinator.api.etcd.refusals": "reason=cancel_reason refused=etcd_error unsupported=unsupported_error",
+    "coordinator.api.etcd.replica_port": "Surroundings=RelayCallbacks",
+    "coordinator.api.etcd.replica_reads": "Reads=ReplicaReader ReplicaReader.covering=snapshot_for",
+    "coordinator.api.etcd.responders": "Responder.room=reserve_response Responder.scanning=scan_slot",
+    "coordinator.api.etcd.service": "Row=MethodSpec Service.behaviour=handler_for number=numeric_id unlimited=no_budget",
     "coordinator.api.etcd.snapshot": "Snapshot.look=read_tracked",
-    "coordinator.api.etcd.steps": "made=from_operation",
-    "coordinator.api.http.connections": "GUESTS=CLIENT_CONNECTIONS Guest=ClientConnection Guests=ClientConnections",
-    "coordinator.api.http.event_stream": "Hub.doubt=recheck_tokens Hub.doubts=recheck_count",
-    "coordinator.api.http.forwarding": "SaidNoError=CoordinatorError",
-    "coordinator.api.http.pages": "wanted=accepts_html",
-    "coordinator.api.requests.bodies": "UNDER_WAY_BYTES=IN_FLIGHT_BYTES",
-    "coordinator.api.requests.parameters": "word=choice",
+    "coordinator.api.etcd.spans": "Span.of=select Span.within=common_prefix empty=is_empty shown=to_client_key stored=to_store_key",
+    "coordinator.api.etcd.steps": "Answered=StepResult made=from_operation",
+    "coordinator.api.etcd.transactions": "Taken=SelectedBranch done=execute single=execute_single",
+    "coordinator.api.etcd.watches": "encoded=encode_event kind=excluding_filter parts=split_events",
+    "coordinator.api.http.answer_cache": (
+        "Answer=CachedResponse Kept=ResponseCache Own=LocalConfig ResponseCache.keep=put "
+        "ResponseCache.recall=get ResponseCache.refused=invalidate_caller no_own=no_local_config "
+        "question=request_key"
+    ),
+    "coordinator.api.http.connections": (
+        "ClientConnections.at_work=mark_busy ClientConnections.begun=mark_request_seen "
+        "GUESTS=CLIENT_CONNECTIONS Guest=ClientConnection Guests=ClientConnections"
+    ),
+    "coordinator.api.http.event_stream": (
+        "EventBuffer.after=events_after EventBuffer.begin=reset Hub.doubt=recheck_tokens "
+        "Hub.doubts=recheck_count Ring=EventBuffer encoded=encode_event"
+    ),
+    "coordinator.api.http.forwarding": (
+        "Asking=RequestMetadata Forwarder.known=verify_token SaidNoError=CoordinatorError Upward=Forwarder"
+    ),
+    "coordinator.api.http.pages": "Pages.answer=respond wanted=accepts_html",
+    "coordinator.api.http.prometheus": "Page.answer=respond",
+    "coordinator.api.http.request_log": (
+        "Library=AiohttpLogger Observed=RequestRecorder RequestRecorder.answered=record_response "
+        "RequestRecorder.broke=record_exception"
+    ),
+    "coordinator.api.http.server": "Also=ExtraListener also=add_listener",
+    "coordinator.api.http.session": "Sessions.link=create_link Sessions.shown=get_session",
+    "coordinator.api.requests.bodies": "Budget.held=reserve UNDER_WAY_BYTES=IN_FLIGHT_BYTES announced=declared_size",
+    "coordinator.api.requests.parameters": "Given=RequestParts decoded=decode_body moment=timestamp word=choice",
+    "coordinator.api.requests.selectors": "in_query=merge_repeated",
+    "coordinator.api.responses.headers": "Meaning=ResponseHead meaning=response_head",
+    "coordinator.api.responses.problems": "answered=from_response",
+    "coordinator.api.responses.statuses": "Row=ErrorStatus row=for_code",
     "coordinator.cli.commands.configuration.history_diff": "say=print_history",
     "coordinator.cli.commands.configuration.plan": "judged=send_document",
     "coordinator.cli.commands.configuration.prepared": "LOOK_S=POLL_S TOLD=MAX_LISTED",

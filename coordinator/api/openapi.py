@@ -93,7 +93,7 @@ def document() -> dict[str, Any]:
     ordered = sorted(shapes | {problems.Document}, key=lambda shape: (shape.__name__, shape.__module__))
     references, components = msgspec.json.schema_components(ordered, ref_template=_REFERENCES)
     components = {_public_name(name): _component(name, item) for name, item in components.items()}
-    known: _Known = dict(zip(ordered, map(_plain, references), strict=True))
+    known: _Known = dict(zip(ordered, map(_simplify_schema, references), strict=True))
     for shape, field in selectors.IN_BODY.items():  # a generated client would send the empty default
         del components[known[shape]["$ref"].rpartition("/")[2]]["properties"][field]["default"]
     for shape in {_body(route) for route in routes.ROUTES}:
@@ -146,19 +146,21 @@ def _component(name: str, schema: dict[str, Any]) -> dict[str, Any]:
     """Prepare a schema for the `components` section, and give it a unique title. Client generators name their
     classes after the title.
     """
-    return {**_plain(schema), "title": _public_name(name)}
+    return {**_simplify_schema(schema), "title": _public_name(name)}
 
 
-def _plain(schema: Any) -> Any:  # noqa: ANN401 a JSON value
+def _simplify_schema(schema: Any) -> Any:  # noqa: ANN401 a JSON value
     """Rewrite a JSON schema so that client generators understand it. Constructs that generators reject are
     replaced, and references use the names from `_public_name`.
     """
     if isinstance(schema, list):
-        return [_plain(item) for item in schema]
+        return [_simplify_schema(item) for item in schema]
     if not isinstance(schema, dict):
         return schema
     redundant = isinstance(schema.get("enum"), list) and isinstance(schema.get("type"), str)
-    result = {key: _plain(item) for key, item in schema.items() if not (redundant and key == "type")}
+    result = {
+        key: _simplify_schema(item) for key, item in schema.items() if not (redundant and key == "type")
+    }
     if result.get("items") is False:  # generators reject this form of a tuple's length
         del result["items"]
         result["maxItems"] = len(result["prefixItems"])
@@ -236,7 +238,7 @@ def _problems(problem_codes: Iterable[str], known: _Known) -> dict[str, Any]:
     problem = {problems.MEDIA_TYPE: {"schema": known[problems.Document]}}
     codes: dict[int, list[str]] = {}
     for code in problem_codes:
-        codes.setdefault(statuses.row(code).status, []).append(code)
+        codes.setdefault(statuses.for_code(code).status, []).append(code)
     return {
         str(status): {"description": ", ".join(status_codes), "content": problem}
         for status, status_codes in sorted(codes.items())

@@ -105,7 +105,7 @@ class Mic:
 @contextlib.asynccontextmanager
 async def serving(
     behind: forwarding.Upstream,
-    own: Callable[[], answer_cache.Own | None] = answer_cache.no_own,
+    own: Callable[[], answer_cache.LocalConfig | None] = answer_cache.no_local_config,
     *,
     admin: bool = True,
 ) -> AsyncIterator[aiohttp.ClientSession]:
@@ -373,24 +373,24 @@ def event(number: int, term: int = 1) -> views.Event:
 
 
 def test_a_ring_knows_its_own_last_events_and_nothing_else() -> None:
-    ring = event_stream.Ring()
-    ring.begin("1.5")
+    ring = event_stream.EventBuffer()
+    ring.reset("1.5")
     ring.add(tuple(event(n) for n in range(6, 6 + event_stream.RING + 1)))
-    assert ring.after("1.5") is None
-    whole = ring.after("1.6")
+    assert ring.events_after("1.5") is None
+    whole = ring.events_after("1.6")
     assert whole is not None
     assert whole.count(b"\n\n") == event_stream.RING
-    assert ring.after(ring.last) == b""
-    assert ring.after("1.999999") == b""
-    assert ring.after("2.7") is None
-    assert ring.after("") is None
+    assert ring.events_after(ring.last) == b""
+    assert ring.events_after("1.999999") == b""
+    assert ring.events_after("2.7") is None
+    assert ring.events_after("") is None
 
 
 def test_a_ring_takes_no_event_twice_and_none_out_of_order() -> None:
-    ring = event_stream.Ring()
-    ring.begin("1.5")
+    ring = event_stream.EventBuffer()
+    ring.reset("1.5")
     ring.add((event(6), event(6), event(5), event(8), event(7), event(8)))
-    reported = ring.after("1.5")
+    reported = ring.events_after("1.5")
     assert reported is not None
     assert [line for line in reported.split(b"\n") if line.startswith(b"id")] == [
         b"id: 1.6",
@@ -428,8 +428,10 @@ class Leaving(fake_mic.FakeUpstream):
         return await super().ask(verb, data)
 
 
-def own() -> answer_cache.Own:
-    return answer_cache.Own(names.Version(1, 41), names.Digest("e" * 64), b'{"schema":"tiercast/1"}', 3.0)
+def own() -> answer_cache.LocalConfig:
+    return answer_cache.LocalConfig(
+        names.Version(1, 41), names.Digest("e" * 64), b'{"schema":"tiercast/1"}', 3.0
+    )
 
 
 async def test_what_was_answered_before_is_answered_again_with_its_age() -> None:
@@ -507,12 +509,12 @@ async def test_changes_long_polls_and_health_checks_are_never_served_from_the_ca
 
 def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(answer_cache, "ANSWERS_BYTES", 1_000)
-    memory = answer_cache.Kept(answer_cache.no_own)
+    memory = answer_cache.ResponseCache(answer_cache.no_local_config)
     for number in range(100):
-        memory.keep("t", Verb.SHOW, b"%d" % number, b"x" * 100, float(number))
-    held = [memory.recall("t", Verb.SHOW, b"%d" % number, 100.0) for number in range(100)]
+        memory.put("t", Verb.SHOW, b"%d" % number, b"x" * 100, float(number))
+    held = [memory.get("t", Verb.SHOW, b"%d" % number, 100.0) for number in range(100)]
     assert [one is not None for one in held] == [False] * 90 + [True] * 10
-    assert memory.recall("t", Verb.SHOW, b"99", 99.0 + answer_cache.AGE_S) is None
+    assert memory.get("t", Verb.SHOW, b"99", 99.0 + answer_cache.AGE_S) is None
 
 
 async def test_away_from_the_master_site_nothing_is_administered_unless_a_role_says_so() -> None:

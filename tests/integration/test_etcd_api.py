@@ -325,7 +325,7 @@ def test_a_range_never_reaches_out_of_kv(
     key: bytes, end: bytes, within: bytes, has: list[bytes], lacks: list[bytes]
 ) -> None:
     span = spans.span(key, end)
-    assert span.within == within
+    assert span.common_prefix == within
     assert [one for one in has if not span.has(one)] == []
     assert [one for one in lacks if span.has(one)] == []
     assert within.startswith(keys.KV)

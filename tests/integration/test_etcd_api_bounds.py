@@ -145,10 +145,10 @@ def event(revision: int, size: int) -> watches.Change:
 def test_events_are_sent_in_batches_of_whole_transactions() -> None:
     big = watches.PART_BYTES // 2
     events = [event(1, big), event(1, big), event(2, 10), event(3, big), event(3, big), event(4, 1)]
-    parts = [[one.event.item.mod_revision for one in part] for part in watches.parts(events)]
+    parts = [[one.event.item.mod_revision for one in part] for part in watches.split_events(events)]
     assert parts == [[1, 1], [2, 3, 3], [4]]
-    assert [one for part in watches.parts(events) for one in part] == events
-    assert list(watches.parts([])) == []
+    assert [one for part in watches.split_events(events) for one in part] == events
+    assert list(watches.split_events([])) == []
 
 
 async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_path: pathlib.Path) -> None:

@@ -364,10 +364,10 @@ _RESPONSES: dict[str, Any] = {
 
 
 PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
-    "answer cfg.upload": (api_answers._Drafted,),
+    "answer cfg.upload": (api_answers._WithDraft,),
     "answer cfg.apply": (api_answers._Versioned,),
     "answer cfg.status": (kept_answers._Versioned, forwarding._Indexed),
-    "answer cfg.show": (api_answers._Shown,),
+    "answer cfg.show": (api_answers._WithRevision,),
     "answer servers.enroll": (enroll.Enrolled,),
     "answer domains.export": (domains._Export,),
     "problem": (api_client.Problem,),

@@ -45,7 +45,7 @@ class Port(listener.Port):
     async def _stream(self, requests, call):
         await self._check(call)
         async for request in requests:
-            await call.room(int.from_bytes(request.value[:3]))
+            await call.reserve_response(int.from_bytes(request.value[:3]))
             await call.write(await self._respond(request, call))
 
 

@@ -102,7 +102,7 @@ class System:
             return api_client.answered(document.status, msgspec.json.encode(document))
         self._clock.now += 0.5
         body = msgspec.json.encode(answer)
-        return api_client.answered(headers.meaning(route, body).status, body, self.as_of)
+        return api_client.answered(headers.response_head(route, body).status, body, self.as_of)
 
     def request(self, verb: base.Verb) -> Any:
         """The last request of that verb."""
@@ -121,7 +121,7 @@ def understood(ask: api_client.Ask) -> tuple[routes.Route, Any]:
         query = parameters.known_query(
             urllib.parse.parse_qs(parts.query, keep_blank_values=True), route.query
         )
-        given = parameters.Given(
+        given = parameters.RequestParts(
             path={name: urllib.parse.unquote(value) for name, value in match.groupdict().items()},
             query=query,
             body=ask.body,

@@ -70,7 +70,7 @@ async def member_list(call: service.Call) -> Any:
         port = instance.params.get("etcd_port")
         members.append(
             rpc_pb2.Member(
-                ID=service.number(instance.server if admission is None else admission.server_id),
+                ID=service.numeric_id(instance.server if admission is None else admission.server_id),
                 name=instance.server,
                 peerURLs=[f"https://{endpoints.Endpoint(instance.address, limits.PORT_RAFT)}"],
                 clientURLs=[f"https://{endpoints.Endpoint(instance.address, port)}"] if port else [],
@@ -91,8 +91,8 @@ async def authenticate(call: service.Call) -> Any:
     try:
         account = await accounts.authenticate(ctx.store, request.password, ctx.clock.wall(), ctx.fallback)
     except errors.UnauthenticatedError as error:
-        raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED) from error
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED) from error
     if request.name not in {account.name, account.called(ctx.master_domain)}:
-        raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED)
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED)
     header = await service.header(ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.AuthenticateResponse(header=header, token=request.password)

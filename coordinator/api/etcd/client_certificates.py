@@ -64,7 +64,7 @@ class ClientCertificates:
         if pem not in self._parsed:
             if len(self._parsed) >= PARSED:
                 self._parsed.clear()
-            self._parsed[pem] = identified(pem, self._at.deps.cluster, self._at.clock.wall())
+            self._parsed[pem] = identify_owner(pem, self._at.deps.cluster, self._at.clock.wall())
         return self._parsed[pem]
 
     async def check_token(self, identifier: str) -> None:
@@ -111,7 +111,7 @@ def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
         )
 
 
-def identified(
+def identify_owner(
     pem: bytes, cluster: names.ClusterId, wall: float
 ) -> peers.PeerIdentity | peers.ProgramIdentity:
     """Return the owner of a certificate. Raises `IdentityError` if the certificate belongs to another cluster."""

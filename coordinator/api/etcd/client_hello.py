@@ -28,18 +28,18 @@ def protocols(record: bytes) -> tuple[bytes, ...]:
 
 
 def _protocols(hello: "_Reader") -> tuple[bytes, ...]:
-    if hello.number(1) != _CLIENT_HELLO:
+    if hello.read_int(1) != _CLIENT_HELLO:
         return ()
     hello.skip(3 + 2 + 32)  # its length, the version, the random
     for size in (1, 2, 1):  # session, cipher suites, compression
-        hello.skip(hello.number(size))
-    extensions = _Reader(hello.some(hello.number(2)))
-    while not extensions.over:
-        kind, body = extensions.number(2), extensions.some(extensions.number(2))
+        hello.skip(hello.read_int(size))
+    extensions = _Reader(hello.read_bytes(hello.read_int(2)))
+    while not extensions.is_at_end:
+        kind, body = extensions.read_int(2), extensions.read_bytes(extensions.read_int(2))
         if kind == _ALPN:
             names, result = _Reader(body[2:]), []
-            while not names.over:
-                result.append(names.some(names.number(1)))
+            while not names.is_at_end:
+                result.append(names.read_bytes(names.read_int(1)))
             return tuple(result)
     return ()
 
@@ -52,17 +52,17 @@ class _Reader:
         self._position = 0
 
     @property
-    def over(self) -> bool:
+    def is_at_end(self) -> bool:
         return self._position >= len(self._data)
 
-    def some(self, count: int) -> bytes:
+    def read_bytes(self, count: int) -> bytes:
         begin, self._position = self._position, self._position + count
         if self._position > len(self._data):
             raise IndexError(count)
         return self._data[begin : self._position]
 
     def skip(self, count: int) -> None:
-        self.some(count)
+        self.read_bytes(count)
 
-    def number(self, count: int) -> int:
-        return int.from_bytes(self.some(count), "big")
+    def read_int(self, count: int) -> int:
+        return int.from_bytes(self.read_bytes(count), "big")

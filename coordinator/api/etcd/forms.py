@@ -34,20 +34,20 @@ def check(request: Any) -> None:
     large.
     """
     if request.ByteSize() > limits.KV_TXN_BYTES:
-        raise refusals.refused(_INVALID, refusals.TOO_LARGE)
+        raise refusals.etcd_error(_INVALID, refusals.TOO_LARGE)
     _check_structure(request, limits.KV_TXN_OPERATIONS)
     for branch in (request.success, request.failure):
-        _changes(branch)
+        _changed_keys(branch)
 
 
 def _check_structure(request: Any, max_operations: int) -> None:
     count = max(len(request.compare), len(request.success), len(request.failure))
     if count > max_operations:
-        raise refusals.refused(_INVALID, refusals.TOO_MANY_OPERATIONS)
+        raise refusals.etcd_error(_INVALID, refusals.TOO_MANY_OPERATIONS)
     for item in request.compare:
         _require_key(item.key)
         if item.target not in TARGETS or item.result not in RELATIONS:
-            raise refusals.refused(
+            raise refusals.etcd_error(
                 _INVALID, f"tiercast: unknown comparison: target {item.target}, result {item.result}"
             )
     for item in (*request.success, *request.failure):
@@ -61,23 +61,23 @@ def _check_structure(request: Any, max_operations: int) -> None:
             case "request_delete_range":
                 _require_key(item.request_delete_range.key)
             case _:
-                raise refusals.refused(_INVALID, refusals.KEY_NOT_FOUND)
+                raise refusals.etcd_error(_INVALID, refusals.KEY_NOT_FOUND)
 
 
 def _require_key(key: bytes) -> None:
     if not key:
-        raise refusals.refused(_INVALID, refusals.KEY_MISSING)
+        raise refusals.etcd_error(_INVALID, refusals.KEY_MISSING)
 
 
 def _check_put(request: Any) -> None:
     _require_key(request.key)
     if request.ignore_value and request.value:
-        raise refusals.refused(_INVALID, refusals.VALUE_PROVIDED)
+        raise refusals.etcd_error(_INVALID, refusals.VALUE_PROVIDED)
     if request.ignore_lease and request.lease:
-        raise refusals.refused(_INVALID, refusals.LEASE_PROVIDED)
+        raise refusals.etcd_error(_INVALID, refusals.LEASE_PROVIDED)
 
 
-def _changes(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Span]]:
+def _changed_keys(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Span]]:
     """Return the keys that the operations put and the key ranges that they delete. Raises `EtcdError` if a key
     would be changed more than once.
     """
@@ -91,8 +91,8 @@ def _changes(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Span]]:
         if operation.WhichOneof("request") != "request_txn":
             continue
         (success_puts, success_deletes), (failure_puts, failure_deletes) = (
-            _changes(operation.request_txn.success),
-            _changes(operation.request_txn.failure),
+            _changed_keys(operation.request_txn.success),
+            _changed_keys(operation.request_txn.failure),
         )
         _reject_duplicates(success_puts | failure_puts, puts, deleted)
         puts |= success_puts | failure_puts
@@ -107,26 +107,28 @@ def _changes(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Span]]:
 
 def _reject_duplicates(new_puts: set[bytes], puts: set[bytes], deleted: Sequence[spans.Span]) -> None:
     if new_puts & puts or any(span.has(key) for key in new_puts for span in deleted):
-        raise refusals.refused(_INVALID, refusals.DUPLICATE)
+        raise refusals.etcd_error(_INVALID, refusals.DUPLICATE)
 
 
-def allowed(rights: key_access.Rights, request: Any) -> None:
+def check_permissions(rights: key_access.Rights, request: Any) -> None:
     """Check that the caller may read and write every key that a transaction refers to. Raises `NotAllowedError`
     otherwise.
     """
     for item in request.compare:
-        rights.may_read(spans.span(item.key, item.range_end).within)
+        rights.may_read(spans.span(item.key, item.range_end).common_prefix)
     for item in (*request.success, *request.failure):
         match item.WhichOneof("request"):
             case "request_txn":
-                allowed(rights, item.request_txn)
+                check_permissions(rights, item.request_txn)
             case "request_range":
-                rights.may_read(spans.span(item.request_range.key, item.request_range.range_end).within)
+                rights.may_read(
+                    spans.span(item.request_range.key, item.request_range.range_end).common_prefix
+                )
             case "request_put":
                 rights.may_write(spans.span(item.request_put.key, b"").start)
             case _:
                 delete = item.request_delete_range
-                rights.may_write(spans.span(delete.key, delete.range_end).within)
+                rights.may_write(spans.span(delete.key, delete.range_end).common_prefix)
 
 
 def _operations(request: Any) -> Iterator[Any]:
@@ -137,12 +139,12 @@ def _operations(request: Any) -> Iterator[Any]:
             yield item
 
 
-def writes(request: Any) -> bool:
+def has_writes(request: Any) -> bool:
     """Return whether any branch of the transaction can change a key."""
     return any(item.WhichOneof("request") != "request_range" for item in _operations(request))
 
 
-def plain(request: Any) -> bool:
+def is_native(request: Any) -> bool:
     """Return whether the store can execute an etcd transaction directly. The store cannot execute conditions on
     ranges, nested transactions, reads of older revisions, or puts that keep the old value or lease.
     """

@@ -68,13 +68,13 @@ class Forwarder:
         self._slots = anyio.Semaphore(limits.REQUESTS_IN_FLIGHT // 2)
         self._large_slots = anyio.Semaphore(LARGE_AT_ONCE)
 
-    async def forward(self, row: service.Row, request: Any, context: Any) -> Any:
+    async def forward(self, row: service.MethodSpec, request: Any, context: Any) -> Any:
         """Forward a write and return the response. The caller must cancel this call at the client's deadline. Raises
         `EtcdError` if the write fails.
         """
         data, leader = request.SerializeToString(), self._leader()
         if len(data) > limits.KV_FORWARDED_BYTES:
-            raise refusals.refused(_CODE.INVALID_ARGUMENT, refusals.TOO_LARGE)
+            raise refusals.etcd_error(_CODE.INVALID_ARGUMENT, refusals.TOO_LARGE)
         if leader is not None and leader.protocol < operations.KV_WRITE.since:
             return row.gives.FromString(await self._send_to_etcd_port(leader, row, data, context))
         is_large = len(data) > limits.ASK_WAITING_BYTES // 2 or _returns_values(request)
@@ -96,20 +96,22 @@ class Forwarder:
                 operations.KV_WRITE.name, encoded, acquired.pop_all().close
             )
         if code and write.rest:
-            raise refusals.refused(_CODE.UNAVAILABLE, _REST_LOST)
+            raise refusals.etcd_error(_CODE.UNAVAILABLE, _REST_LOST)
         if code:
-            raise refusals.refused(*_FAILURES.get(code, (_CODE.UNAVAILABLE, _NO_RESPONSE)))
+            raise refusals.etcd_error(*_FAILURES.get(code, (_CODE.UNAVAILABLE, _NO_RESPONSE)))
         result = operations.KV_WRITE.decode_response(response)
         if result.status:
-            raise refusals.refused(_CODE.__members__.get(result.status, _CODE.UNKNOWN), result.message)
+            raise refusals.etcd_error(_CODE.__members__.get(result.status, _CODE.UNKNOWN), result.message)
         return result
 
-    async def _send_to_etcd_port(self, leader: Leader, row: service.Row, data: bytes, context: Any) -> bytes:
+    async def _send_to_etcd_port(
+        self, leader: Leader, row: service.MethodSpec, data: bytes, context: Any
+    ) -> bytes:
         """Send a write to a coordinator of release 0.3.0 or older, which accepts writes only on its etcd port. Each
         write has its own connection, so that no connection outlives the leader.
         """
         if leader.etcd_endpoint is None:
-            raise refusals.refused(_CODE.FAILED_PRECONDITION, _NO_PORT)
+            raise refusals.etcd_error(_CODE.FAILED_PRECONDITION, _NO_PORT)
         tls, options = self._tls(), (("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1))
         credentials = grpc.ssl_channel_credentials(tls.roots, tls.key, tls.cert)
         metadata = [(service.TOKEN, context.token)] if context.token else []
@@ -127,8 +129,8 @@ class Forwarder:
             except grpc.aio.AioRpcError as error:
                 details = error.details() or ""
                 if details.startswith(("etcdserver:", "tiercast:")):
-                    raise refusals.refused(error.code(), details) from error
-                raise refusals.refused(_CODE.UNAVAILABLE, _NO_RESPONSE) from error
+                    raise refusals.etcd_error(error.code(), details) from error
+                raise refusals.etcd_error(_CODE.UNAVAILABLE, _NO_RESPONSE) from error
 
 
 def _returns_values(request: Any) -> bool:
@@ -139,7 +141,7 @@ def _returns_values(request: Any) -> bool:
     return bool(getattr(request, "prev_kv", True))
 
 
-class Remainders:
+class PendingResponses:
     """Keeps the unsent parts of large responses on the coordinator. If the parts exceed the port's budget, the
     response that has waited longest for its relay is dropped.
     """
@@ -163,8 +165,8 @@ class Remainders:
         return self.first_part(self._kept.pop(name))
 
 
-async def carry_out(
-    served: mic_service.Mic, remainders: Remainders, write: messages.Write
+async def execute_write(
+    served: mic_service.Mic, remainders: PendingResponses, write: messages.Write
 ) -> messages.Written:
     """On the coordinator, authorize and perform a write that a site relay has forwarded."""
     if write.rest:
@@ -183,7 +185,7 @@ async def carry_out(
 async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
     row = next((row for row in listener.ROWS if row.method == write.method and row.method in METHODS), None)
     if row is None or row.verb is None or (act := row.unary) is None:
-        raise refusals.unsupported(write.method[:64])
+        raise refusals.unsupported_error(write.method[:64])
     try:
         request = row.takes.FromString(write.request)
     except protobuf.DecodeError as error:
@@ -196,5 +198,5 @@ async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
     except errors.UnauthenticatedError as error:
         if write.token:
             raise
-        raise refusals.refused(_CODE.INVALID_ARGUMENT, refusals.USER_EMPTY) from error
+        raise refusals.etcd_error(_CODE.INVALID_ARGUMENT, refusals.USER_EMPTY) from error
     return bytes(response.SerializeToString())

@@ -73,13 +73,13 @@ class Call(http2_server.Exchange):
 
     async def abort(self, status: grpc.StatusCode, detail: str) -> None:
         """End the call with an error."""
-        raise refusals.refused(status, detail)
+        raise refusals.etcd_error(status, detail)
 
     async def write(self, response: Any) -> None:
         """Send a response message, and wait until the client accepts further data. If the waiting task is
         cancelled, the whole message is still sent.
         """
-        await self.send(_RESPONSE, _encoded(response))
+        await self.send(_RESPONSE, _encode_message(response))
 
     def __aiter__(self) -> Self:
         return self
@@ -101,7 +101,7 @@ class Call(http2_server.Exchange):
         timer = None
         try:
             if (timeout := self.stream.headers.get(b"grpc-timeout")) is not None:
-                loop, timeout_s = self.connection.loop, _seconds(timeout)
+                loop, timeout_s = self.connection.loop, _parse_timeout(timeout)
                 self._deadline, timer = loop.time() + timeout_s, loop.call_later(timeout_s, self._expire)
             await self._respond()
         except errors.TiercastError as error:
@@ -110,7 +110,7 @@ class Call(http2_server.Exchange):
             self.reject(error)
         except Exception:  # noqa: BLE001 the handler has logged it, and a client never sees a stack trace
             if not self.stream.unsent:
-                self.reject(refusals.refused(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
+                self.reject(refusals.etcd_error(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
         finally:
             if timer is not None:
                 timer.cancel()
@@ -119,13 +119,13 @@ class Call(http2_server.Exchange):
         if self.stream.unsent:  # a status cannot follow half of a message
             self.reset(http2.Code.CANCEL)
         else:
-            self.reject(_expired())
+            self.reject(_deadline_error())
             self.cancel()
 
     async def _respond(self) -> None:
         method = self._method
         if method is _UNKNOWN or self.stream.headers[b":method"] != b"POST":
-            raise refusals.refused(_CODE.UNIMPLEMENTED, "tiercast: this method is not supported")
+            raise refusals.etcd_error(_CODE.UNIMPLEMENTED, "tiercast: this method is not supported")
         if method.is_stream:
             if method.authorize is None:
                 await self.admit(None)
@@ -134,8 +134,10 @@ class Call(http2_server.Exchange):
         else:
             request = await self._read()
             if request is None:
-                raise refusals.refused(_CODE.INTERNAL, "tiercast: the gRPC call contains no request message")
-            data = await self.build(method.handle, _encoded, request, method.only_reads)
+                raise refusals.etcd_error(
+                    _CODE.INTERNAL, "tiercast: the gRPC call contains no request message"
+                )
+            data = await self.build(method.handle, _encode_message, request, method.only_reads)
             if method.authorize is not None and not self.connection.is_trusted:
                 self.connection.trust()
             if self.respond_at_once(_RESPONSE, data, _OK):
@@ -150,7 +152,7 @@ class Call(http2_server.Exchange):
             _PREFIX.size, authorize, may_idle=self.is_stream
         ):
             if received:
-                raise _truncated()
+                raise _truncation_error()
             return None
         is_compressed, size = _PREFIX.unpack_from(received)
         if size > REQUEST_BYTES:
@@ -158,7 +160,7 @@ class Call(http2_server.Exchange):
         end = _PREFIX.size + size
         is_at_hand = end <= len(received) and end <= budgets.SMALL_BYTES
         if not is_at_hand and not await self.receive(end, authorize):
-            raise _truncated()
+            raise _truncation_error()
         data = bytes(received[_PREFIX.size : end])
         del received[:end]
         if is_compressed:
@@ -166,36 +168,36 @@ class Call(http2_server.Exchange):
         try:
             return self._method.parse(data)
         except protobuf.DecodeError:
-            raise refusals.refused(
+            raise refusals.etcd_error(
                 _CODE.INTERNAL, "tiercast: the request is not a valid protobuf message"
             ) from None
 
     async def _inflate(self, data: bytes) -> bytes:
         """Decompress a request message. A message that turns out to be large needs an authorized caller."""
         encoding = self.stream.headers.get(b"grpc-encoding", b"")
-        if len(plain := _decompressed(data, encoding, budgets.SMALL_BYTES)) > budgets.SMALL_BYTES:
-            await self.hold(max(len(data), http2.WINDOW_BYTES + 1), self._method.authorize)
-            plain = _decompressed(data, encoding, REQUEST_BYTES)
+        if len(plain := _decompress(data, encoding, budgets.SMALL_BYTES)) > budgets.SMALL_BYTES:
+            await self.reserve_request(max(len(data), http2.WINDOW_BYTES + 1), self._method.authorize)
+            plain = _decompress(data, encoding, REQUEST_BYTES)
             if len(plain) > REQUEST_BYTES:
                 raise _too_large()
-            await self.hold(len(plain), self._method.authorize)
+            await self.reserve_request(len(plain), self._method.authorize)
         return plain
 
 
 _UNKNOWN: Final = Method(bytes, lambda _request, _call: asyncio.sleep(0), None)
 
 
-def _encoded(response: Any) -> bytes:
+def _encode_message(response: Any) -> bytes:
     data: bytes = response.SerializeToString()
     return _PREFIX.pack(0, len(data)) + data
 
 
-def _seconds(timeout: bytes) -> float:
+def _parse_timeout(timeout: bytes) -> float:
     match = _TIMEOUT.fullmatch(timeout)
     if match is None:
-        raise refusals.refused(_CODE.INTERNAL, "tiercast: the header grpc-timeout is malformed")
+        raise refusals.etcd_error(_CODE.INTERNAL, "tiercast: the header grpc-timeout is malformed")
     if not int(match[1]):
-        raise _expired()
+        raise _deadline_error()
     return int(match[1]) * _UNITS_S[match[2]]
 
 
@@ -205,24 +207,24 @@ def _trailers(status: grpc.StatusCode, detail: str) -> bytes:
     return http2_headers.encode_headers(("grpc-status", str(status.value[0])), ("grpc-message", message))
 
 
-def _expired() -> refusals.EtcdError:
-    return refusals.refused(_CODE.DEADLINE_EXCEEDED, "context deadline exceeded")
+def _deadline_error() -> refusals.EtcdError:
+    return refusals.etcd_error(_CODE.DEADLINE_EXCEEDED, "context deadline exceeded")
 
 
-def _truncated() -> refusals.EtcdError:
-    return refusals.refused(_CODE.INTERNAL, "tiercast: the request ends in the middle of a message")
+def _truncation_error() -> refusals.EtcdError:
+    return refusals.etcd_error(_CODE.INTERNAL, "tiercast: the request ends in the middle of a message")
 
 
 def _too_large() -> refusals.EtcdError:
-    return refusals.refused(
+    return refusals.etcd_error(
         _CODE.RESOURCE_EXHAUSTED, f"tiercast: the request is too large (limit {REQUEST_BYTES} bytes)"
     )
 
 
-def _decompressed(data: bytes, encoding: bytes, limit_bytes: int) -> bytes:
+def _decompress(data: bytes, encoding: bytes, limit_bytes: int) -> bytes:
     """Decompress a message. If the message exceeds `limit_bytes`, return only one byte more than that."""
     if encoding not in _ZLIB_FORMATS:
-        raise refusals.refused(
+        raise refusals.etcd_error(
             _CODE.UNIMPLEMENTED, "tiercast: a request can be compressed only with gzip or deflate"
         )
     decompressor = zlib.decompressobj(_ZLIB_FORMATS[encoding])
@@ -230,4 +232,4 @@ def _decompressed(data: bytes, encoding: bytes, limit_bytes: int) -> bytes:
         plain = decompressor.decompress(data, limit_bytes + 1)
         if decompressor.eof or len(plain) > limit_bytes:
             return plain
-    raise refusals.refused(_CODE.INTERNAL, "tiercast: the compressed request is damaged")
+    raise refusals.etcd_error(_CODE.INTERNAL, "tiercast: the compressed request is damaged")

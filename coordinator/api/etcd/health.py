@@ -29,7 +29,7 @@ def methods(is_serving: Callable[[Any], Awaitable[bool]]) -> dict[str, grpc_serv
 
     async def check(request: Any, call: grpc_server.Call) -> Any:
         if (current := await status(request, call)) == SERVICE_UNKNOWN:
-            raise refusals.refused(grpc.StatusCode.NOT_FOUND, "tiercast: unknown service")
+            raise refusals.etcd_error(grpc.StatusCode.NOT_FOUND, "tiercast: unknown service")
         return wrappers_pb2.Int32Value(value=current)
 
     async def watch(requests: Any, call: grpc_server.Call) -> None:

@@ -59,7 +59,7 @@ class Decoder:
         table = self._decoder.header_table
         before = table.maxsize, tuple(table.dynamic_entries)
         try:
-            decoded = _validated(list(self._decoder.decode(block, raw=True)))
+            decoded = _validate_block(list(self._decoder.decode(block, raw=True)))
         except hpack.HPACKError:
             return None
         is_unchanged = before == (table.maxsize, tuple(table.dynamic_entries))
@@ -70,7 +70,7 @@ class Decoder:
         return decoded
 
 
-def _validated(fields: Sequence[tuple[bytes, bytes]]) -> Block:
+def _validate_block(fields: Sequence[tuple[bytes, bytes]]) -> Block:
     """Check a block's headers. All names, and all values, are searched at once, because that is faster."""
     headers = dict(reversed(fields))
     names, values = zip(*fields, strict=True) if fields else ((), ())

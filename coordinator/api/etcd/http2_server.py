@@ -169,7 +169,7 @@ class Connection(asyncio.Protocol):
         """Record that a call has been authorized. From now on, the connection does not give way to new ones."""
         if not self.is_trusted and not self.lost.is_set():
             self.is_trusted = True
-            self._held.enter_context(self.server.client_connections.at_work(self._client_connection.inner))
+            self._held.enter_context(self.server.client_connections.mark_busy(self._client_connection.inner))
 
     def flush_soon(self) -> None:
         """Schedule the output to be sent after the other ready tasks have run, so that several responses share one
@@ -328,15 +328,15 @@ class Exchange(responders.Responder):
         """
         stream = self.stream
         if size_bytes > budgets.SMALL_BYTES:
-            await self.hold(size_bytes, authorize)
+            await self.reserve_request(size_bytes, authorize)
         if len(stream.received) < size_bytes and not stream.ended:
             await self.admit(authorize)
             patience = None if may_idle else lambda: limits.KV_ETCD_STALL_S
-            if not await self._wait(lambda: self._arrived(size_bytes), patience):
+            if not await self._wait(lambda: self._request_progress(size_bytes), patience):
                 raise errors.TimedOutError("the rest of the request did not arrive")
         return len(stream.received) >= size_bytes
 
-    async def hold(self, size_bytes: int, authorize: Authorize | None) -> None:
+    async def reserve_request(self, size_bytes: int, authorize: Authorize | None) -> None:
         """Count a large request message towards the budget. Raises `TiercastError` if the request is denied or
         exceeds the budget.
         """
@@ -372,7 +372,7 @@ class Exchange(responders.Responder):
             self._is_authorized = True
             self.connection.trust()
 
-    def _arrived(self, size_bytes: int) -> int | None:
+    def _request_progress(self, size_bytes: int) -> int | None:
         """Measure the progress of a request. Other streams count, because the client chooses their order."""
         if len(self.stream.received) >= size_bytes or self.stream.ended or self._is_over:
             return None
@@ -383,11 +383,11 @@ class Exchange(responders.Responder):
     # The response.
 
     @contextlib.asynccontextmanager
-    async def scanning(self) -> AsyncIterator[None]:
+    async def scan_slot(self) -> AsyncIterator[None]:
         async with self.connection.scans, self.connection.server.scans:
             yield
 
-    async def room(self, size_bytes: int) -> None:
+    async def reserve_response(self, size_bytes: int) -> None:
         """Wait until the budget has room for the next response message, and reserve that room. Raises
         `TimedOutError` if the connection sends nothing for a long time.
         """
@@ -431,7 +431,7 @@ class Exchange(responders.Responder):
         """Wait until all response data is on its way. If the client stops reading, reset the stream and raise
         `ConnectionError`.
         """
-        if not await self._wait(self._departed, self._reader_patience_s):
+        if not await self._wait(self._response_progress, self._reader_patience_s):
             self.reset(http2.Code.INTERNAL_ERROR)  # etcd's Go client resumes a watch after this code
             raise ConnectionResetError
 
@@ -448,7 +448,7 @@ class Exchange(responders.Responder):
             self.connection.http2.reset(self.stream.number, code)
             self.connection.flush_soon()
 
-    def _departed(self) -> int | None:
+    def _response_progress(self) -> int | None:
         """Measure the progress of a response. A stream that only waits for its turn advances with its connection."""
         if not self.stream.unsent:
             return None

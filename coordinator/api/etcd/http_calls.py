@@ -61,7 +61,7 @@ class Call(Protocol):
     ) -> bytes:
         """Return the encoded response of `handle`. See `responders.Responder.build`."""
 
-    async def room(self, size_bytes: int) -> None:
+    async def reserve_response(self, size_bytes: int) -> None:
         """Wait until the next message of a stream may be built."""
 
     async def respond(self, status: int, content_type: str, data: bytes) -> None:
@@ -98,10 +98,10 @@ class _Http1Call(responders.Responder):
         return client_certificates.auth_context(self._request.get_extra_info("ssl_object"))
 
     async def read_body(self, authorize: http2_server.Authorize | None) -> bytes:
-        size_bytes = bodies.announced(self._request, _BODY)
+        size_bytes = bodies.declared_size(self._request, _BODY)
         if size_bytes > bodies.SMALL_BYTES and authorize is not None:
             await authorize(self)
-        self._held.enter_context(self._budget.held(size_bytes))
+        self._held.enter_context(self._budget.reserve(size_bytes))
         body = await bodies.read(self._request, _BODY)
         self._keep_connection()
         return body
@@ -111,12 +111,12 @@ class _Http1Call(responders.Responder):
         return self._request.content.iter_any()
 
     def _keep_connection(self) -> None:
-        self._held.enter_context(self._server.client_connections.at_work(self._request.protocol))
+        self._held.enter_context(self._server.client_connections.mark_busy(self._request.protocol))
 
-    def scanning(self) -> contextlib.AbstractAsyncContextManager[object]:
+    def scan_slot(self) -> contextlib.AbstractAsyncContextManager[object]:
         return self._server.scans
 
-    async def room(self, size_bytes: int) -> None:
+    async def reserve_response(self, size_bytes: int) -> None:
         if size_bytes <= budgets.SMALL_BYTES:
             return None
         granted = anyio.Event()
@@ -149,7 +149,7 @@ def application(serve: Serve, server: http2_server.Server) -> web.Application:
     budget = bodies.Budget()
 
     async def handle(request: web.Request) -> web.StreamResponse:
-        server.client_connections.begun(request.protocol)
+        server.client_connections.mark_request_seen(request.protocol)
         with contextlib.ExitStack() as held:
             call = _Http1Call(request, server, budget, held)
             await serve(call)

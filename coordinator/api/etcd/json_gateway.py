@@ -121,7 +121,7 @@ class _Context:
             call.peer,
             call.auth_context,
             call.token,
-            call.room,
+            call.reserve_response,
         )
 
     async def abort(self, status: grpc.StatusCode, message: str) -> None:
@@ -134,7 +134,7 @@ class _Context:
 class Gateway:
     """Serves etcd's JSON API by passing each HTTP request to the corresponding gRPC handler."""
 
-    def __init__(self, served: service.Service, rows: tuple[service.Row, ...]) -> None:
+    def __init__(self, served: service.Service, rows: tuple[service.MethodSpec, ...]) -> None:
         """Create the gateway. `rows` is the table of supported etcd methods."""
         self._served = served
         self._rows = {f"{row.service.partition('.')[2]}/{row.method}": row for row in rows}
@@ -169,8 +169,8 @@ class Gateway:
         row, context = self._rows.get(method), _Context(call)
         if row is None:
             name, _, verb = method.partition("/")
-            raise refusals.unsupported(verb, not_served.COMMANDS[f"etcdserverpb.{name}"][verb])
-        handle, authorize = self._served.behaviour(row), self._served.authorizer(row)
+            raise refusals.unsupported_error(verb, not_served.COMMANDS[f"etcdserverpb.{name}"][verb])
+        handle, authorize = self._served.handler_for(row), self._served.authorizer(row)
         if row.stream is not None:
             call.is_stream = True
             await handle(_requests(row, call), context)
@@ -203,13 +203,13 @@ async def _encode(answer: Any) -> bytes:
     keys would block the event loop for seconds.
     """
     if answer.ByteSize() < INLINE_BYTES:
-        return json_messages.written(answer)
-    return await anyio.to_thread.run_sync(json_messages.written, answer)
+        return json_messages.encode(answer)
+    return await anyio.to_thread.run_sync(json_messages.encode, answer)
 
 
-async def _requests(row: service.Row, call: http_calls.Call) -> AsyncIterator[Any]:
+async def _requests(row: service.MethodSpec, call: http_calls.Call) -> AsyncIterator[Any]:
     """Yield each request of a stream as soon as it has arrived."""
-    splitter = json_messages.Requests(row.takes)
+    splitter = json_messages.RequestParser(row.takes)
     async for chunk in call.chunks():
         for item in splitter.feed(chunk):
             yield item

@@ -32,10 +32,10 @@ def read(body: bytes, make: Any) -> Any:
         data = json.loads(body) if body.strip() else {}
     except (ValueError, RecursionError):
         raise UnreadableError("the request body is not JSON") from None
-    return message(data, make)
+    return to_message(data, make)
 
 
-def message(data: object, make: Any) -> Any:
+def to_message(data: object, make: Any) -> Any:
     """Convert decoded JSON to a protobuf message of the class `make`. Field names may be in snake case or camel
     case, and unknown fields are ignored. Raises `UnreadableError` if the JSON does not match the message class.
     """
@@ -51,13 +51,13 @@ def message(data: object, make: Any) -> Any:
         raise UnreadableError("the request body is nested too deeply") from None
 
 
-def written(answer: Any) -> bytes:
+def encode(answer: Any) -> bytes:
     """Encode a message as one line of JSON, without a line ending."""
     data = json_format.MessageToDict(answer, preserving_proto_field_name=True)
     return json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-class Requests:
+class RequestParser:
     """Splits a stream of consecutive JSON objects into messages as the data arrives."""
 
     def __init__(self, make: Any) -> None:
@@ -69,7 +69,7 @@ class Requests:
         """Add received bytes, and yield every message that is now complete. `end` marks the end of the stream.
         Raises `UnreadableError` if a message is invalid or the stream ends in the middle of a message.
         """
-        self._take(data)
+        self._decode_chunk(data)
         while self._rest:
             try:
                 result, position = json.JSONDecoder().raw_decode(self._rest)
@@ -78,9 +78,9 @@ class Requests:
                     raise UnreadableError("the request body is not a sequence of JSON objects") from None
                 return
             self._rest = self._rest[position:].lstrip(_BLANK)
-            yield message(result, self._make)
+            yield to_message(result, self._make)
 
-    def _take(self, data: bytes) -> None:
+    def _decode_chunk(self, data: bytes) -> None:
         """Decode received bytes. A character may be split between two chunks, so an incomplete character at the
         end is kept for later.
         """

@@ -26,9 +26,9 @@ async def range_(call: service.Call) -> Any:
     ranges.check(request)
     access = operations.Access(call.ctx, call.caller)
     wanted = spans.span(request.key, request.range_end)
-    access.rights.may_read(wanted.within)
+    access.rights.may_read(wanted.common_prefix)
     limit = ranges.scan_limit(request)
-    if request.revision > 0 or spans.empty(wanted):
+    if request.revision > 0 or spans.is_empty(wanted):
         view = await snapshot.Snapshot.take(access)
         page, revision = await view.page(wanted, request.revision, limit), view.revision
     else:
@@ -36,7 +36,7 @@ async def range_(call: service.Call) -> Any:
         current = 0 if access.space.replica is None else access.space.replica.revision
         page = await snapshot.scan(access, wanted, current, limit)
         revision = page.revision
-    response = ranges.ranged(page.items, request, omitted=page.count - len(page.items))
+    response = ranges.build_response(page.items, request, omitted=page.count - len(page.items))
     await service.fill_header(call.ctx, response.header, revision)
     return response
 
@@ -52,7 +52,7 @@ async def put(call: service.Call) -> Any:
         or request.ignore_lease
         or len(request.value) > PLAIN_PUT_BYTES
     ):
-        return await transactions.single(call, rpc_pb2.RequestOp(request_put=request))
+        return await transactions.execute_single(call, rpc_pb2.RequestOp(request_put=request))
     key = spans.span(request.key, b"").start
     access = operations.Access(call.ctx, call.caller)
     access.rights.may_write(key)
@@ -66,7 +66,7 @@ async def put(call: service.Call) -> Any:
 
 
 async def delete_range(call: service.Call) -> Any:
-    return await transactions.single(call, rpc_pb2.RequestOp(request_delete_range=call.request))
+    return await transactions.execute_single(call, rpc_pb2.RequestOp(request_delete_range=call.request))
 
 
 async def compact(call: service.Call) -> Any:
@@ -80,12 +80,12 @@ async def compact(call: service.Call) -> Any:
     if not prefixes:
         raise errors.NotAllowedError("compaction requires permission to write keys")
     if revision > (await call.ctx.store.status()).revision:
-        raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.FUTURE)
+        raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.FUTURE)
     if prefixes == (keys.KV,) and call.caller.person.rank >= accounts.Rank.ADMINISTRATOR:
         try:
             await call.ctx.store.compact(revision)
         except errors.ConflictError as error:
-            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
+            raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
     elif not access.space.compactions.compact(prefixes, revision):
-        raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
+        raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
     return rpc_pb2.CompactionResponse(header=await service.header(call.ctx, rpc_pb2.ResponseHeader))

@@ -17,9 +17,9 @@ from coordinator.mic.request import context
 
 async def grant(call: service.Call) -> Any:
     if call.request.ID:
-        raise refusals.unsupported("choosing the lease id", "use ID 0 to let the server choose the id")
+        raise refusals.unsupported_error("choosing the lease id", "use ID 0 to let the server choose the id")
     if call.request.TTL > limits.KV_LEASE_MAX_S:
-        raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.TTL_TOO_LARGE)
+        raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.TTL_TOO_LARGE)
     ttl_s = max(float(call.request.TTL), limits.KV_LEASE_MIN_S)
     lease = await leases.grant(call.ctx, call.caller, kv.Grant(ttl_s=ttl_s))
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
@@ -63,13 +63,13 @@ async def time_to_live(call: service.Call) -> Any:
         for prefix in access.rights.prefixes(writes=False):
             items = (await call.ctx.store.scan(prefix)).items
             access.charge(len(items))
-            names += [spans.shown(item.key) for item in items if item.lease == lease.lease]
+            names += [spans.to_client_key(item.key) for item in items if item.lease == lease.lease]
     return rpc_pb2.LeaseTimeToLiveResponse(
         header=header, ID=lease.lease, TTL=int(lease.left_s), grantedTTL=int(lease.ttl_s), keys=names
     )
 
 
-async def listed(call: service.Call) -> Any:
+async def list_leases(call: service.Call) -> Any:
     listing = await leases.listed(call.ctx, call.caller, kv.Nothing())
     return rpc_pb2.LeaseLeasesResponse(
         header=await service.header(call.ctx, rpc_pb2.ResponseHeader),

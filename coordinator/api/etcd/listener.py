@@ -38,9 +38,9 @@ from coordinator.trust import tls
 _V = base.Verb
 _KV, _LEASE, _WATCH = "etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Watch"
 _CLUSTER, _MAINTENANCE, _AUTH = "etcdserverpb.Cluster", "etcdserverpb.Maintenance", "etcdserverpb.Auth"
-_Row = service.Row
+_Row = service.MethodSpec
 
-ROWS: Final[tuple[service.Row, ...]] = (
+ROWS: Final[tuple[service.MethodSpec, ...]] = (
     _Row(_KV, "Range", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse, _V.KV_GET, kv.range_),
     _Row(_KV, "Put", rpc_pb2.PutRequest, rpc_pb2.PutResponse, _V.KV_PUT, kv.put),
     _Row(_KV, "DeleteRange", rpc_pb2.DeleteRangeRequest, rpc_pb2.DeleteRangeResponse, _V.KV_DELETE, kv.delete_range),
@@ -56,7 +56,7 @@ ROWS: Final[tuple[service.Row, ...]] = (
         _LEASE, "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest, rpc_pb2.LeaseTimeToLiveResponse, _V.KV_LEASES,
         leases.time_to_live,
     ),
-    _Row(_LEASE, "LeaseLeases", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse, _V.KV_LEASES, leases.listed),
+    _Row(_LEASE, "LeaseLeases", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse, _V.KV_LEASES, leases.list_leases),
     _Row(_WATCH, "Watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse, _V.KV_WATCH, stream=watches.watch),
     _Row(_MAINTENANCE, "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, _V.KV_USAGE, about.status),
     _Row(_MAINTENANCE, "Alarm", rpc_pb2.AlarmRequest, rpc_pb2.AlarmResponse, _V.KV_USAGE, about.alarm),

@@ -35,10 +35,10 @@ async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
     """Serve `/metrics`, which reports the store's status under etcd's metric names. The caller needs the same
     permission as for etcd's `Status` request.
     """
-    row = service.Row(
+    row = service.MethodSpec(
         "", "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, base.Verb.KV_USAGE, about.status
     )
-    status = await served.behaviour(row)(rpc_pb2.StatusRequest(), call)
+    status = await served.handler_for(row)(rpc_pb2.StatusRequest(), call)
     registry = prometheus_client.CollectorRegistry()
     for name, text, value in (
         ("etcd_server_has_leader", "Whether the store has a leader", 1),

@@ -25,9 +25,9 @@ _SORTS: Final[dict[int, Callable[[port.KeyValue], Any]]] = {
 }
 
 
-def pair(item: port.KeyValue, *, keys_only: bool = False) -> Any:
+def to_key_value(item: port.KeyValue, *, keys_only: bool = False) -> Any:
     return kv_pb2.KeyValue(
-        key=spans.shown(item.key),
+        key=spans.to_client_key(item.key),
         value=b"" if keys_only else item.value,
         create_revision=item.create_revision,
         mod_revision=item.mod_revision,
@@ -39,9 +39,9 @@ def pair(item: port.KeyValue, *, keys_only: bool = False) -> Any:
 def check(request: Any) -> None:
     """Check that a range request has a key and supported sort options. Raises `EtcdError` otherwise."""
     if not request.key:
-        raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
     if request.sort_target not in _SORTS or request.sort_order not in _ORDERS:
-        raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.SORT)
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.SORT)
 
 
 def scan_limit(request: Any) -> int:
@@ -55,7 +55,7 @@ def scan_limit(request: Any) -> int:
     return 0 if filtered or not _in_key_order(request) else max(int(request.limit), 0)
 
 
-def ranged(items: Sequence[port.KeyValue], request: Any, omitted: int = 0) -> Any:
+def build_response(items: Sequence[port.KeyValue], request: Any, omitted: int = 0) -> Any:
     """Build the response to a range request. `omitted` is the number of further keys in the range that were not
     read into `items`.
 
@@ -76,15 +76,15 @@ def ranged(items: Sequence[port.KeyValue], request: Any, omitted: int = 0) -> An
         totals = list(itertools.accumulate(size + PAIR_BYTES for size in sizes))
         page = page[: max(1, bisect.bisect_right(totals, limits.KV_ETCD_ANSWER_BYTES - PAIR_BYTES))]
     else:
-        bounded(sum(sizes))
-    pairs = [pair(item, keys_only=request.keys_only) for item in page]
+        check_response_size(sum(sizes))
+    pairs = [to_key_value(item, keys_only=request.keys_only) for item in page]
     return rpc_pb2.RangeResponse(kvs=pairs, more=len(page) < len(matching) or omitted > 0, count=count)
 
 
-def bounded(size: int) -> None:
+def check_response_size(size: int) -> None:
     """Raise `EtcdError` if a response of `size` bytes is too large."""
     if size > limits.KV_ETCD_ANSWER_BYTES:
-        raise refusals.refused(
+        raise refusals.etcd_error(
             grpc.StatusCode.RESOURCE_EXHAUSTED,
             f"tiercast: the response is too large: {size} bytes (limit {limits.KV_ETCD_ANSWER_BYTES}); "
             "set a limit to read the keys in pages",

@@ -19,7 +19,7 @@ class EtcdError(errors.UsageError):
     status = _CODE.INVALID_ARGUMENT
 
 
-def refused(status: grpc.StatusCode, message: str) -> EtcdError:
+def etcd_error(status: grpc.StatusCode, message: str) -> EtcdError:
     """Create an error with this gRPC status and message, for the caller to raise. etcd clients identify errors by
     these two values.
     """
@@ -28,11 +28,11 @@ def refused(status: grpc.StatusCode, message: str) -> EtcdError:
     return error
 
 
-def unsupported(what: str, instead: str = "") -> EtcdError:
+def unsupported_error(what: str, instead: str = "") -> EtcdError:
     """Create the error for an etcd method or request field that Tiercast does not support. A field is rejected only
     if ignoring it would change the request's meaning. `instead` tells the user what to do in Tiercast.
     """
-    return refused(
+    return etcd_error(
         _CODE.UNIMPLEMENTED, f"tiercast: {what} is not supported here{instead and '; instead: '}{instead}"
     )
 
@@ -79,7 +79,7 @@ def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, st
     return status, etcd_message or f"tiercast: {error.message}"
 
 
-def reason(error: errors.TiercastError) -> str:
+def cancel_reason(error: errors.TiercastError) -> str:
     """Format an error as the `cancel_reason` of a watch. Authentication and permission errors use etcd's exact
     format, because clients read the reason to decide whether to log in again.
     """

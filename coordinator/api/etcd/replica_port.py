@@ -37,7 +37,7 @@ _NO_LEASES = (
 )
 
 
-class Surroundings(msgspec.Struct, frozen=True):
+class RelayCallbacks(msgspec.Struct, frozen=True):
     """The callbacks through which a site relay's etcd port gets information from the relay: authorization,
     forwarding and TLS settings.
     """
@@ -54,7 +54,7 @@ class Port:
     """The gRPC server that serves the etcd API on a site relay."""
 
     def __init__(
-        self, reads: replica_reads.Reads, surroundings: Surroundings, own: endpoints.Endpoint
+        self, reads: replica_reads.ReplicaReader, surroundings: RelayCallbacks, own: endpoints.Endpoint
     ) -> None:
         self._reads, self._relay, self._own = reads, surroundings, own
         local: dict[str, Callable[[Any, Any], Awaitable[Any]]] = {
@@ -73,7 +73,7 @@ class Port:
             if act is not None:
                 methods[f"/{row.service}/{row.method}"] = grpc_server.Method(
                     row.takes.FromString,
-                    functools.partial(self._guarded, act),
+                    functools.partial(self._call_guarded, act),
                     self._check,
                     is_stream=row.stream is not None,
                     only_reads=row.only_reads,
@@ -98,7 +98,9 @@ class Port:
         self._authorize(context)
         return self._reads.copy.current is not None
 
-    async def _guarded(self, act: Callable[[Any, Any], Awaitable[Any]], request: Any, context: Any) -> Any:
+    async def _call_guarded(
+        self, act: Callable[[Any, Any], Awaitable[Any]], request: Any, context: Any
+    ) -> Any:
         self._authorize(context)
         return await act(request, context)
 
@@ -108,7 +110,9 @@ class Port:
     async def _watch(self, requests: Any, context: Any) -> None:
         """Serve a stream of watches until the client disconnects or its rights change."""
         readable = self._authorize(context)
-        stream = replica_reads.WatchStream(self._reads.limited_to(readable), context.write, context.room)
+        stream = replica_reads.WatchStream(
+            self._reads.limited_to(readable), context.write, context.reserve_response
+        )
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(stream.serve, aiter(requests))
@@ -117,7 +121,7 @@ class Port:
                 tasks.cancel_scope.cancel()
         except BaseExceptionGroup as several:
             raise service.first_error(several) from several
-        raise refusals.refused(grpc.StatusCode.UNAVAILABLE, _NEW_RIGHTS)
+        raise refusals.etcd_error(grpc.StatusCode.UNAVAILABLE, _NEW_RIGHTS)
 
     async def _status(self, _request: Any, _context: Any) -> Any:
         header, current = self._reads.header(), self._reads.copy.current
@@ -145,4 +149,4 @@ class Port:
 
 
 async def _no_leases(_request: Any, _context: Any) -> None:
-    raise refusals.refused(grpc.StatusCode.UNIMPLEMENTED, _NO_LEASES)
+    raise refusals.etcd_error(grpc.StatusCode.UNIMPLEMENTED, _NO_LEASES)

@@ -29,11 +29,11 @@ _HEALTH_PROBE = spans.span(b"health", b"")
 """The key that `etcdctl endpoint health` reads. etcdctl reports success if the read works or permission is denied."""
 
 
-def _stored(entry: hash_tree.Entry) -> port.KeyValue:
+def _to_key_value(entry: hash_tree.Entry) -> port.KeyValue:
     return port.KeyValue(*msgspec.structs.astuple(entry))
 
 
-class Reads:
+class ReplicaReader:
     """Answers etcd read requests on a site relay, from the relay's copy of the keys that are published to the site.
     Clients can read the current revision or a recent one.
     """
@@ -45,7 +45,7 @@ class Reads:
         self.history = copy.history
         self._readable = grants.EVERYTHING
 
-    def limited_to(self, prefixes: grants.Prefixes) -> "Reads":
+    def limited_to(self, prefixes: grants.Prefixes) -> "ReplicaReader":
         """Return the reads of a client that may read only the keys under these prefixes."""
         limited = copying.copy(self)
         limited._readable = prefixes  # noqa: SLF001 an object of this class
@@ -57,22 +57,22 @@ class Reads:
             revision = 0 if current is None else current.revision
         return rpc_pb2.ResponseHeader(**self._ids, revision=revision, raft_term=1)
 
-    def covering(self, wanted: spans.Span) -> snapshot.Snapshot:
+    def snapshot_for(self, wanted: spans.Span) -> snapshot.Snapshot:
         """Return the relay's current snapshot of the published keys, for a read of the key range `wanted`. Raises
         `EtcdError` if the relay has no snapshot, or if no part of the range is published to this site. Raises
         `NotAllowedError` if the client may not read the whole range.
         """
         current, (start, end) = self.copy.current, wanted.bounds
         if current is None:
-            raise refusals.refused(
+            raise refusals.etcd_error(
                 grpc.StatusCode.UNAVAILABLE, "tiercast: this site relay has no published keys"
             )
-        if not wanted.within.startswith(self._readable):
+        if not wanted.common_prefix.startswith(self._readable):
             raise errors.NotAllowedError("the scopes of the token do not include these keys")
         if not any(prefix < end and start < commands.prefix_end(prefix) for prefix in current.trees):
             if wanted == _HEALTH_PROBE:
                 raise errors.NotAllowedError("the key `health` is not published to this site")
-            raise refusals.refused(
+            raise refusals.etcd_error(
                 grpc.StatusCode.FAILED_PRECONDITION,
                 "tiercast: these keys are not published to this site; add their prefix to `keys.publish`",
             )
@@ -84,23 +84,23 @@ class Reads:
         """
         ranges.check(request)
         wanted = spans.span(request.key, request.range_end)
-        current, positions = self.covering(wanted), self.copy.span(*wanted.bounds)
+        current, positions = self.snapshot_for(wanted), self.copy.span(*wanted.bounds)
         if 0 < request.revision != current.revision:
-            entries, omitted = self._earlier(wanted, current, request.revision), 0
+            entries, omitted = self._entries_at_revision(wanted, current, request.revision), 0
         else:
             entries = self.copy.entries(positions[: ranges.scan_limit(request) or None])
             omitted = len(positions) - len(entries)
-        response = ranges.ranged([_stored(entry) for entry in entries], request, omitted)
+        response = ranges.build_response([_to_key_value(entry) for entry in entries], request, omitted)
         response.header.CopyFrom(self.header())
         return response
 
-    def _earlier(
+    def _entries_at_revision(
         self, wanted: spans.Span, current: snapshot.Snapshot, revision: int
     ) -> list[hash_tree.Entry]:
         earlier = self.history.at_or_before(revision)
         if earlier is None or earlier.revision != revision:
             reason = refusals.FUTURE if revision > current.revision else refusals.COMPACTED
-            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, reason)
+            raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, reason)
         entries: dict[bytes, hash_tree.Entry | None] = {
             entry.key: entry for entry in self.copy.entries(self.copy.span(*wanted.bounds))
         }
@@ -127,7 +127,9 @@ class WatchStream:
     revision describes the progress of the whole stream.
     """
 
-    def __init__(self, reads: Reads, write: service.Write, room: service.Room = service.unlimited) -> None:
+    def __init__(
+        self, reads: ReplicaReader, write: service.Write, room: service.Room = service.no_budget
+    ) -> None:
         self._reads, self._write, self._room = reads, write, room
         self._open: dict[int, _Watch] = {}
         self._numbers = itertools.count()
@@ -174,9 +176,9 @@ class WatchStream:
     async def _create(self, request: Any) -> None:
         try:
             wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
-            current, number = self._reads.covering(wanted), self._number(request.watch_id)
+            current, number = self._reads.snapshot_for(wanted), self._assign_watch_id(request.watch_id)
         except errors.TiercastError as error:
-            reason = refusals.reason(error)
+            reason = refusals.cancel_reason(error)
             await self._send(
                 None, watch_id=watches.WHOLE_STREAM, created=True, canceled=True, cancel_reason=reason
             )
@@ -189,11 +191,11 @@ class WatchStream:
         else:
             self._open[number] = _Watch(request, wanted, start, base)
 
-    def _number(self, requested: int) -> int:
+    def _assign_watch_id(self, requested: int) -> int:
         if len(self._open) >= limits.KV_ETCD_WATCHES:
             raise errors.TooLargeError(f"too many watches on one stream (limit {limits.KV_ETCD_WATCHES})")
         if requested and (requested < 0 or requested in self._open):
-            raise refusals.refused(grpc.StatusCode.FAILED_PRECONDITION, refusals.WATCH_ID)
+            raise refusals.etcd_error(grpc.StatusCode.FAILED_PRECONDITION, refusals.WATCH_ID)
         return requested or next(number for number in self._numbers if number not in self._open)
 
     async def _catch_up(self) -> None:
@@ -201,7 +203,7 @@ class WatchStream:
         for number, watch in tuple(self._open.items()):
             current = self._reads.copy.current
             if current is None or current.generation != watch.seen.generation:
-                await self._compacted(number, history.oldest)
+                await self._send_compacted(number, history.oldest)
                 continue
             if watch.seen.revision < watch.revision:
                 watch.seen = history.at_or_before(watch.revision) or watch.seen
@@ -210,29 +212,31 @@ class WatchStream:
                 if following is None:
                     continue
                 if key_history.hides_keys(watch.seen, following):
-                    await self._compacted(number, following.revision + 1)
+                    await self._send_compacted(number, following.revision + 1)
                     continue
                 await self._advance(number, watch, following)
             await self._advance(number, watch, current)
 
-    async def _compacted(self, number: int, revision: int) -> None:
+    async def _send_compacted(self, number: int, revision: int) -> None:
         del self._open[number]
         await self._send(0, watch_id=number, canceled=True, compact_revision=revision)
 
     async def _advance(self, number: int, watch: _Watch, new: snapshot.Snapshot) -> None:
         """Send a watch the changes up to the snapshot `new`."""
         differences = await self._reads.copy.between(watch.seen, new, *watch.span.bounds)
-        parts = _parts(watch, new, differences, deleted_at=new.revision)
+        parts = _event_batches(watch, new, differences, deleted_at=new.revision)
         if len(parts) > 1:  # a client that leaves after any part must not keep a deleted key
-            parts = _parts(watch, new, differences, deleted_at=watch.revision + 1)
+            parts = _event_batches(watch, new, differences, deleted_at=watch.revision + 1)
         watch.seen = new
         for part in parts:
             revision = new.revision if part is parts[-1] else part[-1].event.item.mod_revision
             await self._room(sum(change.size_bytes for change in part))
-            await self._send(revision, watch_id=number, events=[watches.encoded(change) for change in part])
+            await self._send(
+                revision, watch_id=number, events=[watches.encode_event(change) for change in part]
+            )
 
 
-def _parts(
+def _event_batches(
     watch: _Watch, new: snapshot.Snapshot, differences: list[snapshot.Change], deleted_at: int
 ) -> list[Sequence[watches.Change]]:
     """Return the events that the client lacks, split into messages. A snapshot does not record when a key was deleted,
@@ -241,13 +245,13 @@ def _parts(
     changes = []
     since = watch.start if watch.seen.revision < watch.revision else 0
     for key, entry in differences:
-        item = port.KeyValue(key, b"", 0, deleted_at, 0) if entry is None else _stored(entry)
+        item = port.KeyValue(key, b"", 0, deleted_at, 0) if entry is None else _to_key_value(entry)
         event = port.Event(item, deleted=entry is None)
         if (
             new.revision >= watch.start
             and item.mod_revision >= since
-            and watches.kind(event) not in watch.request.filters
+            and watches.excluding_filter(event) not in watch.request.filters
         ):
             before = watch.seen.get(key) if watch.request.prev_kv else None
-            changes.append(watches.Change(event, None if before is None else _stored(before)))
-    return list(watches.parts(sorted(changes, key=lambda change: change.event.item.mod_revision)))
+            changes.append(watches.Change(event, None if before is None else _to_key_value(before)))
+    return list(watches.split_events(sorted(changes, key=lambda change: change.event.item.mod_revision)))

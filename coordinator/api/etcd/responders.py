@@ -21,13 +21,13 @@ class Responder(abc.ABC):
         self.response_claim = budgets.Claim(share)
 
     @abc.abstractmethod
-    async def room(self, size_bytes: int) -> None:
+    async def reserve_response(self, size_bytes: int) -> None:
         """Wait until the budget has room for the next response message, and reserve that room. Raises
         `TimedOutError` if that takes too long.
         """
 
     @abc.abstractmethod
-    def scanning(self) -> contextlib.AbstractAsyncContextManager[object]:
+    def scan_slot(self) -> contextlib.AbstractAsyncContextManager[object]:
         """Return a context manager that limits how many reads of key ranges are being built at the same time."""
 
     async def build(
@@ -45,7 +45,7 @@ class Responder(abc.ABC):
         is_scan = getattr(request, "range_end", b"") and only_reads(request)
         while True:
             if is_scan:
-                async with self.scanning():
+                async with self.scan_slot():
                     data = encode(await handle(request, self))
             else:
                 data = encode(await handle(request, self))
@@ -55,6 +55,6 @@ class Responder(abc.ABC):
             if not only_reads(request):
                 if self.response_claim.resize(size_bytes, budgets.OVERDRAFT):
                     return data
-                raise refusals.refused(grpc.StatusCode.UNAVAILABLE, _DROPPED)
+                raise refusals.etcd_error(grpc.StatusCode.UNAVAILABLE, _DROPPED)
             del data
-            await self.room(size_bytes)
+            await self.reserve_response(size_bytes)

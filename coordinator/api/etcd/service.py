@@ -59,11 +59,11 @@ Stream = Callable[
 ]
 
 
-async def unlimited(_size_bytes: int) -> None:
+async def no_budget(_size_bytes: int) -> None:
     """Return immediately. This is the `Room` of a stream that has no budget."""
 
 
-class Row(msgspec.Struct, frozen=True):
+class MethodSpec(msgspec.Struct, frozen=True):
     """One entry in the table of etcd API methods. To call the method, a client needs permission for the Tiercast
     operation `verb`. If `verb` is None, a valid client certificate is enough.
     """
@@ -79,7 +79,7 @@ class Row(msgspec.Struct, frozen=True):
     def only_reads(self, request: Any) -> bool:
         """Return whether the request reads keys or leases and changes nothing."""
         if self.method == "Txn":
-            return not forms.writes(request)
+            return not forms.has_writes(request)
         return self.verb in {base.Verb.KV_GET, base.Verb.KV_LEASES}
 
 
@@ -95,14 +95,14 @@ class Service:
         """
         self.certificates = client_certificates.ClientCertificates(served.ctx, required=certificates)
 
-    def grpc_methods(self, rows: tuple[Row, ...]) -> dict[str, grpc_server.Method]:
+    def grpc_methods(self, rows: tuple[MethodSpec, ...]) -> dict[str, grpc_server.Method]:
         """Return the gRPC methods by path. The result includes the unsupported methods, which fail with an error
         that names the equivalent Tiercast command.
         """
         methods = {
             f"/{row.service}/{row.method}": grpc_server.Method(
                 row.takes.FromString,
-                self.behaviour(row),
+                self.handler_for(row),
                 self.authorizer(row),
                 is_stream=row.stream is not None,
                 only_reads=row.only_reads,
@@ -123,7 +123,7 @@ class Service:
             return False
         return True
 
-    def authorizer(self, row: Row) -> http2_server.Authorize | None:
+    def authorizer(self, row: MethodSpec) -> http2_server.Authorize | None:
         """Return the function that checks the permission for a method, or None if the method needs no token."""
         return None if row.method == AUTHENTICATE else functools.partial(self.check, row)
 
@@ -131,7 +131,7 @@ class Service:
     def ctx(self) -> request_context.RequestContext:
         return self._mic.ctx
 
-    def behaviour(self, row: Row) -> Callable[[Any, Any], Awaitable[Any]]:
+    def handler_for(self, row: MethodSpec) -> Callable[[Any, Any], Awaitable[Any]]:
         """Return the gRPC handler for the etcd method that `row` describes. The handler takes two arguments: the
         request (or a stream of requests), and the gRPC context.
         """
@@ -140,7 +140,7 @@ class Service:
         assert row.unary is not None, "a row is one or the other"
         return self._unary(row, row.unary)
 
-    async def check(self, row: Row, context: Any) -> None:
+    async def check(self, row: MethodSpec, context: Any) -> None:
         """Abort a gRPC call unless the caller has permission for the method that `row` describes."""
         try:
             await self._run_authorized(row, context, _return_caller)
@@ -150,11 +150,11 @@ class Service:
     def _unsupported_method(self, method: str, command: str) -> grpc_server.Method:
         async def refuse(context: Any) -> None:
             await self.certificates.token_id(context)
-            raise refusals.unsupported(method, command)
+            raise refusals.unsupported_error(method, command)
 
         return grpc_server.Method(bytes, lambda _request, context: refuse(context), refuse)
 
-    def _unary(self, row: Row, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
+    def _unary(self, row: MethodSpec, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
         async def answer(request: Any, context: Any) -> Any:
             try:
                 return await self._run_authorized(
@@ -168,13 +168,13 @@ class Service:
 
         return answer
 
-    def _streaming(self, row: Row, act: Stream) -> Callable[[Any, Any], Awaitable[None]]:
+    def _streaming(self, row: MethodSpec, act: Stream) -> Callable[[Any, Any], Awaitable[None]]:
         async def answer(requests_of: Any, context: Any) -> None:
             try:
                 ctx, caller = await self._run_authorized(row, context, _return_caller)
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._keep_authorizing, row, context)
-                    await act(ctx, caller, aiter(requests_of), context.write, context.room)
+                    await act(ctx, caller, aiter(requests_of), context.write, context.reserve_response)
                     tasks.cancel_scope.cancel()
             except errors.TiercastError as error:
                 await context.abort(*refusals.status_and_message(error))
@@ -189,7 +189,7 @@ class Service:
 
         return answer
 
-    async def _keep_authorizing(self, row: Row, context: Any) -> None:
+    async def _keep_authorizing(self, row: MethodSpec, context: Any) -> None:
         """Recheck the permission of a long-lived stream periodically, and raise an error when the permission is
         revoked.
         """
@@ -212,7 +212,7 @@ class Service:
 
     async def _run_authorized(
         self,
-        row: Row,
+        row: MethodSpec,
         context: Any,
         act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[_Answer]],
     ) -> _Answer:
@@ -234,7 +234,7 @@ class Service:
                 await self.certificates.check_token(token_id)  # a revoked certificate has its own error
             if token:
                 raise
-            raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.USER_EMPTY) from error
+            raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.USER_EMPTY) from error
 
 
 AGAIN_S = 5.0  # the longest time that a stream continues after its permission has ended
@@ -258,7 +258,7 @@ async def _return_caller(
 
 
 @functools.lru_cache(maxsize=64)
-def number(name: str) -> int:
+def numeric_id(name: str) -> int:
     """Derive a numeric id from the name of a cluster or a member, because etcd's API identifies both by number."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:7], "big")
 
@@ -273,8 +273,8 @@ async def fill_header(ctx: request_context.RequestContext, header: Any, revision
     header with `header` and copying it.
     """
     progress = await ctx.store.status() if ctx.kv is None or ctx.kv.replica is None else ctx.kv.replica
-    header.cluster_id = number(ctx.deps.cluster)
-    header.member_id = number(ctx.deps.server_id)
+    header.cluster_id = numeric_id(ctx.deps.cluster)
+    header.member_id = numeric_id(ctx.deps.server_id)
     header.revision = revision or progress.revision
     header.raft_term = progress.term or (0 if ctx.leadership is None else ctx.leadership.term)
     return header

@@ -22,7 +22,7 @@ async def scan(access: operations.Access, wanted: spans.Span, revision: int = 0,
     try:
         page = await access.space.store.scan(keys.KV, limit=limit, revision=revision, between=wanted.bounds)
     except errors.ConflictError as error:
-        raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
+        raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
     access.charge(len(page.items))
     return page
 
@@ -54,11 +54,11 @@ class Snapshot:
         `EtcdError` if the revision is not available.
         """
         if revision > self.revision:
-            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.FUTURE)
-        if spans.empty(wanted):
+            raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.FUTURE)
+        if spans.is_empty(wanted):
             return port.Scan((), self.revision)
-        if 0 < revision < self._access.space.compactions.oldest(wanted.within):
-            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
+        if 0 < revision < self._access.space.compactions.oldest(wanted.common_prefix):
+            raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
         return await scan(self._access, wanted, revision if revision > 0 else self.revision, limit)
 
     async def read_tracked(self, wanted: spans.Span) -> list[port.KeyValue]:
@@ -79,7 +79,7 @@ class Snapshot:
         Raises `EtcdError` if too many keys were read.
         """
         if len(self.seen) > COMPARED_KEYS:
-            raise refusals.refused(
+            raise refusals.etcd_error(
                 grpc.StatusCode.INVALID_ARGUMENT,
                 f"tiercast: the transaction compares too many keys (limit {COMPARED_KEYS})",
             )

@@ -28,7 +28,7 @@ class Span(msgspec.Struct, frozen=True):
     end: bytes = b""
 
     @property
-    def within(self) -> bytes:
+    def common_prefix(self) -> bytes:
         """The longest prefix that all keys in this range share. The caller's permissions are checked against this
         prefix.
         """
@@ -46,20 +46,20 @@ class Span(msgspec.Struct, frozen=True):
     def has(self, key: bytes) -> bool:
         return self.start <= key < self.end if self.end else key == self.start
 
-    def of(self, items: Iterable[port.KeyValue]) -> list[port.KeyValue]:
+    def select(self, items: Iterable[port.KeyValue]) -> list[port.KeyValue]:
         return [item for item in items if self.has(item.key)]
 
 
-def stored(key: bytes) -> bytes:
+def to_store_key(key: bytes) -> bytes:
     """Convert an etcd client's key to the key in the store by adding the prefix `/kv/`. Raises `EtcdError` if the
     key is too long.
     """
     if len(key) + len(keys.KV) > limits.STORE_KEY_BYTES:
-        raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
     return keys.KV + key
 
 
-def shown(key: bytes) -> bytes:
+def to_client_key(key: bytes) -> bytes:
     return key.removeprefix(keys.KV)
 
 
@@ -68,14 +68,14 @@ def span(key: bytes, range_end: bytes) -> Span:
     invalid.
     """
     if not key and not range_end:
-        raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
-    start = stored(key.removeprefix(b"\0") if key == FROM_KEY else key)
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
+    start = to_store_key(key.removeprefix(b"\0") if key == FROM_KEY else key)
     if not range_end:
         return Span(start)
     if range_end == FROM_KEY:
         return Span(start, _END)
-    return Span(start, min(stored(range_end), _END)) if range_end > key else Span(start, start)
+    return Span(start, min(to_store_key(range_end), _END)) if range_end > key else Span(start, start)
 
 
-def empty(span: Span) -> bool:
+def is_empty(span: Span) -> bool:
     return bool(span.end) and span.end <= span.start

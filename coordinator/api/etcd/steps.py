@@ -15,7 +15,7 @@ from coordinator.api.etcd import ranges, refusals, snapshot, spans
 from coordinator.store import commands, port
 
 
-class Answered(msgspec.Struct, frozen=True):
+class StepResult(msgspec.Struct, frozen=True):
     """The store's results for one operation. `revision` is the store's revision after the operation."""
 
     responses: Sequence[port.Response]
@@ -24,7 +24,7 @@ class Answered(msgspec.Struct, frozen=True):
 
 class Step(msgspec.Struct, frozen=True):
     operations: tuple[commands.Operation, ...]
-    reply: Callable[[Answered], Any]
+    reply: Callable[[StepResult], Any]
     """Builds etcd's response to the operation (`ResponseOp`) from the store's results."""
 
 
@@ -51,15 +51,15 @@ async def _put(request: Any, view: snapshot.Snapshot | None) -> Step:
         assert view is not None, "what is to stay is read first"
         result = await view.read_tracked(wanted)
         if not result:
-            raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_NOT_FOUND)
+            raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_NOT_FOUND)
         value = result[0].value if request.ignore_value else value
         lease = result[0].lease if request.ignore_lease else lease
     command = commands.put(wanted.start, value, lease=lease)
 
-    def reply(answered: Answered) -> Any:
+    def reply(answered: StepResult) -> Any:
         before = items(answered.responses[0]) if request.prev_kv else ()
         response = rpc_pb2.PutResponse(
-            header=header(answered), prev_kv=ranges.pair(before[0]) if before else None
+            header=header(answered), prev_kv=ranges.to_key_value(before[0]) if before else None
         )
         return rpc_pb2.ResponseOp(response_put=response)
 
@@ -70,16 +70,16 @@ def _delete(request: Any) -> Step:
     wanted = spans.span(request.key, request.range_end)
     reads = (commands.Range(wanted.start, wanted.end),) if request.prev_kv else ()
 
-    def reply(answered: Answered) -> Any:
+    def reply(answered: StepResult) -> Any:
         deletion = answered.responses[-1] if answered.responses else port.Deleted(0)
         assert isinstance(deletion, port.Deleted)
         before = items(answered.responses[0]) if reads and answered.responses else ()
         response = rpc_pb2.DeleteRangeResponse(
-            header=header(answered), deleted=deletion.count, prev_kvs=map(ranges.pair, before)
+            header=header(answered), deleted=deletion.count, prev_kvs=map(ranges.to_key_value, before)
         )
         return rpc_pb2.ResponseOp(response_delete_range=response)
 
-    if spans.empty(wanted):
+    if spans.is_empty(wanted):
         return Step((), reply)
     return Step((*reads, commands.Delete(wanted.start, wanted.end)), reply)
 
@@ -89,22 +89,22 @@ async def _range(request: Any, view: snapshot.Snapshot | None) -> Step:
     if request.revision > 0:
         assert view is not None, "what was is read first"
         older = await view.read(wanted, request.revision)
-        return Step((), lambda answered: _ranged(older, request, answered))
-    if spans.empty(wanted):
-        return Step((), lambda answered: _ranged((), request, answered))
+        return Step((), lambda answered: _range_response(older, request, answered))
+    if spans.is_empty(wanted):
+        return Step((), lambda answered: _range_response((), request, answered))
     return Step(
         (commands.Range(wanted.start, wanted.end),),
-        lambda answered: _ranged(items(answered.responses[0]), request, answered),
+        lambda answered: _range_response(items(answered.responses[0]), request, answered),
     )
 
 
-def _ranged(items: Sequence[port.KeyValue], request: Any, answered: Answered) -> Any:
-    response = ranges.ranged(items, request)
+def _range_response(items: Sequence[port.KeyValue], request: Any, answered: StepResult) -> Any:
+    response = ranges.build_response(items, request)
     response.header.CopyFrom(header(answered))
     return rpc_pb2.ResponseOp(response_range=response)
 
 
-def header(answered: Answered) -> Any:
+def header(answered: StepResult) -> Any:
     """Build the header for the response to one operation within a transaction. As in etcd, this header contains
     only the revision.
     """

@@ -25,17 +25,17 @@ from coordinator.store import commands, mvcc, port
 TRIES: Final = 8  # for leases that expire while the transaction is evaluated
 
 
-class Taken(msgspec.Struct, frozen=True):
+class SelectedBranch(msgspec.Struct, frozen=True):
     """The branch of a transaction that its conditions have selected. `parts` holds the branch's operations and
     nested transactions.
     """
 
     succeeded: bool
-    parts: tuple["steps.Step | Taken", ...]
+    parts: tuple["steps.Step | SelectedBranch", ...]
 
     def steps(self) -> Iterator[steps.Step]:
         for part in self.parts:
-            if isinstance(part, Taken):
+            if isinstance(part, SelectedBranch):
                 yield from part.steps()
             else:
                 yield part
@@ -45,33 +45,33 @@ async def txn(call: service.Call) -> Any:
     """Handle etcd's `Txn` request. Raises `EtcdError` if the transaction is invalid, and another `TiercastError` if
     it is denied or cannot be committed.
     """
-    answer = await done(call, call.request)
+    answer = await execute(call, call.request)
     await service.fill_header(call.ctx, answer.header, answer.header.revision)
     return answer
 
 
-async def single(call: service.Call, operation: Any) -> Any:
+async def execute_single(call: service.Call, operation: Any) -> Any:
     """Execute a single put or delete as a transaction with one operation, and return the operation's own response.
     Raises the same errors as `txn`.
     """
-    answer = await done(call, rpc_pb2.TxnRequest(success=[operation]))
+    answer = await execute(call, rpc_pb2.TxnRequest(success=[operation]))
     (response,) = answer.responses
     operation_response = getattr(response, response.WhichOneof("response"))
     await service.fill_header(call.ctx, operation_response.header, answer.header.revision)
     return operation_response
 
 
-async def done(call: service.Call, request: Any) -> Any:
+async def execute(call: service.Call, request: Any) -> Any:
     """Validate, authorize and execute an etcd transaction, and return its response. Only the revision is set in the
     response's header, so the caller must fill in the other header fields. Raises the same errors as `txn`.
     """
     forms.check(request)
     access = kv_operations.Access(call.ctx, call.caller)
-    forms.allowed(access.rights, request)
-    if not forms.writes(request):
+    forms.check_permissions(access.rights, request)
+    if not forms.has_writes(request):
         return await _execute_read_only(access, request)
     one_branch = not request.compare and not request.failure
-    if forms.plain(request) and (one_branch or await _all_leases_exist(access, request)):
+    if forms.is_native(request) and (one_branch or await _all_leases_exist(access, request)):
         return await _execute_in_store(access, request)
     return await _execute_on_snapshot(access, request)
 
@@ -81,14 +81,14 @@ async def done(call: service.Call, request: Any) -> Any:
 
 async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
     branches = [
-        Taken(succeeded, tuple([await steps.from_operation(item, None) for item in operations]))
+        SelectedBranch(succeeded, tuple([await steps.from_operation(item, None) for item in operations]))
         for succeeded, operations in ((True, request.success), (False, request.failure))
     ]
     success, failure = (_operations(branch) for branch in branches)
     store_txn = transactions.Branches(tuple(map(_compare, request.compare)), success, failure)
     await _check_limits(access, store_txn)
     result = await access.space.commit(store_txn)
-    return _answer(branches[0 if result.succeeded else 1], result)
+    return _build_response(branches[0 if result.succeeded else 1], result)
 
 
 def _compare(item: Any) -> commands.Compare:
@@ -110,9 +110,9 @@ async def _execute_read_only(access: kv_operations.Access, request: Any) -> Any:
         items = await view.read(spans.Span(operation.key, operation.end))
         size += sum(len(item.key) + len(item.value) for item in items)
         if size > limits.KV_QUOTA_BYTES:  # one range can be read in pages, however large it is
-            ranges.bounded(size)
+            ranges.check_response_size(size)
         responses.append(port.Ranged(tuple(items)))
-    return _answer(branch, port.TxnResult(branch.succeeded, view.revision, tuple(responses)))
+    return _build_response(branch, port.TxnResult(branch.succeeded, view.revision, tuple(responses)))
 
 
 async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> Any:
@@ -127,14 +127,14 @@ async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> An
             await _check_limits(access, store_txn)
             result = await commit(store_txn)
             if result.succeeded:
-                return _answer(branch, result)
+                return _build_response(branch, result)
     raise errors.ConflictError(
         "cannot commit the transaction, because other clients keep changing the keys in its conditions",
         hint="nothing was written; try again",
     )
 
 
-async def _choose_branch(view: snapshot.Snapshot, request: Any) -> Taken:
+async def _choose_branch(view: snapshot.Snapshot, request: Any) -> SelectedBranch:
     """Evaluate a transaction's conditions, and return the branch that they select. All conditions, including those
     of nested transactions, see the keys as they were before the transaction's first operation.
     """
@@ -145,7 +145,7 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> Taken:
         compare = commands.Compare(wanted.start, target, relation, getattr(entry, field))
         result = await view.read_tracked(wanted)
         holds = holds and all(mvcc.holds(item, compare) for item in (result or (None,)))
-    parts: list[steps.Step | Taken] = []
+    parts: list[steps.Step | SelectedBranch] = []
     for entry in request.success if holds else request.failure:
         is_nested = entry.WhichOneof("request") == "request_txn"
         parts.append(
@@ -153,13 +153,13 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> Taken:
                 _choose_branch(view, entry.request_txn) if is_nested else steps.from_operation(entry, view)
             )
         )
-    return Taken(holds, tuple(parts))
+    return SelectedBranch(holds, tuple(parts))
 
 
 # --- bounds and answers -----------------------------------------------------------------------------------------------
 
 
-def _operations(branch: Taken) -> tuple[commands.Operation, ...]:
+def _operations(branch: SelectedBranch) -> tuple[commands.Operation, ...]:
     return tuple(operation for step in branch.steps() for operation in step.operations)
 
 
@@ -189,22 +189,22 @@ async def _check_limits(access: kv_operations.Access, store_txn: transactions.Br
         for entry in branch:
             if isinstance(entry, commands.Range) and entry.end:
                 wanted = spans.Span(entry.key, entry.end)
-                items = () if spans.empty(wanted) else (await snapshot.scan(access, wanted)).items
+                items = () if spans.is_empty(wanted) else (await snapshot.scan(access, wanted)).items
                 size += sum(len(item.key) + len(item.value) for item in items)
-        ranges.bounded(size)
+        ranges.check_response_size(size)
 
 
-def _answer(branch: Taken, result: port.TxnResult) -> Any:
+def _build_response(branch: SelectedBranch, result: port.TxnResult) -> Any:
     """Build the response to an etcd transaction from the store's result. Raises `UnknownOutcomeError` if the
     transaction was committed, but the results of its operations are lost or too large to send.
     """
     if result.repeated:
         raise errors.UnknownOutcomeError("the transaction was committed, but its results were lost")
-    changed = any(_changes(response) for response in result.responses)
+    changed = any(_is_mutation(response) for response in result.responses)
     builder = _ResponseBuilder(iter(result.responses), result.revision - changed)
     try:
-        answer = builder.whole(branch)
-        ranges.bounded(answer.ByteSize())
+        answer = builder.build(branch)
+        ranges.check_response_size(answer.ByteSize())
     except refusals.EtcdError as problem:
         if not changed:
             raise
@@ -226,18 +226,18 @@ class _ResponseBuilder:
         self._revision = revision
         self._changed = False
 
-    def whole(self, taken: Taken) -> Any:
+    def build(self, taken: SelectedBranch) -> Any:
         parts = [self._part(part) for part in taken.parts]
         header = rpc_pb2.ResponseHeader()
         return rpc_pb2.TxnResponse(header=header, succeeded=taken.succeeded, responses=parts)
 
-    def _part(self, part: steps.Step | Taken) -> Any:
-        if isinstance(part, Taken):
-            return rpc_pb2.ResponseOp(response_txn=self.whole(part))
+    def _part(self, part: steps.Step | SelectedBranch) -> Any:
+        if isinstance(part, SelectedBranch):
+            return rpc_pb2.ResponseOp(response_txn=self.build(part))
         responses = [next(self._responses) for _ in part.operations]
-        self._changed = self._changed or any(map(_changes, responses))
-        return part.reply(steps.Answered(responses, self._revision + self._changed))
+        self._changed = self._changed or any(map(_is_mutation, responses))
+        return part.reply(steps.StepResult(responses, self._revision + self._changed))
 
 
-def _changes(response: port.Response) -> bool:
+def _is_mutation(response: port.Response) -> bool:
     return isinstance(response, port.PutDone) or (isinstance(response, port.Deleted) and response.count > 0)

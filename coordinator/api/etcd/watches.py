@@ -60,7 +60,7 @@ class _Watch:
         self.following: port.Watch | None = None
 
     @property
-    def covered(self) -> int:
+    def covered_revision(self) -> int:
         """The revision up to which every event has been sent. Events that were read from the store but not yet
         sent do not count.
         """
@@ -68,8 +68,8 @@ class _Watch:
             return self.sent
         return max(self.sent, self.following.revision)
 
-    def quiet(self) -> tuple[int, int]:
-        return self.quiet_since, self.covered
+    def idle_marker(self) -> tuple[int, int]:
+        return self.quiet_since, self.covered_revision
 
     @property
     def range(self) -> tuple[bytes, bytes]:
@@ -103,7 +103,7 @@ class _Watches:
         self._progress_requested = False
         """Whether the client has sent a progress request that could not be answered yet."""
 
-    async def take(self, requests: AsyncIterator[Any]) -> None:
+    async def handle_requests(self, requests: AsyncIterator[Any]) -> None:
         """Process the client's requests to create watches, cancel watches and report progress. If the client stops
         sending requests, its watches keep running until it disconnects.
         """
@@ -120,14 +120,14 @@ class _Watches:
                     pass  # an empty request has no effect
         await anyio.sleep_forever()
 
-    async def notice(self) -> None:
+    async def notify_progress(self) -> None:
         """Send a progress notification to each idle watch that has requested such notifications."""
         while True:
             await anyio.sleep(PROGRESS_S)
             await self._current_revision()
             for item in tuple(self._open.values()):
                 if item.request.progress_notify and not item.noticed and not item.sending:
-                    await self._send_locked(item.covered, watch_id=item.number)
+                    await self._send_locked(item.covered_revision, watch_id=item.number)
                 item.noticed = False
 
     # --- messages -----------------------------------------------------------------------------------------------------------
@@ -152,7 +152,7 @@ class _Watches:
         """
         async with self._turn:
             current_revision = await self._current_revision()
-            reached = min((current_revision, *(item.covered for item in self._open.values())))
+            reached = min((current_revision, *(item.covered_revision for item in self._open.values())))
             if self._progress_requested and reached >= self._newest:
                 self._progress_requested = False
                 await self._send(reached, watch_id=WHOLE_STREAM)
@@ -162,25 +162,25 @@ class _Watches:
     async def _create(self, request: Any) -> None:
         current_revision = await self._current_revision()
         try:
-            number = self._number(request.watch_id)
+            number = self._assign_watch_id(request.watch_id)
             wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
-            self._access.rights.may_read(wanted.within)
+            self._access.rights.may_read(wanted.common_prefix)
         except errors.TiercastError as error:
             await self._send_locked(
                 current_revision,
                 watch_id=WHOLE_STREAM,
                 created=True,
                 canceled=True,
-                cancel_reason=refusals.reason(error),
+                cancel_reason=refusals.cancel_reason(error),
             )
             return
         start = request.start_revision if request.start_revision > 0 else current_revision + 1
-        if start < (oldest := self._access.space.compactions.oldest(wanted.within)):
+        if start < (oldest := self._access.space.compactions.oldest(wanted.common_prefix)):
             await self._send_locked(current_revision, watch_id=number, created=True)
             await self._send_locked(0, watch_id=number, canceled=True, compact_revision=oldest)
             return
         new_watch = self._open[number] = _Watch(number, request, wanted, start)
-        new_watch.following = self._ctx.store.watch(wanted.within, start)
+        new_watch.following = self._ctx.store.watch(wanted.common_prefix, start)
         try:
             await self._send_locked(current_revision, watch_id=number, created=True)
         except BaseException:
@@ -188,7 +188,7 @@ class _Watches:
             raise
         self._tasks.start_soon(self._follow, new_watch)
 
-    def _number(self, request: int) -> int:
+    def _assign_watch_id(self, request: int) -> int:
         """Return the ID for a new watch: the ID that the client requested, or a free ID if the client requested 0.
         Raises `UsageError` for an invalid ID, and `TooLargeError` if the stream has too many watches.
         """
@@ -197,7 +197,7 @@ class _Watches:
         if not 0 <= request < WATCH_IDS:
             raise errors.UsageError(f"invalid watch id {request} (must be between 0 and {WATCH_IDS - 1})")
         if request in self._open and request:
-            raise refusals.refused(grpc.StatusCode.FAILED_PRECONDITION, refusals.WATCH_ID)
+            raise refusals.etcd_error(grpc.StatusCode.FAILED_PRECONDITION, refusals.WATCH_ID)
         while not request and self._next in self._open:
             self._next += 1
         if request:
@@ -207,14 +207,17 @@ class _Watches:
 
     async def _follow(self, followed: _Watch) -> None:
         quiet = self._access.space.quiet
-        quiet.begin(followed.range, followed, followed.quiet)
+        quiet.begin(followed.range, followed, followed.idle_marker)
         try:
             with followed.scope:
                 while await self._send_next_batch(followed):
                     pass
         except errors.TiercastError as error:
             await self._send_locked(
-                followed.sent, watch_id=followed.number, canceled=True, cancel_reason=refusals.reason(error)
+                followed.sent,
+                watch_id=followed.number,
+                canceled=True,
+                cancel_reason=refusals.cancel_reason(error),
             )
         finally:
             quiet.end(followed.range, followed)
@@ -232,7 +235,7 @@ class _Watches:
         followed.sending = True
         if batch.reset is not None:
             if not await self._handle_compaction(followed, batch):
-                return False  # and `covered` never rises over what is missing
+                return False  # and `covered_revision` never rises over what is missing
             followed.sending = False
             return True
         events = [event for event in batch.events if followed.span.has(event.item.key)]
@@ -241,15 +244,15 @@ class _Watches:
         changes = [
             await self._with_previous_value(followed, event)
             for event in events
-            if kind(event) not in followed.request.filters
+            if excluding_filter(event) not in followed.request.filters
         ]
-        for part in parts(changes):
+        for part in split_events(changes):
             last = part[-1].event.item.mod_revision
             revision = batch.revision if part[-1] is changes[-1] else last
             async with self._turn:
                 await self._room(sum(change.size_bytes for change in part))
                 await self._send(
-                    revision, watch_id=followed.number, events=[encoded(event) for event in part]
+                    revision, watch_id=followed.number, events=[encode_event(event) for event in part]
                 )
             followed.sent, followed.noticed, self._newest = last, True, max(self._newest, last)
         followed.sent, followed.sending = max(followed.sent, batch.revision), False
@@ -281,7 +284,7 @@ class _Watches:
         assert followed.following is not None, "it has just been read"
         followed.following.close()
         followed.sent = reached
-        followed.following = self._ctx.store.watch(followed.span.within, reached + 1)
+        followed.following = self._ctx.store.watch(followed.span.common_prefix, reached + 1)
         return True
 
     async def _unchanged_until(self, followed: _Watch, oldest: int) -> int:
@@ -316,16 +319,16 @@ async def watch(
     caller: context.Caller,
     requests: AsyncIterator[Any],
     write: service.Write,
-    room: service.Room = service.unlimited,
+    room: service.Room = service.no_budget,
 ) -> None:
     """Serve the `Watch` stream until the client disconnects."""
     async with anyio.create_task_group() as tasks:
         stream = _Watches(ctx, caller, tasks, write, room)
-        tasks.start_soon(stream.notice)
-        await stream.take(requests)
+        tasks.start_soon(stream.notify_progress)
+        await stream.handle_requests(requests)
 
 
-def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
+def split_events(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
     """Split a watch's events into several messages, because many clients reject messages larger than 4 MiB. The
     events of one transaction always stay in the same message.
     """
@@ -342,12 +345,12 @@ def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
         yield items[begin:]
 
 
-def kind(event: port.Event) -> int:
+def excluding_filter(event: port.Event) -> int:
     """Return the watch filter that excludes this event: `NODELETE` for a deletion, and `NOPUT` for a put."""
     return int(rpc_pb2.WatchCreateRequest.NODELETE if event.deleted else rpc_pb2.WatchCreateRequest.NOPUT)
 
 
-def encoded(report: Change) -> Any:
+def encode_event(report: Change) -> Any:
     kind = kv_pb2.Event.DELETE if report.event.deleted else kv_pb2.Event.PUT
-    before = None if report.before is None else ranges.pair(report.before)
-    return kv_pb2.Event(type=kind, kv=ranges.pair(report.event.item), prev_kv=before)
+    before = None if report.before is None else ranges.to_key_value(report.before)
+    return kv_pb2.Event(type=kind, kv=ranges.to_key_value(report.event.item), prev_kv=before)

@@ -28,7 +28,7 @@ AS_OF = "Tiercast-As-Of"
 REFUSALS = frozenset({errors.UnauthenticatedError.code, errors.NotAllowedError.code})
 
 
-class Own(msgspec.Struct, frozen=True):
+class LocalConfig(msgspec.Struct, frozen=True):
     """The configuration that this web role's server has accepted."""
 
     version: names.Version
@@ -37,7 +37,7 @@ class Own(msgspec.Struct, frozen=True):
     age_s: float
 
 
-class Answer(msgspec.Struct, frozen=True):
+class CachedResponse(msgspec.Struct, frozen=True):
     """A cached response from the coordinator, with its configuration version and its age in seconds."""
 
     data: bytes
@@ -60,17 +60,17 @@ class _Versioned(msgspec.Struct, frozen=True):
     version: names.Version = names.NO_VERSION
 
 
-def no_own() -> Own | None:
+def no_local_config() -> LocalConfig | None:
     """Return None. This is the default callback for a web role that cannot read the configuration that its server
     has accepted.
     """
     return None
 
 
-class Kept:
+class ResponseCache:
     """The cache of the coordinator's responses."""
 
-    def __init__(self, own: Callable[[], Own | None]) -> None:
+    def __init__(self, own: Callable[[], LocalConfig | None]) -> None:
         self._own = own
         self._answers: OrderedDict[bytes, _Entry] = OrderedDict()
         self._bytes = 0
@@ -80,7 +80,7 @@ class Kept:
         """
         self._newest = names.NO_VERSION
 
-    def keep(self, token: str, verb: str, question: bytes, data: bytes, now: float) -> None:
+    def put(self, token: str, verb: str, question: bytes, data: bytes, now: float) -> None:
         """Cache a response from the coordinator."""
         caller = _caller(token)
         self._callers[caller, verb] = now
@@ -99,7 +99,7 @@ class Kept:
         while len(self._answers) > ANSWERS or self._bytes > ANSWERS_BYTES:
             self._drop(next(iter(self._answers)))
 
-    def refused(self, token: str, verb: str, code: str) -> None:
+    def invalidate_caller(self, token: str, verb: str, code: str) -> None:
         """Stop serving cached responses to a caller whom the coordinator has rejected with the error `code`.
 
         An authentication error blocks all of the caller's cached responses. A permission error blocks only the
@@ -119,29 +119,29 @@ class Kept:
         if entry is not None:
             self._bytes -= len(entry.data)
 
-    def recall(self, token: str, verb: str, question: bytes, now: float) -> Answer | None:
+    def get(self, token: str, verb: str, question: bytes, now: float) -> CachedResponse | None:
         """Return the cached response for this caller, or None if there is none."""
         caller = _caller(token)
         if now - self._callers.get((caller, verb), now - AGE_S) >= AGE_S:
             return None
         entry = self._answers.get(_key(caller, verb, question))
         if entry is not None and now - entry.time < AGE_S:
-            return Answer(entry.data, entry.version, now - entry.time)
+            return CachedResponse(entry.data, entry.version, now - entry.time)
         return self._from_local_configuration(verb, question)
 
-    def _from_local_configuration(self, verb: str, question: bytes) -> Answer | None:
+    def _from_local_configuration(self, verb: str, question: bytes) -> CachedResponse | None:
         own = self._own()
         if own is None or own.version == names.NO_VERSION:
             return None
         if verb == base.Verb.STATUS:
             view = base.StatusView(own.version, own.digest, None, (), (), "away")
-            return Answer(msgspec.json.encode(view), own.version, own.age_s)
+            return CachedResponse(msgspec.json.encode(view), own.version, own.age_s)
         if verb == base.Verb.SHOW:
             return _active_revision_response(own, msgspec.json.decode(question, type=base.Show))
         return None
 
 
-def _active_revision_response(own: Own, request: base.Show) -> Answer | None:
+def _active_revision_response(own: LocalConfig, request: base.Show) -> CachedResponse | None:
     """Answer a request for the active revision while no coordinator is reachable, using only the document that this
     server has accepted. Return None for any other revision.
     """
@@ -152,10 +152,10 @@ def _active_revision_response(own: Own, request: base.Show) -> Answer | None:
     if request.document:
         text = msgspec.json.format(own.body, indent=2).decode() + "\n"
         files = (base.File(f"revision-{own.version.revision}.json", text),)
-    return Answer(msgspec.json.encode(base.Shown(view, files)), own.version, own.age_s)
+    return CachedResponse(msgspec.json.encode(base.Shown(view, files)), own.version, own.age_s)
 
 
-def question(request: msgspec.Struct | None) -> bytes:
+def request_key(request: msgspec.Struct | None) -> bytes:
     """Encode a request for use in a cache key. The long-polling fields `index` and `wait_s` are left out."""
     if request is None:
         return b"{}"

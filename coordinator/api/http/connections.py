@@ -137,7 +137,7 @@ class ClientConnections:
         self._all.pop(guest.inner, None)
 
     @contextlib.contextmanager
-    def at_work(self, protocol: web.RequestHandler) -> Iterator[None]:
+    def mark_busy(self, protocol: web.RequestHandler) -> Iterator[None]:
         """Mark a connection as busy while its request is being handled."""
         client = self._all.get(protocol)
         if client is None:  # of another listener
@@ -162,7 +162,7 @@ class ClientConnections:
                 for client in closing:
                     await client.lost.wait()
 
-    def begun(self, protocol: web.RequestHandler) -> None:
+    def mark_request_seen(self, protocol: web.RequestHandler) -> None:
         """Record that the connection has sent a request."""
         if (client := self._all.get(protocol)) is not None:
             client.begun = True
@@ -230,13 +230,13 @@ class Site(web.BaseSite):
         family = socket.AF_INET6 if ":" in self._address else socket.AF_INET
         listener = socket.create_server((self._address, self._port), family=family, backlog=self._backlog)
         assert isinstance(self._runner, web.AppRunner)
-        acceptor = _Listening(listener, self._runner, self._ssl_context, self._switch)
+        acceptor = _Acceptor(listener, self._runner, self._ssl_context, self._switch)
         self._server = typing.cast(
             "asyncio.AbstractServer", acceptor
-        )  # aiohttp uses only the two methods of `_Listening`
+        )  # aiohttp uses only the two methods of `_Acceptor`
 
 
-class _Listening:
+class _Acceptor:
     """Accepts connections on a listening socket in place of an `asyncio.Server`. Only the methods that aiohttp's
     runner calls are implemented.
     """
@@ -278,9 +278,11 @@ class _Listening:
             return
         task = self._loop.create_task(self._serve_connection(connected, client))
         self._tasks[task] = client
-        task.add_done_callback(functools.partial(self._ended, connected, client))
+        task.add_done_callback(functools.partial(self._on_closed, connected, client))
 
-    def _ended(self, connected: socket.socket, client: ClientConnection, task: asyncio.Task[None]) -> None:
+    def _on_closed(
+        self, connected: socket.socket, client: ClientConnection, task: asyncio.Task[None]
+    ) -> None:
         connected.close()
         self._clients.leave(client)
         del self._tasks[task]

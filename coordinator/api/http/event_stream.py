@@ -42,12 +42,12 @@ Ask = Callable[[views.Events], Awaitable[views.EventsView]]
 """Requests events with the client's own token. Raises `TiercastError` if the request fails."""
 
 
-def encoded(kind: str, number: str, data: bytes) -> bytes:
+def encode_event(kind: str, number: str, data: bytes) -> bytes:
     """Encode one event in the server-sent events format. `data` must be JSON without line breaks."""
     return b"id: %s\nevent: %s\ndata: %s\n\n" % (number.encode(), kind.encode(), data)
 
 
-class Ring:
+class EventBuffer:
     """A buffer of the most recent events, already encoded for sending to clients.
 
     Event numbers are valid only within one leadership term of the coordinator, so the buffer holds the events of a
@@ -64,7 +64,7 @@ class Ring:
         """The encoded `reset` event that describes the state before the oldest buffered event, or empty bytes."""
         self._kept: deque[bytes] = deque()
 
-    def begin(self, last: str, base: bytes = b"") -> None:
+    def reset(self, last: str, base: bytes = b"") -> None:
         """Empty the event buffer, and make it continue after the event with the ID `last`. If `base` is given, it
         is an encoded `reset` event, which describes the whole state as of the event `last`.
         """
@@ -77,14 +77,14 @@ class Ring:
             term, number = _parse_event_id(event.id)
             if (term, number) != (self._term, self._first + len(self._kept) + 1):
                 continue  # added already
-            self._kept.append(encoded(event.kind, event.id, msgspec.json.encode(event)))
+            self._kept.append(encode_event(event.kind, event.id, msgspec.json.encode(event)))
             if len(self._kept) > RING:
                 self._kept.popleft()
                 self._first += 1
                 self._base = b""
             self.last = event.id
 
-    def after(self, last: str) -> bytes | None:
+    def events_after(self, last: str) -> bytes | None:
         """Return the encoded events that follow the event ID `last`, or None if the buffer no longer has all of
         them.
 
@@ -157,7 +157,7 @@ class _Feed:
 
     def __init__(self, *, output_hidden: bool) -> None:
         self._output_hidden = output_hidden
-        self._ring = Ring()
+        self._ring = EventBuffer()
         self._viewers = 0
         self._asking = False
         self._away = False
@@ -165,12 +165,12 @@ class _Feed:
         self.pending = anyio.CancelScope()
 
     @contextlib.contextmanager
-    def joined(self, last: str) -> Iterator[None]:
+    def subscription(self, last: str) -> Iterator[None]:
         """Count a client while it follows the feed. `last` is the ID of the last event that the client has
         received. If no other client is using the buffer, the buffer is emptied and continues from that event.
         """
         if not self._viewers:
-            self._ring.begin(last)
+            self._ring.reset(last)
         self._viewers += 1
         try:
             yield
@@ -184,14 +184,14 @@ class _Feed:
         if view.output_hidden != self._output_hidden:
             raise errors.NotAllowedError("the rights of the token have changed")
 
-    def after(self, last: str) -> tuple[bytes | None, str]:
+    def events_after(self, last: str) -> tuple[bytes | None, str]:
         """Return the events that a client has missed (None if they are no longer available), and the id of the
         newest event.
         """
-        return self._ring.after(last), self._ring.last
+        return self._ring.events_after(last), self._ring.last
 
     @property
-    def away(self) -> bool:
+    def is_offline(self) -> bool:
         return self._away
 
     async def wait_for_events(self, ask: Ask) -> None:
@@ -226,7 +226,7 @@ class _Feed:
         self.check(view)
         self._away = False
         if view.state is not None:
-            self._ring.begin(view.last, encoded("reset", view.last, msgspec.json.encode(view.state)))
+            self._ring.reset(view.last, encode_event("reset", view.last, msgspec.json.encode(view.state)))
         else:
             self._ring.add(view.events)
 
@@ -251,7 +251,7 @@ class _Viewer:
         """Send events until the client disconnects, or loses its permission."""
         try:
             await self._send_view(first)
-            with self._feed.joined(self._last):
+            with self._feed.subscription(self._last):
                 while True:
                     await self._feed.wait_for_events(self._ask)
                     await self._send_new()
@@ -260,14 +260,14 @@ class _Viewer:
             return
 
     async def _send_new(self) -> None:
-        data, last = self._feed.after(self._last)
+        data, last = self._feed.events_after(self._last)
         if data is None:
             await self._ask_again()
         elif data:
             self._last = last
             await self._write(data)
-        if self._feed.away != self._away:
-            self._away = self._feed.away
+        if self._feed.is_offline != self._away:
+            self._away = self._feed.is_offline
             await self._write(_AWAY if self._away else _BACK)
         if self._hub.now - self._wrote >= KEEP_ALIVE_S - AGAIN_S:
             await self._write(_ALIVE)
@@ -299,9 +299,11 @@ class _Viewer:
         self._last = view.last
         if view.state is not None:
             kind = "reset" if view.reset else "state"
-            await self._write(encoded(kind, view.last, msgspec.json.encode(view.state)))
+            await self._write(encode_event(kind, view.last, msgspec.json.encode(view.state)))
             return
-        data = b"".join(encoded(event.kind, event.id, msgspec.json.encode(event)) for event in view.events)
+        data = b"".join(
+            encode_event(event.kind, event.id, msgspec.json.encode(event)) for event in view.events
+        )
         await self._write(data or _ALIVE)
 
     async def _write(self, data: bytes) -> None:

@@ -45,7 +45,7 @@ class Upstream(Protocol):
         ...
 
 
-class Asking(msgspec.Struct, frozen=True):
+class RequestMetadata(msgspec.Struct, frozen=True):
     """The details that accompany a request to the coordinator: the caller's token and address, the request ID and
     the trace context.
     """
@@ -77,29 +77,31 @@ class CoordinatorError(errors.TiercastError):
         self.code = problem.code  # type: ignore[misc]  # MIC's, not ours
 
 
-def _nothing() -> None:
-    """Do nothing. This is the default value of the callback `Upward.on_ending`."""
+def _noop() -> None:
+    """Do nothing. This is the default value of the callback `Forwarder.on_ending`."""
 
 
 class _Indexed(msgspec.Struct, frozen=True):
     index: int = 0
 
 
-class Upward:
+class Forwarder:
     """Forwards API requests to the coordinator over one connection, and falls back to cached responses if no
     coordinator is reachable.
     """
 
-    def __init__(self, upstream: Upstream, clock: effects.Clock, memory: answer_cache.Kept) -> None:
+    def __init__(self, upstream: Upstream, clock: effects.Clock, memory: answer_cache.ResponseCache) -> None:
         self.clock = clock
         self._upstream = upstream
         self._kept = memory
         self.waiting = 0
         """The number of pending long polls."""
-        self.on_ending: Callable[[], None] = _nothing
+        self.on_ending: Callable[[], None] = _noop
         """Called after the coordinator has carried out one of the operations in `ENDING`."""
 
-    async def ask(self, route: routes.Route, asking: Asking, request: msgspec.Struct | None) -> Answer:
+    async def ask(
+        self, route: routes.Route, asking: RequestMetadata, request: msgspec.Struct | None
+    ) -> Answer:
         """Forward a request to the coordinator, and return the response.
 
         If the client's wait time exceeds the limit for a single long poll, the request is repeated until the state
@@ -121,7 +123,7 @@ class Upward:
             self.waiting -= 1
 
     async def _long_poll(
-        self, route: routes.Route, asking: Asking, request: msgspec.Struct, wait_s: float
+        self, route: routes.Route, asking: RequestMetadata, request: msgspec.Struct, wait_s: float
     ) -> Answer:
         end, index = self.clock.monotonic() + wait_s, getattr(request, "index", None)
         while True:
@@ -133,11 +135,11 @@ class Upward:
                 return Answer(code, data)
 
     async def _forward_with_cache(
-        self, route: routes.Route, asking: Asking, request: msgspec.Struct | None
+        self, route: routes.Route, asking: RequestMetadata, request: msgspec.Struct | None
     ) -> Answer:
         if not route.cached:
             return Answer(*await self._send(route.verb, asking, request))
-        question, now = answer_cache.question(request), self.clock.monotonic()
+        question, now = answer_cache.request_key(request), self.clock.monotonic()
         try:
             code, data = await self._send(route.verb, asking, request)
         except errors.TiercastError as problem:
@@ -146,36 +148,36 @@ class Upward:
                 raise
             return before
         if not code:
-            self._kept.keep(asking.token, route.verb, question, data, now)
+            self._kept.put(asking.token, route.verb, question, data, now)
         return self._cached_response(code, route, asking, question) or Answer(code, data)
 
     def _cached_response(
-        self, code: str, route: routes.Route, asking: Asking, question: bytes
+        self, code: str, route: routes.Route, asking: RequestMetadata, question: bytes
     ) -> Answer | None:
         if code not in errors.OUTAGE:
             return None
-        answer = self._kept.recall(asking.token, route.verb, question, self.clock.monotonic())
+        answer = self._kept.get(asking.token, route.verb, question, self.clock.monotonic())
         return None if answer is None else Answer("", answer.data, answer.header)
 
-    async def events(self, asking: Asking, request: views.Events) -> views.EventsView:
+    async def events(self, asking: RequestMetadata, request: views.Events) -> views.EventsView:
         """Fetch events for a client of the event stream. Raises `TiercastError` if the coordinator rejects the
         request or is unreachable.
         """
         code, data = await self._send(base.Verb.EVENTS, asking, request)
         if code:
-            raise CoordinatorError(problems.answered(code, data))
+            raise CoordinatorError(problems.from_response(code, data))
         return msgspec.json.decode(data, type=views.EventsView)
 
-    async def known(self, asking: Asking) -> None:
+    async def verify_token(self, asking: RequestMetadata) -> None:
         """Ask the coordinator to verify the caller's token. Raises `CoordinatorError` if the coordinator rejects the
         token, and another `TiercastError` if the coordinator cannot be reached.
         """
         code, data = await self._send(base.Verb.WHOAMI, asking, None)
         if code:
-            raise CoordinatorError(problems.answered(code, data))
+            raise CoordinatorError(problems.from_response(code, data))
 
     async def _send(
-        self, verb: base.Verb, asking: Asking, request: msgspec.Struct | None
+        self, verb: base.Verb, asking: RequestMetadata, request: msgspec.Struct | None
     ) -> tuple[str, bytes]:
         body = b"{}" if request is None else sparse.encode(request)
         call = base.Call(asking.token, asking.source, asking.request_id, body, asking.trace, asking.mode)
@@ -189,7 +191,9 @@ class Upward:
                 "the certificate of this web role has expired and is being renewed", hint="try again shortly"
             )
         logged_out = verb is base.Verb.LOGOUT and not code
-        self._kept.refused(asking.token, verb, errors.UnauthenticatedError.code if logged_out else code)
+        self._kept.invalidate_caller(
+            asking.token, verb, errors.UnauthenticatedError.code if logged_out else code
+        )
         if verb in ENDING and not code:
             self.on_ending()
         return code, data

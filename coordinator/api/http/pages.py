@@ -51,7 +51,7 @@ class Pages:
             if pathlib.PurePath(item.name).suffix in _TYPES
         } | {TABLES: _read(TABLES, _tables())}
 
-    def answer(self, request: web.Request, name: str) -> web.Response:
+    def respond(self, request: web.Request, name: str) -> web.Response:
         """Serve one file of the web UI. Raises `HTTPNotFound` if there is no such file."""
         if name not in self._files:
             raise web.HTTPNotFound

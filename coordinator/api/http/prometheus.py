@@ -28,20 +28,20 @@ _View = TypeVar("_View", bound=msgspec.Struct)
 class Page:
     """The metrics endpoint of one web server."""
 
-    def __init__(self, upward: forwarding.Upward, meters: metrics.Metrics) -> None:
+    def __init__(self, upward: forwarding.Forwarder, meters: metrics.Metrics) -> None:
         self._upward = upward
         self._meters = meters
         waiting = meters.gauge("http_waiting_requests", "Pending long-polling requests")
         waiting.set_function(lambda: upward.waiting)
 
-    async def answer(self, request: web.Request, request_id: str) -> web.Response:
+    async def respond(self, request: web.Request, request_id: str) -> web.Response:
         """Serve the metrics. Raises `TiercastError` if the token is rejected or the server is unreachable."""
         token = session.token(request)
-        asking = forwarding.Asking(token, request.remote or "", request_id)
+        asking = forwarding.RequestMetadata(token, request.remote or "", request_id)
         if "server" in request.query or "machines" in request.query:
             query = {key: request.query.getall(key) for key in request.query}
             given = parameters.known_query(query, _ROUTE.query)
-            selectors.in_query(query, "")
+            selectors.merge_repeated(query, "")
             if "machines" in given and given != {"machines": "true"}:
                 raise errors.UsageError(
                     "the parameter machines must be true, and cannot be combined with server"
@@ -66,7 +66,7 @@ class Page:
         discovery (`http_sd_configs`). Raises `TiercastError` if the coordinator rejects the request or is
         unreachable.
         """
-        asking = forwarding.Asking(session.token(request), request.remote or "", request_id)
+        asking = forwarding.RequestMetadata(session.token(request), request.remote or "", request_id)
         sites: dict[str, list[str]] = {}
         after = ""
         while True:
@@ -82,7 +82,7 @@ class Page:
         return web.Response(body=msgspec.json.encode(groups), content_type=parameters.JSON)
 
     async def _fetch_metrics(
-        self, asking: forwarding.Asking, wanted: views.Metrics
+        self, asking: forwarding.RequestMetadata, wanted: views.Metrics
     ) -> tuple[measurements.Family, ...]:
         answer = await self._upward.ask(_ROUTE, asking, wanted)
         return self._read(answer, views.MetricsView).families
@@ -91,7 +91,7 @@ class Page:
     def _read(answer: forwarding.Answer, kind: type[_View]) -> _View:
         """Decode the coordinator's response as the type `kind`. Raises `CoordinatorError` if the response is an error."""
         if answer.code:
-            raise forwarding.CoordinatorError(problems.answered(answer.code, answer.data))
+            raise forwarding.CoordinatorError(problems.from_response(answer.code, answer.data))
         return msgspec.json.decode(answer.data, type=kind)
 
 

@@ -10,7 +10,7 @@ from coordinator.host import logs, metrics
 _LOG = logs.Log("api")
 
 
-class Library(logging.Logger):
+class AiohttpLogger(logging.Logger):
     """A replacement for aiohttp's logger that logs only the kind of each error. aiohttp's own messages quote
     invalid input, which may contain a token.
     """
@@ -34,7 +34,7 @@ class Library(logging.Logger):
 _SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 30.0)
 
 
-class Observed:
+class RequestRecorder:
     """Logs HTTP requests and records their metrics. To limit the number of time series, the `path` label holds the
     route's pattern rather than the requested path.
     """
@@ -49,7 +49,7 @@ class Observed:
         )
         self._requests, self._seconds = functools.cache(requests.labels), functools.cache(seconds.labels)
 
-    def answered(
+    def record_response(
         self, request: web.Request, request_id: str, response: web.StreamResponse, span_s: float
     ) -> None:
         """Log a request and update the metrics. Call this exactly one time for every request."""
@@ -68,7 +68,7 @@ class Observed:
             request=request_id,
         )
 
-    def broke(self, request: web.Request, request_id: str) -> None:
+    def record_exception(self, request: web.Request, request_id: str) -> None:
         """Log an unexpected exception in a request handler. The stack trace is written to the log, and is never
         sent to the client.
         """

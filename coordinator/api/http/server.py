@@ -63,7 +63,7 @@ _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Upstream = forwarding.Upstream
 
 
-def _always() -> bool:
+def _always_ready() -> bool:
     return True
 
 
@@ -73,8 +73,8 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     random: effects.Random,
     meters: metrics.Metrics,
     *,
-    ready: Callable[[], bool] = _always,
-    own: Callable[[], answer_cache.Own | None] = answer_cache.no_own,
+    ready: Callable[[], bool] = _always_ready,
+    own: Callable[[], answer_cache.LocalConfig | None] = answer_cache.no_local_config,
     admin: bool = True,
 ) -> web.Application:
     """Create the aiohttp application of a web role.
@@ -84,8 +84,8 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     monitoring API and the paths that need no authentication.
     """
     clients = connections.ClientConnections()
-    forwarder = forwarding.Upward(upstream, clock, answer_cache.Kept(own))
-    front = _Front(forwarder, random, request_log.Observed(meters), clients)
+    forwarder = forwarding.Forwarder(upstream, clock, answer_cache.ResponseCache(own))
+    front = _Handlers(forwarder, random, request_log.RequestRecorder(meters), clients)
     app = web.Application(middlewares=[front.guard], client_max_size=limits.HTTP_BODY_BYTES)
     app[connections.CLIENT_CONNECTIONS] = clients
     app.on_cleanup.append(clients.finish_closing)
@@ -103,14 +103,14 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     if admin:
         sessions = session.Sessions(forwarder, random)
         app.router.add_get(sso.CALLBACK, functools.partial(_callback, web_ui))
-        app.router.add_get("/session", functools.partial(_with_request_id, sessions.shown))
+        app.router.add_get("/session", functools.partial(_with_request_id, sessions.get_session))
         app.router.add_post("/session", functools.partial(_with_request_id, sessions.login))
         app.router.add_delete("/session", functools.partial(_with_request_id, sessions.logout))
-        app.router.add_post("/session/link", functools.partial(_with_request_id, sessions.link))
+        app.router.add_post("/session/link", functools.partial(_with_request_id, sessions.create_link))
     app.router.add_get("/livez", _live)
     app.router.add_get("/readyz", functools.partial(_ready, ready))
     metrics_page = prometheus.Page(forwarder, meters)
-    app.router.add_get("/metrics", functools.partial(_with_request_id, metrics_page.answer))
+    app.router.add_get("/metrics", functools.partial(_with_request_id, metrics_page.respond))
     app.router.add_get("/metrics/servers", functools.partial(_with_request_id, metrics_page.targets))
     app.router.add_get(
         "/api/openapi.json", functools.partial(_serve_openapi, msgspec.json.encode(openapi.document()))
@@ -137,7 +137,7 @@ async def serve(
         lingering_time=LINGER_S,
         shutdown_timeout=SHUTDOWN_S,
         keepalive_timeout=connections.REST_S,
-        logger=request_log.Library(),
+        logger=request_log.AiohttpLogger(),
     )
     await runner.setup()
     site = connections.Site(runner, address, port, context, switch)
@@ -149,7 +149,7 @@ async def serve(
     return runner
 
 
-class Also:
+class ExtraListener:
     """An additional address on which the server listens."""
 
     def __init__(self, site: web.BaseSite) -> None:
@@ -160,23 +160,25 @@ class Also:
         await self._site.stop()
 
 
-async def also(runner: web.AppRunner, address: str, port: int, context: ssl.SSLContext | None) -> Also:
+async def add_listener(
+    runner: web.AppRunner, address: str, port: int, context: ssl.SSLContext | None
+) -> ExtraListener:
     """Make a running HTTP server listen on an additional address, until the runner stops or the returned object is
     closed. Raises `OSError` on failure.
     """
     site = connections.Site(runner, address, port, context, None)
     await site.start()
-    return Also(site)
+    return ExtraListener(site)
 
 
-class _Front:
+class _Handlers:
     """The request handlers for the API's routes, and the middleware that wraps every handler."""
 
     def __init__(
         self,
-        upward: forwarding.Upward,
+        upward: forwarding.Forwarder,
         random: effects.Random,
-        observed: request_log.Observed,
+        observed: request_log.RequestRecorder,
         clients: connections.ClientConnections,
     ) -> None:
         self._upward = upward
@@ -194,11 +196,13 @@ class _Front:
         """
         started = self._upward.clock.monotonic()
         request[_ID] = self._random.token(8)
-        self._clients.begun(request.protocol)
+        self._clients.mark_request_seen(request.protocol)
         response = await self._call_handler(request, handler)
         if not response.prepared:
             response.headers[REQUEST_ID] = request[_ID]
-        self._observed.answered(request, request[_ID], response, self._upward.clock.monotonic() - started)
+        self._observed.record_response(
+            request, request[_ID], response, self._upward.clock.monotonic() - started
+        )
         return response
 
     async def _call_handler(self, request: web.Request, respond: _Respond) -> web.StreamResponse:
@@ -210,7 +214,7 @@ class _Front:
         except errors.TiercastError as error:
             return _problem(problems.of_error(error), request[_ID])
         except Exception:  # noqa: BLE001 the last line before the outside: never a stack trace to a client
-            self._observed.broke(request, request[_ID])
+            self._observed.record_exception(request, request[_ID])
             return _problem(base.Problem("internal", "an unexpected error occurred", "look up the request id in the log"),
                             request[_ID])  # fmt: skip
 
@@ -219,31 +223,33 @@ class _Front:
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
         mode = compatibility.known(request.headers.get(compatibility.HEADER, ""))
-        asking = forwarding.Asking(session.token(request), request.remote or "", request[_ID], trace, mode)
+        asking = forwarding.RequestMetadata(
+            session.token(request), request.remote or "", request[_ID], trace, mode
+        )
         if route.streams:
             arguments = build.request(route, await _read_request(route, request))
             assert isinstance(arguments, views.Events)
             ask = functools.partial(self._upward.events, asking)
-            with self._clients.at_work(request.protocol):
+            with self._clients.mark_busy(request.protocol):
                 return await self._hub.serve(request, ask, arguments.after, {REQUEST_ID: request[_ID]})
-        size_bytes = bodies.announced(request, route.body)
+        size_bytes = bodies.declared_size(request, route.body)
         if size_bytes > bodies.SMALL_BYTES:
-            await self._upward.known(asking)
-        with self._budget.held(size_bytes):
+            await self._upward.verify_token(asking)
+        with self._budget.reserve(size_bytes):
             arguments = build.request(route, await _read_request(route, request))
-            with self._clients.at_work(request.protocol):
+            with self._clients.mark_busy(request.protocol):
                 answer = await self._upward.ask(route, asking, arguments)
         if answer.code:
-            problem = problems.answered(answer.code, answer.data)
+            problem = problems.from_response(answer.code, answer.data)
             return _problem(_refine_problem(problem, request, route), request[_ID])
-        meaning = responses_headers.meaning(route, answer.data)
+        meaning = responses_headers.response_head(route, answer.data)
         headers = {**meaning.headers, **({answer_cache.AS_OF: answer.as_of} if answer.as_of else {})}
         return web.Response(
             body=answer.data, status=meaning.status, headers=headers, content_type=parameters.JSON
         )
 
 
-async def _read_request(route: routes.Route, request: web.Request) -> parameters.Given:
+async def _read_request(route: routes.Route, request: web.Request) -> parameters.RequestParts:
     parameters.check_query(request.rel_url.raw_query_string)
     user_agent = request.headers.get(hdrs.USER_AGENT, "")
     query = {key: request.query.getall(key) for key in request.query}
@@ -252,9 +258,9 @@ async def _read_request(route: routes.Route, request: web.Request) -> parameters
             f"the request body has the unsupported charset {str(request.charset)[:40]!r}",
             hint="encode the request body as UTF-8",
         )
-    given = parameters.Given(
+    given = parameters.RequestParts(
         path=dict(request.match_info),
-        query=parameters.known_query(selectors.in_query(query, user_agent), route.query),
+        query=parameters.known_query(selectors.merge_repeated(query, user_agent), route.query),
         body=await bodies.read(request, route.body) if request.body_exists else b"",
         media_type=request.content_type if hdrs.CONTENT_TYPE in request.headers else "",
         if_match=request.headers.get(hdrs.IF_MATCH, ""),
@@ -293,7 +299,7 @@ def _refine_problem(problem: base.Problem, request: web.Request, route: routes.R
 
 
 def _problem(problem: base.Problem, request_id: str) -> web.Response:
-    row = statuses.row(problem.code)
+    row = statuses.for_code(problem.code)
     headers = {hdrs.RETRY_AFTER: str(statuses.RETRY_AFTER_S)} if problem.code in errors.TEMPORARY else {}
     if row.status == 401:
         headers[hdrs.WWW_AUTHENTICATE] = 'Bearer realm="tiercast"'
@@ -333,18 +339,18 @@ async def _add_security_headers(_request: web.Request, response: web.StreamRespo
 
 async def _serve_index(web_ui: pages.Pages, text: str, request: web.Request) -> web.Response:
     """Serve the web UI to a browser, and plain text to other clients."""
-    return web_ui.answer(request, pages.INDEX) if pages.accepts_html(request) else web.Response(text=text)
+    return web_ui.respond(request, pages.INDEX) if pages.accepts_html(request) else web.Response(text=text)
 
 
 async def _page(web_ui: pages.Pages, request: web.Request) -> web.Response:
-    return web_ui.answer(request, request.match_info["name"])
+    return web_ui.respond(request, request.match_info["name"])
 
 
 async def _callback(web_ui: pages.Pages, request: web.Request) -> web.Response:
     """Serve the web UI at the URL to which the identity provider redirects, so that the UI can finish the single
     sign-on login. The URL contains an authorization code, so the browser must not cache the response.
     """
-    response = web_ui.answer(request, pages.INDEX)
+    response = web_ui.respond(request, pages.INDEX)
     response.headers[hdrs.CACHE_CONTROL] = "no-store"
     return response
 
@@ -362,7 +368,7 @@ async def _live(_request: web.Request) -> web.Response:
 async def _ready(ready: Callable[[], bool], request: web.Request) -> web.Response:
     if ready():
         return web.Response(text="ok\n")
-    return _problem(problems.answered("no_coordinator", b""), request[_ID])
+    return _problem(problems.from_response("no_coordinator", b""), request[_ID])
 
 
 async def _serve_openapi(body: bytes, _request: web.Request) -> web.Response:

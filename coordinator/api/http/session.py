@@ -110,7 +110,7 @@ class Sessions:
     only the login links that have not been used yet.
     """
 
-    def __init__(self, upward: forwarding.Upward, random: effects.Random) -> None:
+    def __init__(self, upward: forwarding.Forwarder, random: effects.Random) -> None:
         self._upward = upward
         self._random = random
         self._links: collections.OrderedDict[str, tuple[float, str]] = collections.OrderedDict()
@@ -140,7 +140,7 @@ class Sessions:
         encrypted = nonce + cipher.encrypt(nonce, content.encode(), None)
         return base64.urlsafe_b64encode(encrypted).decode().rstrip("=")
 
-    async def link(self, request: web.Request, request_id: str) -> web.Response:
+    async def create_link(self, request: web.Request, request_id: str) -> web.Response:
         """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`
         if the caller is not authenticated.
         """
@@ -152,7 +152,7 @@ class Sessions:
             self._links.popitem(last=False)
         return _json(sessions.Link(code, LINK_S), 201)
 
-    async def shown(self, request: web.Request, request_id: str) -> web.Response:
+    async def get_session(self, request: web.Request, request_id: str) -> web.Response:
         """Return the current session and its account. Raises `TiercastError` if there is no valid session."""
         cookie_token = _cookie_token(request)
         account = await self._forward(
@@ -197,10 +197,10 @@ class Sessions:
         arguments: msgspec.Struct,
         answer: type[_Answer],
     ) -> _Answer:
-        asking = forwarding.Asking(caller[0], request.remote or "", caller[1])
+        asking = forwarding.RequestMetadata(caller[0], request.remote or "", caller[1])
         result = await self._upward.ask(routes.BY_VERB[verb], asking, arguments)
         if result.code:
-            raise forwarding.CoordinatorError(problems.answered(result.code, result.data))
+            raise forwarding.CoordinatorError(problems.from_response(result.code, result.data))
         return msgspec.json.decode(result.data, type=answer)
 
 

@@ -36,7 +36,7 @@ class Budget:
         self._left = size_bytes
 
     @contextlib.contextmanager
-    def held(self, size_bytes: int) -> Iterator[None]:
+    def reserve(self, size_bytes: int) -> Iterator[None]:
         """Reserve memory for a request body until the `with` statement ends. Raises `BusyError` if too many
         bodies are already in memory.
         """
@@ -52,7 +52,7 @@ class Budget:
             self._left += size_bytes
 
 
-def announced(request: web.Request, body: routes.Body) -> int:
+def declared_size(request: web.Request, body: routes.Body) -> int:
     """Return the largest size that the body can have, according to the headers. Raises `TooLargeError` if that
     size exceeds the limit, and `MediaTypeError` if the body is compressed.
     """

@@ -24,9 +24,9 @@ _DRAFT = re.compile(r"d-[0-9a-z]{1,64}", re.ASCII)
 _ETAG = re.compile(r'(?:W/)?"(\d{1,15})\.(\d{1,15})"', re.ASCII)
 
 
-def request(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
+def request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     """Combine the path, query and body into one request for the coordinator."""
-    decoded = _SPECIAL.get(route.request, _plain)(route, given)
+    decoded = _SPECIAL.get(route.request, _default_request)(route, given)
     for name, field in _fields(route.request).items():
         value = getattr(decoded, name)
         if isinstance(value, base.Source) and (field.required or value != base.Source()):
@@ -39,7 +39,7 @@ def _fields(kind: type[msgspec.Struct]) -> dict[str, msgspec.structs.FieldInfo]:
     return {field.name: field for field in msgspec.structs.fields(kind)}
 
 
-def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
+def _default_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     result: dict[str, Any] = {
         _field(route, key): _in_path(route, given, key) for key in route.path_parameters
     }
@@ -50,7 +50,9 @@ def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
         result |= {"files": (file,)} if takes_files else {"source": base.Source(files=(file,))}
         result |= _in_query(route, given)
     else:
-        body = parameters.decoded(given, route.body_type or route.request, may_be_empty=_may_be_empty(route))
+        body = parameters.decode_body(
+            given, route.body_type or route.request, may_be_empty=_may_be_empty(route)
+        )
         if route.body_type is None:
             return msgspec.structs.replace(body, **result)
         result |= msgspec.structs.asdict(body)
@@ -60,7 +62,7 @@ def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
     return route.request(**result)
 
 
-def _document(route: routes.Route, given: parameters.Given) -> base.File | None:
+def _document(route: routes.Route, given: parameters.RequestParts) -> base.File | None:
     """Return the request body as a configuration document. Return None if the route does not accept documents or
     the body is not a document.
     """
@@ -80,7 +82,7 @@ def _field(route: routes.Route, key: str) -> str:
     return route.aliases.get(key, "wait_s" if key == "wait" else key)
 
 
-def _in_path(route: routes.Route, given: parameters.Given, key: str) -> str | int:
+def _in_path(route: routes.Route, given: parameters.RequestParts, key: str) -> str | int:
     if _fields(route.request)[_field(route, key)].type is not int:
         return parameters.name(given, key)
     text = given.path[key]
@@ -91,7 +93,7 @@ def _in_path(route: routes.Route, given: parameters.Given, key: str) -> str | in
     return int(text)
 
 
-def _in_query(route: routes.Route, given: parameters.Given) -> dict[str, Any]:
+def _in_query(route: routes.Route, given: parameters.RequestParts) -> dict[str, Any]:
     """Convert the query parameters to fields of the coordinator request. Parameters that are not fields of the
     request, such as the file name of a document, are skipped.
     """
@@ -113,19 +115,19 @@ def _cursor(after: Any) -> str:  # noqa: ANN401 of the history it is a number
     return str(after)
 
 
-def _value(given: parameters.Given, key: str, kind: Any) -> Any:  # noqa: ANN401 a type, and a value of it
+def _value(given: parameters.RequestParts, key: str, kind: Any) -> Any:  # noqa: ANN401 a type, and a value of it
     if typing.get_origin(kind) is typing.Literal:
         return parameters.choice(given, key, typing.get_args(kind))
     return _READ[kind](given, key)
 
 
-def _wait_or_moment(given: parameters.Given, key: str) -> float:
+def _wait_or_moment(given: parameters.RequestParts, key: str) -> float:
     if key == "wait":
         return min(durations.seconds(given.query[key]), limits.HTTP_WAIT_S)
-    return parameters.moment(given, key)
+    return parameters.timestamp(given, key)
 
 
-_READ: dict[Any, Callable[[parameters.Given, str], Any]] = {
+_READ: dict[Any, Callable[[parameters.RequestParts, str], Any]] = {
     str: lambda given, key: given.query[key],
     bool: parameters.flag,
     int: parameters.number,
@@ -136,21 +138,21 @@ _READ: dict[Any, Callable[[parameters.Given, str], Any]] = {
 # --- special cases ------------------------------------------------------------------------------------------------------
 
 
-def _rollout(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
+def _rollout(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     """Build the coordinator request that asks for the state of a rollout. The request also asks for the server
     counts of each site, unless the query contains `by_site=false`.
     """
-    return _plain(route, msgspec.structs.replace(given, query={"by_site": "true", **given.query}))
+    return _default_request(route, msgspec.structs.replace(given, query={"by_site": "true", **given.query}))
 
 
-def _events(_route: routes.Route, given: parameters.Given) -> msgspec.Struct:
+def _events(_route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     """Build the request for the event stream. The event to resume after comes from the `Last-Event-ID` header.
     Clients that cannot send headers can use the query parameter `after` instead.
     """
     return views.Events(after=given.last_event or _cursor(given.query.get("after", "")))
 
 
-def _show(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
+def _show(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     which, document = given.path["revision"], route.path.endswith("/document")
     if which == "active":
         return base.Show(document=document)
@@ -164,7 +166,7 @@ def _show(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
     )
 
 
-_SPECIAL: dict[type[msgspec.Struct], Callable[[routes.Route, parameters.Given], msgspec.Struct]] = {
+_SPECIAL: dict[type[msgspec.Struct], Callable[[routes.Route, parameters.RequestParts], msgspec.Struct]] = {
     base.WaitRollout: _rollout,
     base.Show: _show,
     views.Events: _events,
@@ -183,7 +185,7 @@ def _exactly_one(source: base.Source) -> None:
         )
 
 
-def _with_if_match(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
+def _with_if_match(given: parameters.RequestParts, request: msgspec.Struct) -> msgspec.Struct:
     """Copy the generation and revision from the If-Match header into the request, so that the change is made only
     if that revision is active. If there is no such header, the condition from the body is kept.
     """
@@ -198,7 +200,7 @@ def _with_if_match(given: parameters.Given, request: msgspec.Struct) -> msgspec.
     return msgspec.structs.replace(request, if_generation=int(match[1]), if_revision=int(match[2]))
 
 
-def _with_idempotency_key(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
+def _with_idempotency_key(given: parameters.RequestParts, request: msgspec.Struct) -> msgspec.Struct:
     """Copy the Idempotency-Key header into the `request` field of a key-value write, so that the coordinator does
     not apply a retried write twice.
     """

@@ -42,7 +42,7 @@ class SyntaxFormError(errors.TiercastError):
     code = "syntax"
 
 
-class Given(msgspec.Struct, frozen=True, kw_only=True):
+class RequestParts(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of an HTTP request from which a request for the coordinator is built. Their sizes have already been
     checked against the limits.
     """
@@ -64,7 +64,7 @@ class _Kind(msgspec.Struct, frozen=True):
     schema: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
 
 
-def document(given: Given) -> base.File | None:
+def document(given: RequestParts) -> base.File | None:
     """Return the request body as a configuration document. Return None if the body is a JSON API request rather
     than a document.
     """
@@ -80,7 +80,7 @@ def document(given: Given) -> base.File | None:
         text = _text(given.body)
         kind = msgspec.json.decode(text, type=_Kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise _unreadable(error) from None
+        raise _syntax_error(error) from None
     if kind.schema is msgspec.UNSET:
         return None
     return base.File(file_name or "document.json", text)
@@ -89,7 +89,7 @@ def document(given: Given) -> base.File | None:
 _Request = TypeVar("_Request", bound=msgspec.Struct)
 
 
-def decoded(given: Given, kind: type[_Request], *, may_be_empty: bool = False) -> _Request:
+def decode_body(given: RequestParts, kind: type[_Request], *, may_be_empty: bool = False) -> _Request:
     if not given.body and may_be_empty:
         return kind()
     if given.media_type != JSON:
@@ -100,10 +100,10 @@ def decoded(given: Given, kind: type[_Request], *, may_be_empty: bool = False) -
     try:
         return msgspec.json.decode(given.body, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise _unreadable(error) from None
+        raise _syntax_error(error) from None
 
 
-def _unreadable(error: Exception) -> SyntaxFormError:
+def _syntax_error(error: Exception) -> SyntaxFormError:
     text = "the JSON is nested too deeply" if isinstance(error, RecursionError) else redaction.reason(error)
     return SyntaxFormError(
         f"invalid request body: {text[:300]}", hint="see /api/openapi.json for the expected format"
@@ -117,14 +117,14 @@ def _text(body: bytes) -> str:
         raise SyntaxFormError(f"the request body is {error.message}", hint=error.hint) from None
 
 
-def number(given: Given, key: str) -> int:
+def number(given: RequestParts, key: str) -> int:
     text = given.query[key]
     if not NUMBER.fullmatch(text):
         raise errors.UsageError(f"the query parameter {key} must be a whole number, not {text[:40]!r}")
     return int(text)
 
 
-def moment(given: Given, key: str) -> float:
+def timestamp(given: RequestParts, key: str) -> float:
     text = given.query[key]
     if not NUMBER.fullmatch(text):
         raise errors.UsageError(
@@ -134,14 +134,14 @@ def moment(given: Given, key: str) -> float:
     return float(text)
 
 
-def flag(given: Given, key: str) -> bool:
+def flag(given: RequestParts, key: str) -> bool:
     text = given.query[key].lower()
     if text not in _TRUE | _FALSE:
         raise errors.UsageError(f"the query parameter {key} must be true or false, not {text[:40]!r}")
     return text in _TRUE
 
 
-def choice(given: Given, key: str, known: tuple[str, ...]) -> str:
+def choice(given: RequestParts, key: str, known: tuple[str, ...]) -> str:
     text = given.query[key]
     if text not in known:
         raise errors.UsageError(
@@ -151,7 +151,7 @@ def choice(given: Given, key: str, known: tuple[str, ...]) -> str:
     return text
 
 
-def name(given: Given, key: str) -> str:
+def name(given: RequestParts, key: str) -> str:
     text = given.path[key]
     if not _NAME.fullmatch(text):
         raise errors.NotFoundError(f"the request path contains an invalid {key} {text[:80]!r}")

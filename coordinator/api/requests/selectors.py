@@ -29,7 +29,7 @@ IN_BODY: Mapping[type[msgspec.Struct], str] = {
 """The body fields whose absence widens the effect of a request."""
 
 
-def in_query(query: Mapping[str, list[str]], user_agent: str) -> dict[str, list[str]]:
+def merge_repeated(query: Mapping[str, list[str]], user_agent: str) -> dict[str, list[str]]:
     """Return the query with the values of each repeated selector combined. Raises `UsageError` for an empty selector."""
     result = dict(query)
     for key, values in query.items():
@@ -42,7 +42,7 @@ def in_query(query: Mapping[str, list[str]], user_agent: str) -> dict[str, list[
     return result
 
 
-def check_body(route: routes.Route, given: parameters.Given, user_agent: str = "") -> None:  # noqa: ARG001 a released parameter
+def check_body(route: routes.Route, given: parameters.RequestParts, user_agent: str = "") -> None:  # noqa: ARG001 a released parameter
     """Raise `UsageError` if a selector in the request body is blank or has an empty entry."""
     field = IN_BODY.get(route.body_type or route.request)
     if field is None or given.path.get("action", "skip") != "skip":

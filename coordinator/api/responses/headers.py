@@ -12,7 +12,7 @@ from coordinator import names
 from coordinator.apitypes import base, routes
 
 
-class Meaning(msgspec.Struct, frozen=True):
+class ResponseHead(msgspec.Struct, frozen=True):
     """The HTTP status and headers of a response."""
 
     status: int
@@ -23,38 +23,38 @@ class _Versioned(msgspec.Struct, frozen=True):
     version: names.Version
 
 
-class _Drafted(msgspec.Struct, frozen=True):
+class _WithDraft(msgspec.Struct, frozen=True):
     draft: str
 
 
-class _Shown(msgspec.Struct, frozen=True):
+class _WithRevision(msgspec.Struct, frozen=True):
     revision: _Versioned | None = None
 
 
-def meaning(route: routes.Route, body: bytes) -> Meaning:
+def response_head(route: routes.Route, body: bytes) -> ResponseHead:
     """Return the status and headers of a successful response. Raises `msgspec.DecodeError` if the body has the
     wrong type.
     """
     if route.answer is base.Applied:
         return _applied(msgspec.json.decode(body, type=base.Applied))
     if route.answer is base.Uploaded:
-        draft = msgspec.json.decode(body, type=_Drafted).draft
-        return Meaning(route.success, {"Location": f"{routes.CFG}/revisions/{draft}"})
+        draft = msgspec.json.decode(body, type=_WithDraft).draft
+        return ResponseHead(route.success, {"Location": f"{routes.CFG}/revisions/{draft}"})
     if route.answer is base.StatusView:
-        return Meaning(route.success, _etag(msgspec.json.decode(body, type=_Versioned)))
+        return ResponseHead(route.success, _etag(msgspec.json.decode(body, type=_Versioned)))
     if route.answer is base.Shown:
-        return Meaning(route.success, _etag(msgspec.json.decode(body, type=_Shown).revision))
-    return Meaning(route.success, {})
+        return ResponseHead(route.success, _etag(msgspec.json.decode(body, type=_WithRevision).revision))
+    return ResponseHead(route.success, {})
 
 
-def _applied(applied: base.Applied) -> Meaning:
+def _applied(applied: base.Applied) -> ResponseHead:
     """Return the HTTP status and headers for the result of an apply. The status is 202 if a rollout has started,
     and 200 for a dry run or if nothing changed.
     """
     if applied.unchanged or not applied.rollout:
-        return Meaning(200, _etag(_Versioned(applied.version)))
+        return ResponseHead(200, _etag(_Versioned(applied.version)))
     location = {"Location": f"{routes.CFG}/rollouts/{applied.rollout}"}
-    return Meaning(202, {**_etag(_Versioned(applied.version)), **location})
+    return ResponseHead(202, {**_etag(_Versioned(applied.version)), **location})
 
 
 def _etag(versioned: _Versioned | None) -> dict[str, str]:

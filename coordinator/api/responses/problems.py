@@ -27,7 +27,7 @@ class Document(msgspec.Struct, frozen=True, kw_only=True):
 
 def document(problem: base.Problem, request_id: str) -> Document:
     """Build the problem document that is sent to the client."""
-    row = statuses.row(problem.code)
+    row = statuses.for_code(problem.code)
     return Document(
         type=TYPE_PREFIX + problem.code,
         title=row.title,
@@ -47,7 +47,7 @@ def of_error(error: errors.TiercastError) -> base.Problem:
     return base.Problem(error.code, error.message, error.hint)
 
 
-def answered(code: str, data: bytes) -> base.Problem:
+def from_response(code: str, data: bytes) -> base.Problem:
     """Convert the error response to a forwarded request into a `Problem`. The coordinator sends a complete
     `Problem` as JSON. A site relay sends only the error code, so this function adds a message and a hint.
     """

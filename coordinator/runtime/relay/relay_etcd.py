@@ -65,10 +65,10 @@ class RelayEtcd:
             await self._renew(certificate, RETRY_S)
         await keys.copy.loaded.wait()
         identity = self._local_state.identity
-        reads = replica_reads.Reads(
-            keys.copy, service.number(identity.cluster), service.number(identity.server_id)
+        reads = replica_reads.ReplicaReader(
+            keys.copy, service.numeric_id(identity.cluster), service.numeric_id(identity.server_id)
         )
-        surroundings = replica_port.Surroundings(
+        surroundings = replica_port.RelayCallbacks(
             functools.partial(self._authorize, keys),
             forwarded_writes.Forwarder(upward, self._leader, functools.partial(self._tls, as_client=True)),
             functools.partial(self._tls, as_client=False),
@@ -133,7 +133,7 @@ class RelayEtcd:
         from coordinator.api.etcd import client_certificates  # noqa: PLC0415 gRPC is an extra
 
         wall, content = self._context.clock.wall(), self._content()
-        client = client_certificates.identified(pem, self._local_state.identity.cluster, wall)
+        client = client_certificates.identify_owner(pem, self._local_state.identity.cluster, wall)
         client_certificates.check_issuer(client.issuer, content.trust.content.roots, "the client")
         if isinstance(client, peers.ProgramIdentity):
             certificate = client.token

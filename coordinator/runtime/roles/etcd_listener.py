@@ -52,7 +52,9 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
             hint="install tiercast[etcd-api]",
         )
         return None
-    served.write_keys = functools.partial(forwarded_writes.carry_out, served, forwarded_writes.Remainders())
+    served.write_keys = functools.partial(
+        forwarded_writes.execute_write, served, forwarded_writes.PendingResponses()
+    )
     issued: list[tuple[object, float, bytes, bytes]] = []
 
     def shown() -> listener.Tls:

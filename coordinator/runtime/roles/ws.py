@@ -118,7 +118,7 @@ class WsRole:
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._runner is not None
-        return await server.also(self._runner, address, self._params.port, self._tls)
+        return await server.add_listener(self._runner, address, self._params.port, self._tls)
 
     async def _add_compatibility_header(self, _request: web.Request, response: web.StreamResponse) -> None:
         if mode := compatibility.server_mode(self._context.server_directory):
@@ -133,13 +133,13 @@ class WsRole:
             current_endpoint = endpoints.Endpoint(self._context.address, self._params.port)
             response.headers[server.MOVED] = f"https://{current_endpoint}"
 
-    def _own(self) -> answer_cache.Own | None:
+    def _own(self) -> answer_cache.LocalConfig | None:
         """Return the configuration that this server has accepted, together with its age. The age is the time since
         the connection to the coordinator was lost.
         """
         view, since = self._context.view(), None if self._link is None else self._link.away_since
         age_s = 0.0 if since is None else self._context.clock.monotonic() - since
-        return answer_cache.Own(view.version, view.digest, view.body, age_s) if view.body else None
+        return answer_cache.LocalConfig(view.version, view.digest, view.body, age_s) if view.body else None
 
     async def _watch(self) -> None:
         assert self._link is not None

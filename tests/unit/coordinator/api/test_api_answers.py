@@ -81,6 +81,6 @@ def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, reported)
     ],
 )
 def test_a_web_role_says_that_the_coordinator_is_older(detail, reported):
-    given = problems.answered("usage", msgspec.json.encode(base.Problem("usage", detail)))
+    given = problems.from_response("usage", msgspec.json.encode(base.Problem("usage", detail)))
     assert given.detail == (reported or detail)
     assert "upgrade the servers that run the mic role" in given.hint

@@ -15,17 +15,17 @@ from coordinator.apitypes import base, routes
 DOCUMENT = "schema: tiercast/1\ngeneral: {master_domain: acme}\n"
 
 
-def given(body: Any = None, **parts: Any) -> parameters.Given:
+def given(body: Any = None, **parts: Any) -> parameters.RequestParts:
     if body is not None:
         parts |= {"body": json.dumps(body).encode(), "media_type": parameters.JSON}
-    return parameters.Given(**parts)
+    return parameters.RequestParts(**parts)
 
 
-def raw(**parts: Any) -> parameters.Given:
-    return parameters.Given(**{"media_type": "application/yaml", "body": DOCUMENT.encode(), **parts})
+def raw(**parts: Any) -> parameters.RequestParts:
+    return parameters.RequestParts(**{"media_type": "application/yaml", "body": DOCUMENT.encode(), **parts})
 
 
-def built(verb: str, form: parameters.Given) -> Any:
+def built(verb: str, form: parameters.RequestParts) -> Any:
     return build.request(routes.BY_VERB[base.Verb[verb]], form)
 
 
@@ -42,7 +42,7 @@ def test_the_document_itself_can_be_uploaded() -> None:
 
 def test_a_json_document_is_distinguished_from_a_request_about_one() -> None:
     text = '{"schema": "tiercast/1"}'
-    validated = built("VALIDATE", parameters.Given(media_type=parameters.JSON, body=text.encode()))
+    validated = built("VALIDATE", parameters.RequestParts(media_type=parameters.JSON, body=text.encode()))
     assert validated.files == (base.File("document.json", text),)
 
 
@@ -57,7 +57,7 @@ def test_the_etag_says_what_the_active_revision_must_be() -> None:
 
 
 def test_a_rollback_needs_no_body() -> None:
-    assert built("ROLLBACK", parameters.Given(if_match='"1.42"')) == base.Rollback(
+    assert built("ROLLBACK", parameters.RequestParts(if_match='"1.42"')) == base.Rollback(
         if_revision=42, if_generation=1
     )
 
@@ -71,7 +71,7 @@ def test_a_rollback_needs_no_body() -> None:
     ],
 )
 def test_a_revision_is_a_number_a_draft_or_the_active_one(which: str, shown: base.Show) -> None:
-    assert built("SHOW", parameters.Given(path={"revision": which})) == shown
+    assert built("SHOW", parameters.RequestParts(path={"revision": which})) == shown
 
 
 def test_a_document_saved_by_an_editor_of_windows_is_a_document_all_the_same() -> None:
@@ -80,17 +80,19 @@ def test_a_document_saved_by_an_editor_of_windows_is_a_document_all_the_same() -
         ("application/yaml", "schema: x\n"),
     ):
         saved = b"\xff\xfe" + text.replace("\n", "\r\n").encode("utf-16-le")
-        request = built("UPLOAD", parameters.Given(media_type=media_type, body=saved))
+        request = built("UPLOAD", parameters.RequestParts(media_type=media_type, body=saved))
         assert [file.text for file in request.files] == [text]
 
 
 def test_waiting_is_bounded() -> None:
-    request = built("ROLLOUT", parameters.Given(path={"rollout": "ro-7"}, query={"index": "9", "wait": "5m"}))
+    request = built(
+        "ROLLOUT", parameters.RequestParts(path={"rollout": "ro-7"}, query={"index": "9", "wait": "5m"})
+    )
     assert request == base.WaitRollout(rollout="ro-7", index=9, wait_s=limits.HTTP_WAIT_S, by_site=True)
 
 
 def test_a_page_of_the_history_is_bounded() -> None:
-    assert built("HISTORY", parameters.Given(query={"limit": "999999"})).limit == 500
+    assert built("HISTORY", parameters.RequestParts(query={"limit": "999999"})).limit == 500
 
 
 @pytest.mark.parametrize(
@@ -102,12 +104,12 @@ def test_a_page_of_the_history_is_bounded() -> None:
             "invalid request body: Expected `object`, got `array`",
         ),
         (
-            lambda: built("UPLOAD", parameters.Given(media_type=parameters.JSON, body=b"{")),
+            lambda: built("UPLOAD", parameters.RequestParts(media_type=parameters.JSON, body=b"{")),
             "syntax",
             "invalid request body",
         ),
         (
-            lambda: built("UPLOAD", parameters.Given(media_type=parameters.JSON, body=b'"\xff"')),
+            lambda: built("UPLOAD", parameters.RequestParts(media_type=parameters.JSON, body=b'"\xff"')),
             "syntax",
             "the request body is not UTF-8 (line 1, column 2)",
         ),
@@ -142,27 +144,27 @@ def test_a_page_of_the_history_is_bounded() -> None:
             "dry_run must be true or false",
         ),
         (
-            lambda: built("HISTORY", parameters.Given(query={"limit": "-1"})),
+            lambda: built("HISTORY", parameters.RequestParts(query={"limit": "-1"})),
             "usage",
             "limit must be a whole number, not '-1'",
         ),
         (
-            lambda: built("SHOW", parameters.Given(path={"revision": "0"})),
+            lambda: built("SHOW", parameters.RequestParts(path={"revision": "0"})),
             "not_found",
             "invalid revision '0'",
         ),
         (
-            lambda: built("SHOW", parameters.Given(path={"revision": "../x"})),
+            lambda: built("SHOW", parameters.RequestParts(path={"revision": "../x"})),
             "not_found",
             "invalid revision '../x'",
         ),
         (
-            lambda: built("DESCRIBE", parameters.Given(path={"server": "a\nb"})),
+            lambda: built("DESCRIBE", parameters.RequestParts(path={"server": "a\nb"})),
             "not_found",
             "invalid server",
         ),
         (
-            lambda: built("ROLLOUT", parameters.Given(path={"rollout": "r"}, query={"wait": "soon"})),
+            lambda: built("ROLLOUT", parameters.RequestParts(path={"rollout": "r"}, query={"wait": "soon"})),
             "usage",
             "not a duration",
         ),
@@ -187,7 +189,7 @@ def test_a_misspelt_parameter_is_shown_its_neighbour() -> None:
 def test_json_nested_without_end_is_refused() -> None:
     bomb = b'{"files":' + b"[" * 100_000
     with pytest.raises(parameters.SyntaxFormError):
-        built("UPLOAD", parameters.Given(media_type=parameters.JSON, body=bomb))
+        built("UPLOAD", parameters.RequestParts(media_type=parameters.JSON, body=bomb))
 
 
 @hypothesis.given(
@@ -198,7 +200,7 @@ def test_json_nested_without_end_is_refused() -> None:
 )
 def test_no_form_breaks_a_builder(route: routes.Route, body: bytes, media_type: str, text: str) -> None:
     path = dict.fromkeys(re.findall(r"\{(\w+)\}", route.path), text)
-    form = parameters.Given(
+    form = parameters.RequestParts(
         path=path, query=dict.fromkeys(route.query, text), body=body, media_type=media_type, if_match=text
     )
     try:

@@ -13,7 +13,10 @@ from tests.support import fake_mic, mic_world
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
 STATUS, HISTORY, LOGOUT = Verb.STATUS, Verb.HISTORY, Verb.LOGOUT
-ANN, BOB = forwarding.Asking("ann's", "192.0.2.1", "q"), forwarding.Asking("bob's", "192.0.2.1", "q")
+ANN, BOB = (
+    forwarding.RequestMetadata("ann's", "192.0.2.1", "q"),
+    forwarding.RequestMetadata("bob's", "192.0.2.1", "q"),
+)
 
 
 class Link:
@@ -36,11 +39,13 @@ def link() -> Link:
 
 
 @pytest.fixture
-def upward(link: Link) -> forwarding.Upward:
-    return forwarding.Upward(link, mic_world.Clock(), answer_cache.Kept(answer_cache.no_own))
+def upward(link: Link) -> forwarding.Forwarder:
+    return forwarding.Forwarder(
+        link, mic_world.Clock(), answer_cache.ResponseCache(answer_cache.no_local_config)
+    )
 
 
-async def response_source(upward: forwarding.Upward, who: forwarding.Asking, verb: Verb) -> str:
+async def response_source(upward: forwarding.Forwarder, who: forwarding.RequestMetadata, verb: Verb) -> str:
     """`now`, `before`, or the code."""
     request: Any = {
         STATUS: base.Status(),
@@ -61,7 +66,7 @@ async def response_source(upward: forwarding.Upward, who: forwarding.Asking, ver
     ],
 )
 async def test_a_caller_that_the_coordinator_has_since_rejected_gets_no_cached_response(
-    link: Link, upward: forwarding.Upward, code: str, status: str, history: str
+    link: Link, upward: forwarding.Forwarder, code: str, status: str, history: str
 ) -> None:
     for who in (ANN, BOB):
         assert [await response_source(upward, who, verb) for verb in (STATUS, HISTORY)] == ["now", "now"]
@@ -79,7 +84,7 @@ async def test_a_caller_that_the_coordinator_has_since_rejected_gets_no_cached_r
 
 
 async def test_a_caller_that_has_logged_out_gets_no_cached_response(
-    link: Link, upward: forwarding.Upward
+    link: Link, upward: forwarding.Forwarder
 ) -> None:
     assert await response_source(upward, ANN, STATUS) == "now"
     assert await response_source(upward, ANN, LOGOUT) == "now"
@@ -88,7 +93,7 @@ async def test_a_caller_that_has_logged_out_gets_no_cached_response(
 
 
 async def test_while_the_certificate_of_a_web_role_is_renewed_no_coordinator_answers(
-    upward: forwarding.Upward, link: Link, monkeypatch: pytest.MonkeyPatch
+    upward: forwarding.Forwarder, link: Link, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A relay refuses a link with an expired certificate by the code alone; no person is refused."""
 

@@ -59,7 +59,7 @@ def test_every_code_that_a_route_names_has_a_status() -> None:
 
 
 def test_a_code_nobody_knows_is_our_fault() -> None:
-    assert statuses.row("strange").status == 500
+    assert statuses.for_code("strange").status == 500
 
 
 @pytest.mark.parametrize(
@@ -104,16 +104,16 @@ def route_of(verb: base.Verb) -> routes.Route:
 
 def test_an_apply_that_starts_a_rollout_says_where_it_is() -> None:
     body = msgspec.json.encode(fake_mic.GOOD[base.Verb.APPLY])
-    meaning = responses_headers.meaning(route_of(base.Verb.APPLY), body)
-    assert meaning == responses_headers.Meaning(
+    meaning = responses_headers.response_head(route_of(base.Verb.APPLY), body)
+    assert meaning == responses_headers.ResponseHead(
         202, {"ETag": '"1.42"', "Location": "/api/admin/v1/cfg/rollouts/ro-7"}
     )
 
 
 def test_an_apply_that_changes_nothing_creates_nothing() -> None:
     applied = msgspec.structs.replace(fake_mic.GOOD[base.Verb.APPLY], unchanged=True, rollout="")
-    meaning = responses_headers.meaning(route_of(base.Verb.APPLY), msgspec.json.encode(applied))
-    assert meaning == responses_headers.Meaning(200, {"ETag": '"1.42"'})
+    meaning = responses_headers.response_head(route_of(base.Verb.APPLY), msgspec.json.encode(applied))
+    assert meaning == responses_headers.ResponseHead(200, {"ETag": '"1.42"'})
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_an_apply_that_changes_nothing_creates_nothing() -> None:
     ],
 )
 def test_an_answer_tells_where_it_is_or_of_which_revision(verb: base.Verb, headers: dict[str, str]) -> None:
-    meaning = responses_headers.meaning(route_of(verb), msgspec.json.encode(fake_mic.GOOD[verb]))
+    meaning = responses_headers.response_head(route_of(verb), msgspec.json.encode(fake_mic.GOOD[verb]))
     assert meaning.headers == headers
 
 
@@ -159,7 +159,7 @@ def test_a_problem_says_all_that_the_page_about_errors_promises() -> None:
 
 @pytest.mark.parametrize("code", ["unreachable", "timed_out", "busy", "too_large", "something_else"])
 def test_an_answer_that_is_nothing_but_a_code_still_says_something(code: str) -> None:
-    problem_document = problems.answered(code, b"")
+    problem_document = problems.from_response(code, b"")
     assert problem_document.code == code
     assert problem_document.detail
 
@@ -180,5 +180,5 @@ def test_a_read_verb_gets_its_parameters_from_the_fields_of_its_request() -> Non
         "views.lists:nodes", "Nodes.", page=10,
     )  # fmt: skip
     assert route.query == ("site", "after", "limit", "label", "like")
-    given = parameters.Given(path={"server": "n1"}, query={"site": "north", "limit": "99"})
+    given = parameters.RequestParts(path={"server": "n1"}, query={"site": "north", "limit": "99"})
     assert build.request(route, given) == views.Nodes(site="north", server="n1", limit=10)

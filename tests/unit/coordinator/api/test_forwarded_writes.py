@@ -77,7 +77,7 @@ async def test_a_failure_says_whether_the_write_may_have_been_made(code, written
 
 @pytest.mark.parametrize("is_cut", [False, True])
 async def test_a_large_response_arrives_part_by_part(is_cut):
-    relay, remainders = Relay(), forwarded_writes.Remainders()
+    relay, remainders = Relay(), forwarded_writes.PendingResponses()
     response = rpc_pb2.PutResponse()
     response.prev_kv.value = bytes(range(256)) * (limits.KV_ETCD_ANSWER_BYTES // 256)
 
@@ -105,7 +105,7 @@ async def test_a_large_response_arrives_part_by_part(is_cut):
 
 def test_responses_that_no_relay_fetches_are_dropped_oldest_first(monkeypatch):
     monkeypatch.setattr(limits, "KV_ETCD_PORT_BYTES", 15)
-    remainders = forwarded_writes.Remainders()
+    remainders = forwarded_writes.PendingResponses()
     older, newer = (remainders.first_part(bytes(limits.KV_FORWARDED_BYTES + 10)) for _ in range(2))
     assert "was carried out" in remainders.next_part(older.rest).message
     assert remainders.next_part(newer.rest) == messages.Written(bytes(10))

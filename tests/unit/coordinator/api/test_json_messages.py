@@ -47,7 +47,7 @@ def test_what_does_not_fit_is_refused_by_its_name(body: str, expected_text: str)
 def test_an_answer_has_strings_for_long_numbers_and_leaves_out_what_is_not_set() -> None:
     item = kv_pb2.KeyValue(key=b"a\xff", value=b"", mod_revision=2**60)
     answer = rpc_pb2.RangeResponse(kvs=[item], count=1)
-    assert json.loads(json_messages.written(answer)) == {
+    assert json.loads(json_messages.encode(answer)) == {
         "kvs": [{"key": "Yf8=", "mod_revision": str(2**60)}],
         "count": "1",
     }
@@ -56,7 +56,7 @@ def test_an_answer_has_strings_for_long_numbers_and_leaves_out_what_is_not_set()
 def test_requests_of_a_stream_are_found_wherever_its_parts_are_cut() -> None:
     body = '{"create_request":{"key":"YQ=="}} {"progress_request":{}}\n{"cancel_request":{"watch_id":"1"},"x":"ü"}'
     for size in (1, 2, 7, 1000):
-        split, data = json_messages.Requests(rpc_pb2.WatchRequest), body.encode()
+        split, data = json_messages.RequestParser(rpc_pb2.WatchRequest), body.encode()
         found = [
             one.WhichOneof("request_union")
             for place in range(0, len(data), size)
@@ -68,6 +68,6 @@ def test_requests_of_a_stream_are_found_wherever_its_parts_are_cut() -> None:
 
 @pytest.mark.parametrize("body", [b"{", b"xx", b"\xff\xff\xff\xff", b'{"a":"' + b"x" * 20_000, b"7"])
 def test_a_stream_of_something_else_is_refused(body: bytes) -> None:
-    split = json_messages.Requests(rpc_pb2.WatchRequest)
+    split = json_messages.RequestParser(rpc_pb2.WatchRequest)
     with pytest.raises(json_messages.UnreadableError):
         list(itertools.chain(split.feed(body), split.feed(b"", end=True)))

@@ -103,17 +103,17 @@ def streamed(cli: terminal.Terminal) -> None:
     """The state, what happens, a coordinator that goes away, a stream that ends, a reset, and Ctrl-C."""
     state = msgspec.json.encode(fake_mic.STATUS)
     reported = [
-        event_stream.encoded(one.kind, one.id, msgspec.json.encode(one))
+        event_stream.encode_event(one.kind, one.id, msgspec.json.encode(one))
         for one in fake_mic.GOOD[Verb.EVENTS].events
     ]
     gone = errors.UnreachableError("no answer from https://127.0.0.1:8443: connection refused")
     cli.system.streams = [
-        [event_stream.encoded("state", "3.10", state), *reported, b": keep-alive\n\n"],
+        [event_stream.encode_event("state", "3.10", state), *reported, b": keep-alive\n\n"],
         [gone],
         [gone],
         [
             b'event: coordinator\ndata: {"state":"away"}\n\n',
-            event_stream.encoded("reset", "4.0", state),
+            event_stream.encode_event("reset", "4.0", state),
             KeyboardInterrupt(),
         ],
     ]

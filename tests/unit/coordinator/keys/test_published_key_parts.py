@@ -89,7 +89,7 @@ def test_the_file_stays_proportional_to_its_keys(tmp_path):
 @pytest.mark.anyio
 async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path):
     store, copy = Store(4), replica.Replica(tmp_path, clock.SystemClock(), keeps_history=True)
-    reads = replica_reads.Reads(copy, 1, 1)
+    reads = replica_reads.ReplicaReader(copy, 1, 1)
     for new in (store.snapshot(), store.write(2, None), store.write(3, b"new")):
         copy.offer(new)
         await copy.store()
@@ -164,7 +164,7 @@ async def resume(directory, snapshots, revision, before, after):
         responses.append(response)
 
     with anyio.CancelScope() as scope:
-        await replica_reads.WatchStream(replica_reads.Reads(copy, 1, 1), write).serve(requests())
+        await replica_reads.WatchStream(replica_reads.ReplicaReader(copy, 1, 1), write).serve(requests())
     for event in (event for response in responses for event in response.events):
         assert event.kv.mod_revision > revision
         (keys.discard if event.type else keys.add)(b"/kv/" + event.kv.key)
