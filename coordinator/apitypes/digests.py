@@ -52,7 +52,7 @@ def transaction(txn: commands.Txn) -> bytes:
     return msgspec.msgpack.encode((commands.level(txn), _plain(txn)))
 
 
-def exported(file: people.Carried) -> bytes:
+def domain_export(file: people.Carried) -> bytes:
     """Serialise an exported domain for computing its digest. The export's own `digest` field is left empty."""
     return msgspec.json.encode(_plain(msgspec.structs.replace(file, digest="")), order="sorted")
 

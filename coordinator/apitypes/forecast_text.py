@@ -16,13 +16,13 @@ _WARNINGS = frozenset({"last_replica", "older_agent", "stages"})
 _UNINTERRUPTED = frozenset({forecast.START, forecast.RELOAD})
 
 
-def after(page: str, prediction: forecast.Forecast | None, *, full: bool = False) -> str:
+def append_forecast(page: str, prediction: forecast.Forecast | None, *, full: bool = False) -> str:
     """Append a forecast to the text of a plan. If the change starts waiting changes, the plan's summary says so."""
     if prediction is None:
         return page
     summary = page.rstrip().rpartition("\n")[2]
     if prediction.early is not None and (summary.startswith(_UNCHANGED) or summary.endswith(" unchanged")):
-        page = f"{page.rstrip()}; starts {early(prediction.early)}"
+        page = f"{page.rstrip()}; starts {format_early_start(prediction.early)}"
     elif summary.startswith(_UNCHANGED) and all(one.cause == forecast.WAITING for one in prediction.restarts):
         return page
     if prediction.postponed_fixes and summary.endswith(" unchanged"):
@@ -37,7 +37,7 @@ def _lines(prediction: forecast.Forecast, *, full: bool) -> Iterator[str]:
     yield from restart_lines(prediction, full=full)
     if (started := prediction.early) is not None:
         instead = f"; {started.instead} would leave them waiting" if started.instead else ""
-        yield f"warning early: {early(started)} start ahead of their maintenance window{instead}"
+        yield f"warning early: {format_early_start(started)} start ahead of their maintenance window{instead}"
     if sites := wording.listing(prediction.postponed_fixes, NAMES):
         yield f"warning urgent_fix: until this rollout has ended, an urgent fix can only start together with a later release at {sites}"
 
@@ -54,9 +54,11 @@ def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Itera
     by_site = any(one.name == "by" and one.value == "site" for one in prediction.policy)
     blocks: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for group in groups if full else groups[:GROUPS]:
-        heading = f"{_when(group)}: {_where(group, by_site=by_site, full=full)}"
+        heading = f"{_format_time(group)}: {_format_location(group, by_site=by_site, full=full)}"
         lines = blocks.setdefault((heading, group.sites), [heading])
-        lines.append(f"    {_programs(group, full=full)}; {_how(group)}{_why(group, prediction)}")
+        lines.append(
+            f"    {_programs(group, full=full)}; {_format_strategy(group)}{_format_cause(group, prediction)}"
+        )
     yield from (line for lines in blocks.values() for line in lines)
     if not full and (rest := groups[GROUPS:]):
         yield f"later restarts: {_sites(rest)}; `-o json` lists them all"
@@ -69,7 +71,7 @@ def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Itera
         yield wording.and_more(len(prediction.notes) - NOTES, "note")
 
 
-def early(started: forecast.Early) -> str:
+def format_early_start(started: forecast.Early) -> str:
     """Return a phrase such as `waiting changes at 2 other sites (4 servers)`."""
     if not started.sites:
         return f"waiting changes on {wording.count(started.servers, 'other server')}"
@@ -100,7 +102,7 @@ def _is_informative(group: forecast.Restarts) -> bool:
     return group.cause == forecast.CHANGE and not actions <= _UNINTERRUPTED
 
 
-def _when(group: forecast.Restarts) -> str:
+def _format_time(group: forecast.Restarts) -> str:
     parts = (
         "after the freeze," if group.when == forecast.FREEZE else "",
         group.local_time,
@@ -114,7 +116,7 @@ def _when(group: forecast.Restarts) -> str:
     return f"{'earliest' if group.local_time and not is_exact else 'next'} restart {text}"
 
 
-def _where(group: forecast.Restarts, *, by_site: bool, full: bool) -> str:
+def _format_location(group: forecast.Restarts, *, by_site: bool, full: bool) -> str:
     if group.stage and not by_site:
         places, total = [one.server for one in group.servers], group.server_count
     else:
@@ -137,7 +139,7 @@ def _programs(group: forecast.Restarts, *, full: bool) -> str:
     return f"{qualifier}{'upgrade tiercast' if is_upgrade else wording.count(group.program_count, 'program')} on {servers}"
 
 
-def _how(group: forecast.Restarts) -> str:
+def _format_strategy(group: forecast.Restarts) -> str:
     actions = {program.action for server in group.servers for program in server.programs}
     if actions <= {*_UNINTERRUPTED, forecast.UPGRADE}:
         return "no program stops"
@@ -146,7 +148,7 @@ def _how(group: forecast.Restarts) -> str:
     return "in turn" if group.keep == 1 else f"in turn, keeping {group.keep} replicas up"
 
 
-def _why(group: forecast.Restarts, prediction: forecast.Forecast) -> str:
+def _format_cause(group: forecast.Restarts, prediction: forecast.Forecast) -> str:
     waiting = _revisions(group.waiting_revisions, prediction) if group.waiting_revisions else ""
     return {
         forecast.CHANGE: waiting and f"; takes along the waiting {waiting}",

@@ -13,7 +13,7 @@ NAMED = 50
 """The maximum number of servers that one step lists by name."""
 
 
-def listed(way: steps.MigrationPlan, *, full: bool) -> tuple[apitypes_steps.Step, ...]:
+def to_api_steps(way: steps.MigrationPlan, *, full: bool) -> tuple[apitypes_steps.Step, ...]:
     """Convert all steps of a migration to their API representation. Each step gets an equal share of the response's
     size limit.
     """

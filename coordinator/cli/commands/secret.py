@@ -176,7 +176,7 @@ def _follow(
 
 
 def _tell_forecast(console: session.Session, predicted: forecast.Forecast | None) -> None:
-    if text := forecast_text.after("", predicted).strip():
+    if text := forecast_text.append_forecast("", predicted).strip():
         console.message(text)
 
 

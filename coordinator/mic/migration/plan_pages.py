@@ -40,7 +40,7 @@ async def with_steps(
     windows, no step will wait for a connected server that now waits for its window.
     """
     rendered, stale = await page(ctx, way, full=full)
-    listed = await plan.run_in_thread_if_large(ctx.state, listed_steps.listed, way, full=full)
+    listed = await plan.run_in_thread_if_large(ctx.state, listed_steps.to_api_steps, way, full=full)
     if opens_windows:
         view = ctx.master.convergence
         starting = {

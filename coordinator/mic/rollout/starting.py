@@ -139,7 +139,9 @@ async def with_plan(ctx: context.RequestContext, proposal: request.Proposal, bui
         )
     return msgspec.structs.replace(
         response,
-        plan_text=forecast_text.after(SOURCE_ONLY if proposal.stores_only_source else page.text, predicted),
+        plan_text=forecast_text.append_forecast(
+            SOURCE_ONLY if proposal.stores_only_source else page.text, predicted
+        ),
         forecast=predicted,
         left_out=page.left_out,
         warnings=(*_warnings(txn, proposal), *response.warnings),
@@ -243,7 +245,7 @@ async def abort_migration(
     state, warning = txn.state, f"{guards.describe(record)} is returning to revision {start}"
     predicted = await forecast.of_transaction(txn)
     response = base.Applied(state.version, state.content.digest, state.rollout, False, warnings=(warning,))
-    text = forecast_text.after("", predicted).lstrip()
+    text = forecast_text.append_forecast("", predicted).lstrip()
     return msgspec.structs.replace(response, plan_text=text, migration=record.id, forecast=predicted)
 
 

@@ -313,7 +313,7 @@ async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan
         lines = (f"warning {one.rule}: {one.message}" for one in rejections)
         planned = msgspec.structs.replace(planned, text="\n".join((planned.text.rstrip(), *lines)))
     return msgspec.structs.replace(
-        planned, text=forecast_text.after(planned.text, predicted, full=arguments.full)
+        planned, text=forecast_text.append_forecast(planned.text, predicted, full=arguments.full)
     )
 
 

@@ -52,7 +52,7 @@ def show(
         change_plan, migration = offline.refused(change_plan, migration), None
     data = excerpt.of_plan(change_plan, rendering.UNBOUNDED)
     if migration is not None:
-        listed = listed_steps.listed(migration, full=True)
+        listed = listed_steps.to_api_steps(migration, full=True)
         data = msgspec.Raw(msgspec.json.encode({**msgspec.json.decode(data), "steps": listed}))
     structured = printing.structured(form, data)
     if structured is not None:

@@ -117,7 +117,11 @@ def agrees(
 def confirmed(console: session.Session, action: str, predicted: forecast.Forecast | None) -> bool:
     """Ask whether to carry out an action. If the action starts waiting changes elsewhere, the question says so."""
     plan_text.offer_instead(console, predicted)
-    early = f", and start {forecast_text.early(predicted.early)}" if predicted and predicted.early else ""
+    early = (
+        f", and start {forecast_text.format_early_start(predicted.early)}"
+        if predicted and predicted.early
+        else ""
+    )
     if not console.confirmed(f"{action}{early}?"):
         console.message("nothing was changed")
         return False

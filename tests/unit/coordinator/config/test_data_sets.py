@@ -304,5 +304,5 @@ def test_skipping_a_server_does_not_lift_the_wait_for_its_standby():
     second = after(group, SHOP_ALONE, GROUP, ONLY_SECOND)
     (gate,) = steps.next_step(group, second, observed).gates
     assert (gate.servers, gate.protects_data) == (("b001-b",), True)
-    (step,) = listed_steps.listed(steps.plan_migration(group, second, observed), full=False)
+    (step,) = listed_steps.to_api_steps(steps.plan_migration(group, second, observed), full=False)
     assert step.needs == step.waits_for == ("b001-b",)

@@ -257,8 +257,12 @@ def test_the_text_for_100_branches_with_their_own_windows_fits_on_a_screen():
         )  # fmt: skip
 
     release = forecast.Forecast(revision=9, restarts=tuple(group(number, "change") for number in range(100)))
-    assert len(forecast_text.after("", release).splitlines()) < 30
-    assert "b99" in forecast_text.after("", release, full=True)
+    assert len(forecast_text.append_forecast("", release).splitlines()) < 30
+    assert "b99" in forecast_text.append_forecast("", release, full=True)
     others = (*(group(number, "waiting") for number in range(99)), group(99, "change"))
-    lines = forecast_text.after("", msgspec.structs.replace(release, restarts=others)).strip().splitlines()
+    lines = (
+        forecast_text.append_forecast("", msgspec.structs.replace(release, restarts=others))
+        .strip()
+        .splitlines()
+    )
     assert (len(lines), lines[0]) == (3, "next restart Mon 2027-01-04 01:39 UTC: b99")
