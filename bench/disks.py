@@ -79,7 +79,9 @@ def _ship(releases: int) -> dict[str, int]:
             _apply(world, {BRANCH[0]: {"shop": shop}})
         backup = _backup_bytes(world, "full.tcb")
         artifacts = store.Store(settings.Layout(world.directory(HEAD_OFFICE.name)).artifacts)
-        servers.until(lambda: not artifacts.unshared(), "the coordinator did not link equal files", READY_S)
+        servers.until(
+            lambda: not artifacts.unshared_digests(), "the coordinator did not link equal files", READY_S
+        )
         return {
             "distinct_bytes": (FILES + releases - 1) * FILE_BYTES,
             "backup_growth_bytes": backup - empty_backup,

@@ -68,7 +68,7 @@ class Slots:
             if len(self._odd_rates) == PATIENCE_ROUNDS:
                 self._begin(2 * self.count, max(self._odd_rates))
         if limit is not None:
-            self.count = min(self.count, _room(limit))
+            self.count = min(self.count, _max_transfers(limit))
 
     def _is_due(self, now: float) -> bool:
         return not self._is_searching and now >= self._review_at
@@ -84,7 +84,7 @@ class Slots:
             self._enough = 2 * self.count if has_waiting else self.count
         elif bytes_per_s or not has_waiting:  # dead lines say nothing about the uplink
             self._odd_rates.append(bytes_per_s)
-        is_crowded = bool(self._odd_rates) and 2 * self.count > _room(self._best_bytes_per_s)
+        is_crowded = bool(self._odd_rates) and 2 * self.count > _max_transfers(self._best_bytes_per_s)
         if len(self._odd_rates) == PATIENCE_ROUNDS or is_crowded:
             self._settle(self._enough)
         elif has_waiting:
@@ -94,7 +94,7 @@ class Slots:
         self.count, self._is_searching, self._odd_rates = count, False, []
 
 
-def _room(bytes_per_s: float) -> int:
+def _max_transfers(bytes_per_s: float) -> int:
     """Return for how many transfers a line can carry the smallest window in one round. More would delay heartbeats."""
     return max(MIN_SLOTS, int(bytes_per_s * ROUND_S / download.WINDOW_MIN_BYTES))
 
@@ -126,7 +126,7 @@ class Queue(Generic[_Transfer]):
         if self._ranks.pop(transfer, None) is not None:
             self._choose()
 
-    def count(self, transfer: _Transfer, sent_bytes: int) -> None:
+    def record_sent(self, transfer: _Transfer, sent_bytes: int) -> None:
         """Record sent data. A client requests its first window before anything has arrived, so that data says nothing
         about the uplink. On a thin uplink, it would make every added slot look like a gain.
         """

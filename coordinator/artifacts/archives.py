@@ -95,7 +95,7 @@ def read_stream(
         ) from error
     folder = os.fsencode(scratch)
     return sources.Source(
-        manifest.of(members.entries.values()),
+        manifest.from_entries(members.entries.values()),
         lambda entry: b"%s/%s" % (folder, entry.content.hex().encode()),
         members.times,
     )
@@ -113,7 +113,7 @@ def _read_members(file: IO[bytes], members: "_Members") -> None:
     if is_zip:
         _read_zip(file, members)
     else:
-        _read_tar(decompression.opened(file, head), members)
+        _read_tar(decompression.open_decompressed(file, head), members)
 
 
 class _Members:
@@ -141,10 +141,10 @@ class _Members:
             raise errors.TooLargeError(
                 f"the archive's compression ratio is too high: an archive of {units.written_size(self._archive_bytes)} "
                 f"expands to at least {units.written_size(self._total_bytes)} "
-                f"(limit {limits.ARCHIVE_RATIO}:1, exceeded at the file {manifest.quoted(name)})",
+                f"(limit {limits.ARCHIVE_RATIO}:1, exceeded at the file {manifest.quote_path(name)})",
                 hint="if you trust the archive, unpack it yourself and upload the folder",
             )
-        return _normalised(name)
+        return _normalise_path(name)
 
     def add(self, entry: Entry) -> None:
         if entry.path or entry.kind is not Kind.FOLDER:
@@ -164,7 +164,7 @@ class _Members:
         self.add(Entry(path, Kind.FILE, mode & manifest.PERMISSIONS, size, digest.digest()))
 
 
-def _normalised(name: bytes) -> bytes:
+def _normalise_path(name: bytes) -> bytes:
     if name.startswith(b"/"):
         manifest.check_path(name)
     path = b"/".join(part for part in name.split(b"/") if part not in {b"", b"."})
@@ -224,14 +224,14 @@ def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: 
         original = None if target.startswith(b"/") else members.entries.get(os.path.normpath(target))
         if original is None or original.kind is Kind.FOLDER:
             raise errors.UsageError(
-                f"the hard link {manifest.quoted(path)} points to {manifest.quoted(target)}, "
+                f"the hard link {manifest.quote_path(path)} points to {manifest.quote_path(target)}, "
                 "which is not a file in the archive"
             )
         members.add(msgspec.structs.replace(original, path=path))
     elif member.isreg() and (content := archive.extractfile(member)) is not None:
         members.add_file(path, member.mode, content, int(member.mtime))
     else:
-        raise sources.special_file(path)
+        raise sources.special_file_error(path)
 
 
 def _read_zip(file: IO[bytes], members: _Members) -> None:
@@ -242,7 +242,7 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
         for member, path in listed:
             if member.flag_bits & _ZIP_ENCRYPTED:
                 raise errors.UsageError(
-                    f"the file {manifest.quoted(path)} in the zip archive is encrypted",
+                    f"the file {manifest.quote_path(path)} in the zip archive is encrypted",
                     hint="unpack the archive yourself and upload the folder",
                 )
             if method := _ZIP_METHODS.get(member.compress_type):
@@ -260,7 +260,7 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
                         path, mode & manifest.PERMISSIONS or manifest.FILE_MODE, content, _zip_time(member)
                     )
                 else:
-                    raise sources.special_file(path)
+                    raise sources.special_file_error(path)
 
 
 def _zip_name(member: zipfile.ZipInfo) -> bytes:

@@ -39,7 +39,7 @@ def with_hashes(source: sources.Source, scratch: pathlib.Path) -> sources.Source
             match
             and module
             and int(match["minor"]) >= _OLDEST_MINOR
-            and (data := _converted(source, entry, module))
+            and (data := _convert_to_hashed(source, entry, module))
         ):
             digest = hashlib.sha256(data)
             (scratch / digest.hexdigest()).write_bytes(data)
@@ -55,7 +55,7 @@ def with_hashes(source: sources.Source, scratch: pathlib.Path) -> sources.Source
     )
 
 
-def _converted(source: sources.Source, cached: Entry, module: Entry) -> bytes:
+def _convert_to_hashed(source: sources.Source, cached: Entry, module: Entry) -> bytes:
     """Return the byte code with a hash in its header, or nothing if Python would not use the byte code as it is."""
     modified_at = source.times.get(module.path)
     if modified_at is None or cached.size < _HEADER.size or max(cached.size, module.size) > _LARGEST_BYTES:

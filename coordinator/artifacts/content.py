@@ -68,7 +68,7 @@ def _compare(source: sources.Source) -> None:
     for entry in source.entries:
         if not matches(source, entry):
             raise errors.DamagedError(
-                f"the artifact's file {manifest.quoted(entry.path)} is missing or has been modified"
+                f"the artifact's file {manifest.quote_path(entry.path)} is missing or has been modified"
             )
 
 
@@ -151,7 +151,7 @@ def import_pack(
             )
         _put_in_place(artifacts, digest, name, scratch, entries)
     except pack.DamagedBaseError:
-        artifacts.condemn(base_digest)
+        artifacts.mark_damaged(base_digest)
         raise
     finally:
         store.remove_tree(scratch)
@@ -250,7 +250,7 @@ def _receive(reader: pack.Reader, entry: Entry, file_path: bytes, base: sources.
 def _check_base(base: sources.Source, entry: Entry) -> None:
     if entry.kind is Kind.FILE and not pack.is_intact(base, entry):
         raise pack.DamagedBaseError(
-            f"the file {manifest.quoted(entry.path)} in the previous version of the artifact has been modified"
+            f"the file {manifest.quote_path(entry.path)} in the previous version of the artifact has been modified"
         )
 
 
@@ -263,7 +263,7 @@ def _reuse(
     (entry, place), origin = new, source.locate(original)
     if original.size != entry.size:
         raise pack.DamagedPackError(
-            f"the size of the file {manifest.quoted(entry.path)} does not match the artifact's list of files"
+            f"the size of the file {manifest.quote_path(entry.path)} does not match the artifact's list of files"
         )
     has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | read_only_mode(entry)
     (duplicate if has_same_mode else shutil.copyfile)(origin, place)

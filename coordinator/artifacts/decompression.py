@@ -49,7 +49,7 @@ def unsupported_format(head: bytes) -> str:
     return "" if is_plain_tar(head) else next(names, "")
 
 
-def opened(file: IO[bytes], head: bytes) -> Any:  # noqa: ANN401 anything with `read`
+def open_decompressed(file: IO[bytes], head: bytes) -> Any:  # noqa: ANN401 anything with `read`
     """Return a stream of the file's decompressed content, or the file itself if it is not compressed."""
     if is_plain_tar(head):
         return file

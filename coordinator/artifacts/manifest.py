@@ -42,7 +42,7 @@ Manifest = tuple[Entry, ...]
 """The entries, sorted by path, so that every folder precedes its contents."""
 
 
-def of(entries: Iterable[Entry]) -> Manifest:
+def from_entries(entries: Iterable[Entry]) -> Manifest:
     """Build a manifest by sorting the entries and adding missing parent folders. Raises the same errors as
     `check`.
     """
@@ -93,7 +93,7 @@ def file_count(manifest: Manifest) -> int:
     return sum(entry.kind is not Kind.FOLDER for entry in manifest)
 
 
-def quoted(path: bytes) -> str:
+def quote_path(path: bytes) -> str:
     """Format a path for use in a message."""
     return repr(path.decode(errors="replace")[:200])
 
@@ -132,7 +132,7 @@ def check_path(path: bytes) -> None:
     else:
         return
     raise errors.UsageError(
-        f"{quoted(path)} {problem}", hint="every path must be relative and stay inside the artifact"
+        f"{quote_path(path)} {problem}", hint="every path must be relative and stay inside the artifact"
     )
 
 
@@ -144,11 +144,11 @@ def check(manifest: Manifest) -> None:
         check_path(entry.path)
         if entry.path <= previous:
             raise errors.UsageError(
-                f"{quoted(entry.path)} is listed twice or out of order in the artifact's list of files"
+                f"{quote_path(entry.path)} is listed twice or out of order in the artifact's list of files"
             )
         if _parent(entry.path) not in folders:
             raise errors.UsageError(
-                f"the artifact's entry {quoted(entry.path)} is inside {quoted(_parent(entry.path))}, which is not a folder"
+                f"the artifact's entry {quote_path(entry.path)} is inside {quote_path(_parent(entry.path))}, which is not a folder"
             )
         if entry.kind is Kind.FOLDER:
             folders.add(entry.path)
@@ -157,11 +157,11 @@ def check(manifest: Manifest) -> None:
     for path, target in links.items():
         if not target or b"\0" in target or len(target) > limits.ARTIFACT_PATH_BYTES:
             raise errors.UsageError(
-                f"the symbolic link {quoted(path)} has an invalid target: the target is empty, is too long or contains a NUL byte"
+                f"the symbolic link {quote_path(path)} has an invalid target: the target is empty, is too long or contains a NUL byte"
             )
         if _escapes(path, links):
             raise errors.UsageError(
-                f"the link {quoted(path)} points outside the artifact, to {quoted(target)}",
+                f"the link {quote_path(path)} points outside the artifact, to {quote_path(target)}",
                 hint="replace the link with a copy of its target, or with a relative link inside the artifact",
             )
 

@@ -29,7 +29,7 @@ class Hello(Message, frozen=True, tag=1):
     """Whether the client fetches for its site. A relay on a coordinator's server then gets no more than any relay."""
 
 
-class Want(Message, frozen=True, tag=2):
+class ArtifactRequest(Message, frozen=True, tag=2):
     """Requests an artifact. The server responds with any number of `Waiting` messages, followed by `Offer` or
     `Refused`.
     """
@@ -51,9 +51,9 @@ class Read(Message, frozen=True, tag=3):
     length: Annotated[int, msgspec.Meta(ge=1, le=CHUNK_BYTES)]
 
 
-class Keep(Message, frozen=True, tag=4):
+class StoreRequest(Message, frozen=True, tag=4):
     """Asks another coordinator to fetch and store an artifact. That coordinator responds with any number of
-    `Waiting` messages, followed by `Kept`.
+    `Waiting` messages, followed by `Stored`.
     """
 
     digest: Digest
@@ -117,12 +117,12 @@ class Refused(Message, frozen=True, tag=9):
     reason: Text
 
 
-class Kept(Message, frozen=True, tag=10):
+class Stored(Message, frozen=True, tag=10):
     """A response which confirms that this coordinator has stored the artifact on its disk."""
 
 
-Request = Hello | Want | Read | Keep
-Response = Waiting | Offer | Data | Refused | Kept
+Request = Hello | ArtifactRequest | Read | StoreRequest
+Response = Waiting | Offer | Data | Refused | Stored
 REQUEST = msgspec.msgpack.Decoder(Request)
 RESPONSE = msgspec.msgpack.Decoder(Response)
 

@@ -199,7 +199,7 @@ def _pieces(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]
             size += len(piece)
     if (size, digest.digest()) != (entry.size, entry.content):
         raise errors.DamagedError(
-            f"the file {manifest.quoted(entry.path)} has been modified since its checksum was computed"
+            f"the file {manifest.quote_path(entry.path)} has been modified since its checksum was computed"
         )
 
 
@@ -295,7 +295,7 @@ def is_intact(source: sources.Source, entry: Entry) -> bool:
 
 def _damaged_base(entry: Entry) -> DamagedBaseError:
     return DamagedBaseError(
-        f"the file {manifest.quoted(entry.path)} in the previous version of the artifact has been modified"
+        f"the file {manifest.quote_path(entry.path)} in the previous version of the artifact has been modified"
     )
 
 
@@ -353,7 +353,7 @@ class Reader:
             left -= len(piece)
         if digest.digest() != entry.content:
             raise DamagedPackError(
-                f"the transferred file {manifest.quoted(entry.path)} does not match its digest"
+                f"the transferred file {manifest.quote_path(entry.path)} does not match its digest"
             )
 
     def _next_block(self) -> bytes:

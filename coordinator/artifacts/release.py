@@ -59,7 +59,7 @@ def is_name(name: str) -> bool:
     return family == FAMILY and re.match(VERSION_PATTERN, version) is not None
 
 
-def own_folder() -> pathlib.Path | None:
+def running_folder() -> pathlib.Path | None:
     """Return the files of the release that this process runs, or None if Tiercast was installed with pip."""
     folder = pathlib.Path(sys.prefix, "release")
     return folder if (folder / INDEX).is_file() else None
@@ -79,7 +79,7 @@ def read_index(path: pathlib.Path) -> tuple[bytes, Description]:
 
 def _entries(index: bytes, description: Description) -> manifest.Manifest:
     files = ((INDEX, len(index), hashlib.sha256(index).hexdigest()), *description.files)
-    return manifest.of(
+    return manifest.from_entries(
         manifest.Entry(name.encode(), manifest.Kind.FILE, manifest.FILE_MODE, size, bytes.fromhex(digest))
         for name, size, digest in files
     )
@@ -108,7 +108,7 @@ def in_archive(unpacked: sources.Source) -> tuple[sources.Source, Description]:
             found is None or (found.size, found.content) != (entry.size, entry.content)
         ):
             raise errors.UsageError(
-                f"the release is damaged: the file {manifest.quoted(entry.path)} is missing or has been modified",
+                f"the release is damaged: the file {manifest.quote_path(entry.path)} is missing or has been modified",
                 hint=NOT_A_RELEASE,
             )
     return sources.Source(entries, lambda entry: unpacked.locate(files[entry.path])), description

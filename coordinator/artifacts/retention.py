@@ -21,7 +21,7 @@ def family(name: str) -> str:
     return name.rpartition("/")[0] or _VERSION.sub("", name)
 
 
-def bases(held: Sequence[store.Held], digest: str, name: str) -> tuple[str, ...]:
+def bases(held: Sequence[store.StoredArtifact], digest: str, name: str) -> tuple[str, ...]:
     """Return the digests of the possible base versions for downloading the artifact `name` as a patch. These are
     the other intact versions of the same application, in the order of `held`.
     """
@@ -34,7 +34,7 @@ def bases(held: Sequence[store.Held], digest: str, name: str) -> tuple[str, ...]
     return tuple(others)[: messages.BASES]
 
 
-def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: float) -> list[str]:
+def unused_at_relay(held: Sequence[store.StoredArtifact], pinned: Collection[str], now: float) -> list[str]:
     """Return the digests of the artifacts that a relay can remove. `pinned` are the artifacts that the roles of
     its site use.
     """
@@ -50,7 +50,7 @@ def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: fl
     return unused
 
 
-class Ran(msgspec.Struct, frozen=True):
+class RoleHistory(msgspec.Struct, frozen=True):
     """The artifact history of one role on this server: the digests of its current and its previous artifacts. The
     digests change only when the role becomes ready with different artifacts.
     """
@@ -61,9 +61,12 @@ class Ran(msgspec.Struct, frozen=True):
     """When the role stopped using artifacts on this server, in seconds since 1970."""
 
 
-def remember(
-    history: Mapping[str, Ran], ready: Mapping[str, tuple[str, ...]], wanted: Collection[str], now: float
-) -> dict[str, Ran]:
+def update_history(
+    history: Mapping[str, RoleHistory],
+    ready: Mapping[str, tuple[str, ...]],
+    wanted: Collection[str],
+    now: float,
+) -> dict[str, RoleHistory]:
     """Update a server's record of the current and previous artifacts of each role, and return the new record.
     `ready` maps each ready role to its artifact digests, and `wanted` lists all roles that use artifacts.
     """
@@ -71,9 +74,9 @@ def remember(
     for role, ran in history.items():
         removed_at = None if role in wanted else now if ran.removed_at is None else ran.removed_at
         if removed_at is None or now - removed_at < UNUSED_S:
-            result[role] = Ran(ran.current, ran.previous, removed_at)
+            result[role] = RoleHistory(ran.current, ran.previous, removed_at)
     for role, digests in ready.items():
         before = result.get(role)
         if before is None or before.current != digests:
-            result[role] = Ran(digests, () if before is None else before.current)
+            result[role] = RoleHistory(digests, () if before is None else before.current)
     return result

@@ -27,11 +27,11 @@ def share(artifacts: store.Store) -> None:
     """Link the files of the artifacts that have been added or repaired to the equal files of all artifacts. This also
     repairs the other artifacts that share a damaged file. Raises `OSError` on failure.
     """
-    unshared = artifacts.unshared()
+    unshared = artifacts.unshared_digests()
     wanted = {key for digest in unshared for key, _source, _entry in _files(artifacts, digest)}
     intact: dict[_Key, bytes] = {}
     damaged: list[tuple[_Key, bytes]] = []
-    for held in sorted(artifacts.held(), key=lambda one: one.digest in unshared):
+    for held in sorted(artifacts.list_artifacts(), key=lambda one: one.digest in unshared):
         for key, source, entry in _files(artifacts, held.digest):
             if key in wanted and key not in intact:
                 if content.matches(source, entry):

@@ -40,9 +40,9 @@ def file_digest(path: bytes) -> bytes:
         return hashlib.file_digest(file, "sha256").digest()
 
 
-def special_file(path: bytes) -> errors.UsageError:
+def special_file_error(path: bytes) -> errors.UsageError:
     return errors.UsageError(
-        f"{manifest.quoted(path)} is a device, a socket or a named pipe",
+        f"{manifest.quote_path(path)} is a device, a socket or a named pipe",
         hint="an artifact can contain only files, folders and symbolic links",
     )
 
@@ -55,9 +55,9 @@ def read(path: pathlib.Path, progress: Progress = no_progress) -> Source:
     """
     status = path.stat()
     if stat.S_ISDIR(status.st_mode):
-        source = in_folder(path, manifest.of(_walk(os.fsencode(path))))
+        source = in_folder(path, manifest.from_entries(_walk(os.fsencode(path))))
     else:
-        source = in_folder(path.parent, manifest.of([_entry(os.fsencode(path.name), status, b"")]))
+        source = in_folder(path.parent, manifest.from_entries([_entry(os.fsencode(path.name), status, b"")]))
     entries, done, total = [], 0, manifest.size_bytes(source.entries)
     for entry in source.entries:
         content = file_digest(source.locate(entry)) if entry.kind is Kind.FILE else entry.content
@@ -92,4 +92,4 @@ def _entry(path: bytes, status: os.stat_result, place: bytes) -> Entry:
         return Entry(path, Kind.FOLDER, mode)
     if stat.S_ISLNK(status.st_mode):
         return Entry(path, Kind.LINK, manifest.LINK_MODE, 0, os.readlink(place))  # noqa: PTH115 pathlib would normalise the target
-    raise special_file(path)
+    raise special_file_error(path)

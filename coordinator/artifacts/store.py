@@ -35,7 +35,7 @@ RESERVE_BYTES, RESERVE_SHARE = 64 * 1024 * 1024, 20
 """The free space that artifacts must leave on a disk: 64 MiB or one twentieth of the disk, whichever is smaller."""
 
 
-class Held(msgspec.Struct, frozen=True):
+class StoredArtifact(msgspec.Struct, frozen=True):
     """One artifact in a store. The times are seconds since 1970."""
 
     digest: str
@@ -101,17 +101,17 @@ class Store(msgspec.Struct, frozen=True):
             if verified:
                 (self.folder(digest) / new).touch()
 
-    def condemn(self, digest: str) -> None:
+    def mark_damaged(self, digest: str) -> None:
         """Mark an artifact as damaged, so that it is not used as the base for a patch until it has been repaired."""
         self.mark(digest, verified=False)
         (self.folder(digest) / MANIFEST).unlink(missing_ok=True)
 
-    def held(self) -> tuple[Held, ...]:
+    def list_artifacts(self) -> tuple[StoredArtifact, ...]:
         """Return all stored artifacts, including unverified ones, starting with the most recently stored."""
-        result = [_held(folder) for folder in listing(self.root) if DIGEST.fullmatch(folder.name)]
+        result = [_read_artifact(folder) for folder in listing(self.root) if DIGEST.fullmatch(folder.name)]
         return tuple(sorted(result, key=lambda artifact: (-artifact.stored_at, artifact.digest)))
 
-    def unshared(self) -> frozenset[str]:
+    def unshared_digests(self) -> frozenset[str]:
         """Return the digests of the verified artifacts that may contain copies of other artifacts' files."""
         folders = (folder for folder in listing(self.root) if DIGEST.fullmatch(folder.name))
         return frozenset(
@@ -145,13 +145,13 @@ class Store(msgspec.Struct, frozen=True):
                         remove_tree(path)
 
 
-def _held(folder: pathlib.Path) -> Held:
+def _read_artifact(folder: pathlib.Path) -> StoredArtifact:
     try:
         name = (folder / NAME).read_text(encoding="utf-8", errors="replace")
         times = (folder / NAME).stat().st_mtime, folder.stat().st_mtime
     except OSError:
-        return Held(folder.name, "", 0.0, 0.0, is_damaged=True)
-    return Held(folder.name, name, *times, is_damaged=not (folder / MANIFEST).exists())
+        return StoredArtifact(folder.name, "", 0.0, 0.0, is_damaged=True)
+    return StoredArtifact(folder.name, name, *times, is_damaged=not (folder / MANIFEST).exists())
 
 
 def listing(folder: pathlib.Path) -> list[pathlib.Path]:

@@ -86,10 +86,10 @@ class Install(msgspec.Struct, frozen=True):
     offer: messages.Offer
 
 
-Output = Dial | Open | Append | Install | messages.Want | messages.Read
+Output = Dial | Open | Append | Install | messages.ArtifactRequest | messages.Read
 
 
-class Window:
+class CongestionWindow:
     """The congestion window of a download: the maximum number of bytes in flight. The window adapts to the
     network's delay, as in LEDBAT (RFC 6817).
     """
@@ -115,7 +115,7 @@ class Window:
 class Download:
     """The state machine that downloads one artifact."""
 
-    def __init__(self, want: messages.Want, now: float) -> None:
+    def __init__(self, want: messages.ArtifactRequest, now: float) -> None:
         self.done = False
         self.progress = messages.Progress()
         self._want = want
@@ -126,7 +126,7 @@ class Download:
         self._was_served = False
         self._bypass = False
         self._offer: messages.Offer | None = None
-        self._window = Window()
+        self._window = CongestionWindow()
         self._connected_at = now
         self._first_response_s = math.inf
         """The round trip of the `Want`. A download that has waited for its turn starts on an uplink that others have
@@ -156,7 +156,7 @@ class Download:
             case Opened(size):
                 return self._resume(size, now)
             case messages.Data(data) if self._pending and len(data) == self._pending[0][0]:
-                return (Append(data), *self._received(now))
+                return (Append(data), *self._on_data(now))
             case Installed():
                 self.done = True
                 return ()
@@ -191,11 +191,11 @@ class Download:
         if not is_retried_install:  # the failure stays visible until the installation has succeeded
             self.progress = messages.Progress()
         self.progress = msgspec.structs.replace(self.progress, done=size, total=self._offer.size)
-        self._requested, self._window = size, Window(self._first_response_s)
+        self._requested, self._window = size, CongestionWindow(self._first_response_s)
         self._arrivals = collections.deque([(now, size)])
         return self._request(now)
 
-    def _received(self, now: float) -> tuple[Output, ...]:
+    def _on_data(self, now: float) -> tuple[Output, ...]:
         length, requested_at = self._pending.popleft()
         self._window.measure(length, now - requested_at)
         self._record_response(now)
@@ -233,7 +233,7 @@ class Download:
         elif code == DAMAGED_PACK:
             delay_s = backoff.delay_s(self._damaged, RETRY_FIRST_S, DAMAGED_RETRY_LIMIT_S)
             self._damaged += 1
-            self._want = messages.Want(
+            self._want = messages.ArtifactRequest(
                 self._want.digest,
                 self._want.name,
                 self._want.bases if self._damaged == 1 else (),

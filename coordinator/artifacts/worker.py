@@ -54,7 +54,7 @@ def perform(artifacts: store.Store, task: Task) -> content.Summary:
         case "verify":
             return content.verify(artifacts, task.digest)
         case "adopt":
-            if (folder := release.own_folder()) is not None:
+            if (folder := release.running_folder()) is not None:
                 content.import_release(artifacts, folder)
         case "export":
             content.export_pack(artifacts, task.digest, task.base)
@@ -75,7 +75,7 @@ async def run(artifacts: store.Store, task: Task) -> content.Summary:
     try:
         child = await anyio.run_process([sys.executable, "-P", "-m", __name__], input=request, check=False)
     except OSError as error:
-        raise translated(error) from error
+        raise translate_os_error(error) from error
     if child.returncode:
         cause = child.stderr.decode(errors="replace").strip().rpartition("\n")[2][:200]
         raise errors.TiercastError(
@@ -89,7 +89,7 @@ async def run(artifacts: store.Store, task: Task) -> content.Summary:
     return result.summary
 
 
-def translated(error: OSError) -> errors.TiercastError:
+def translate_os_error(error: OSError) -> errors.TiercastError:
     """Convert an `OSError` from storing an artifact to a `TiercastError` with a message for users. A full disk
     becomes `NoSpaceError`.
     """
@@ -105,7 +105,7 @@ def _main() -> None:
     try:
         result = _Result(perform(store.Store(pathlib.Path(os.fsdecode(root)), read_only), task))
     except (errors.TiercastError, OSError) as error:
-        problem = translated(error) if isinstance(error, OSError) else error
+        problem = translate_os_error(error) if isinstance(error, OSError) else error
         result = _Result(code=problem.code, message=problem.message)
     sys.stdout.buffer.write(msgspec.msgpack.encode(result))
     gc.freeze()  # spares the collections of the interpreter's shutdown

@@ -96,7 +96,7 @@ def install(machine: Machine, wanted: InstallOptions, user: str | None) -> Itera
     if not wanted.layout.identity.is_dir():
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass its directory with --dir"
         raise errors.NotFoundError(f"no server found in {root}", hint=hint)
-    has_launcher = release.own_folder() is not None
+    has_launcher = release.running_folder() is not None
     unit = systemd_unit.Unit(program(), str(root), _owner(root, user), machine.version(), has_launcher)
     _check_free(machine, wanted)
     programs = machine.units / control_group.programs_unit(wanted.name)
@@ -184,7 +184,7 @@ def program() -> str:
     """Return a path to the `tiercast` command that stays valid after an upgrade. Raises `NotFoundError` if the
     command is not installed there.
     """
-    if (own := release.own_folder()) is not None:
+    if (own := release.running_folder()) is not None:
         return str(own.parents[2] / "bin" / "tiercast")
     invoked_path = shutil.which(sys.argv[0]) if pathlib.Path(sys.argv[0]).name == "tiercast" else None
     result = pathlib.Path(invoked_path or pathlib.Path(sys.executable).with_name("tiercast")).absolute()

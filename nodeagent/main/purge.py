@@ -62,7 +62,7 @@ def plan(
     """Find what to remove. Raises `NotFoundError` if there is nothing, `NotAllowedError` without the rights, and
     `InUseError` if the user has named the `unit` of another server.
     """
-    own = release.own_folder()
+    own = release.running_folder()
     prefix = None if own is None else own.parents[2]
     served = install_service.served_directories(machine)
     units = tuple(name for name, directory in served.items() if directory == str(layout.root))

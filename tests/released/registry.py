@@ -293,7 +293,7 @@ _JSON: dict[str, Any] = {
     "check answer": prepared_body.PrepareStatus,
     "value artifact": catalogue.Record,
     "value last backup": backups.LastBackup,
-    "history of releases": dict[str, retention.Ran],
+    "history of releases": dict[str, retention.RoleHistory],
     "roster": people.Roster,
     "events of MIC": views.EventsView,
     "ws certificate request": ws_certificate.CertificateRequest,

@@ -102,7 +102,7 @@ async def tree(tmp_path):
 async def test_an_unassigned_expelled_revoked_or_unknown_server_is_not_served(tree, name):
     for shows in (name, "n2"):
         response = await tree.first_response(
-            tree.artifact_cache(name, shows=shows), messages.Want(tree.digest, "shop/1")
+            tree.artifact_cache(name, shows=shows), messages.ArtifactRequest(tree.digest, "shop/1")
         )
         assert isinstance(response, messages.Refused)
 
@@ -117,11 +117,13 @@ async def test_only_a_coordinator_gets_an_artifact_that_its_site_does_not_need(
     tree.sites.clear()
     await tree.coordinator.has_pack(tree.digest, 30)
     client = tree.artifact_cache(name, is_relay=is_relay)
-    assert isinstance(await tree.first_response(client, messages.Want(tree.digest, "shop/1")), response)
+    assert isinstance(
+        await tree.first_response(client, messages.ArtifactRequest(tree.digest, "shop/1")), response
+    )
 
 
 async def test_only_a_coordinator_may_ask_for_replication(tree):
-    keep = messages.Keep(tree.digest, "shop/1")
+    keep = messages.StoreRequest(tree.digest, "shop/1")
     assert isinstance(await tree.first_response(tree.artifact_cache("n2"), keep), messages.Refused)
     standby = tree.artifact_cache("c2", tree.address)
     peers = {"c2": await tree.listen(standby)}
@@ -151,7 +153,7 @@ async def test_an_urgent_transfer_pauses_another_one_which_resumes_on_the_same_c
         await download.connect(tree.artifact_cache(name).uplink, tree.address) for name in ("n1", "n2")
     ]
     for stream in (later, canary):
-        await download.send(stream, messages.Want(tree.digest, "shop/1"))
+        await download.send(stream, messages.ArtifactRequest(tree.digest, "shop/1"))
         assert isinstance(await download.receive(stream), messages.Offer)
     await download.send(later, messages.Read(0, 8))
     assert await download.receive(later) == messages.Waiting(messages.Progress(is_queued=True))

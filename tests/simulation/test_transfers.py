@@ -50,7 +50,7 @@ def test_every_server_gets_the_exact_content_whatever_fails(seed):
 
 def test_a_server_bypasses_its_relay_only_after_a_minute_without_a_response():
     machine, failure = (
-        transfer.Download(messages.Want("a" * 64, "shop/2"), 0.0),
+        transfer.Download(messages.ArtifactRequest("a" * 64, "shop/2"), 0.0),
         transfer.Failed("unreachable", ""),
     )
     machine.handle(messages.Waiting(messages.Progress(problem="the line is down")), 500.0)

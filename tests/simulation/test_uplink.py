@@ -87,7 +87,7 @@ def test_slots_that_slow_lines_needed_are_given_up_again():
 
 
 def test_a_paused_download_says_so_and_keeps_its_connection():
-    machine = transfer.Download(messages.Want("a" * 64, "shop/2"), 0.0)
+    machine = transfer.Download(messages.ArtifactRequest("a" * 64, "shop/2"), 0.0)
     machine.handle(messages.Offer("b" * 64, "", 100_000), 0.1)
     first, *_ = machine.handle(transfer.Opened(40_000), 0.1)
     assert machine.handle(uplink.QUEUED, 5.0) == ()

@@ -46,7 +46,9 @@ class Party:
     def start(self):
         self.connection = None
         if self.installed is None:
-            self.machine = transfer.Download(messages.Want(DIGEST, "shop/2", self.bases), self.site.now)
+            self.machine = transfer.Download(
+                messages.ArtifactRequest(DIGEST, "shop/2", self.bases), self.site.now
+            )
             self.perform(self.machine.begin())
 
     def later(self, delay_s, action, *arguments):
@@ -63,7 +65,7 @@ class Party:
             if isinstance(output, transfer.Dial):
                 self.connection = object()
                 self.later(output.delay_s, self.dial)
-            elif isinstance(output, messages.Want | messages.Read):
+            elif isinstance(output, messages.ArtifactRequest | messages.Read):
                 self.later(self.line.latency_s, self.respond, output)
             elif (event := self.write(output)) is not None:
                 self.take(event)

@@ -20,7 +20,9 @@ class Branch:
 
     def __init__(self, head_office, line, rank):
         self.head_office, self.line, self.rank = head_office, line, rank
-        self.machine = transfer.Download(messages.Want(transfers.DIGEST, "shop/2"), head_office.now)
+        self.machine = transfer.Download(
+            messages.ArtifactRequest(transfers.DIGEST, "shop/2"), head_office.now
+        )
         self.requests = collections.deque()
         self.is_sending = False
         self.dies_at = self.finished_at = math.inf
@@ -37,7 +39,7 @@ class Branch:
 
     def request(self, request):
         self.requests.append(request)
-        if isinstance(request, messages.Want):
+        if isinstance(request, messages.ArtifactRequest):
             self.head_office.queue.join(self, self.rank)
             if self not in self.head_office.queue.served:
                 self.send(QUEUED, 0)
@@ -46,7 +48,7 @@ class Branch:
     def serve(self):
         if self.requests and not self.is_sending and self in self.head_office.queue.served:
             head_office, request = self.head_office, self.requests.popleft()
-            if isinstance(request, messages.Want):
+            if isinstance(request, messages.ArtifactRequest):
                 self.send(messages.Offer(transfers.DIGEST, "", head_office.size), 0)
             else:
                 self.is_sending = True
@@ -56,7 +58,7 @@ class Branch:
     def send_chunk(self, request):
         self.is_sending = False
         self.head_office.chunks += 1
-        self.head_office.queue.count(self, request.length)
+        self.head_office.queue.record_sent(self, request.length)
         self.send(messages.Data(bytes(request.length)), request.length)
         if request.offset + request.length == self.head_office.size:
             self.head_office.queue.leave(self)

@@ -87,7 +87,7 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
         console.message("note: the archive is stored as one file; use --unpack to store its contents")
     if private := next((entry for entry in source.entries if not entry.mode & stat.S_IROTH), None):
         console.message(
-            f"note: {manifest.quoted(private.path)} has the mode {private.mode:04o}, so a program with its own `user` cannot read it"
+            f"note: {manifest.quote_path(private.path)} has the mode {private.mode:04o}, so a program with its own `user` cannot read it"
         )
     line = f"{'unchanged' if stored.unchanged else 'stored'}: {artifact_text.headline(stored.artifact)}"
     console.say(printing.structured(form, answer.body) or line)

@@ -84,7 +84,7 @@ class ArtifactCache:
             with job.scope:
                 await action(job)
         except (errors.TiercastError, OSError) as error:
-            job.error = worker.translated(error) if isinstance(error, OSError) else error
+            job.error = worker.translate_os_error(error) if isinstance(error, OSError) else error
             _LOG.warning("cannot process an artifact", reason=job.error.message)
         except Exception:  # noqa: BLE001 a fault in one transfer must not stop the server agent or the coordinator
             job.error = errors.TiercastError(
@@ -117,7 +117,7 @@ class ArtifactCache:
         """If `name` is a release of Tiercast, add the installed release to the store. That release is either the wanted
         artifact, or the base of its patch.
         """
-        if retention.family(name) == release.FAMILY and release.own_folder() is not None:
+        if retention.family(name) == release.FAMILY and release.running_folder() is not None:
             await self.start(release.FAMILY, lambda _job: self.perform(worker.Task("adopt", ""))).wait()
 
     async def _fetch(self, digest: str, name: str, job: Job) -> None:
@@ -131,12 +131,12 @@ class ArtifactCache:
                 )
             else:
                 return
-        bases = retention.bases(await anyio.to_thread.run_sync(self.store.held), digest, name)
+        bases = retention.bases(await anyio.to_thread.run_sync(self.store.list_artifacts), digest, name)
         job.download = download.Download(
             self.store,
             self.uplink,
             lambda _store, task: self.perform(task),
-            messages.Want(digest, name, bases),
+            messages.ArtifactRequest(digest, name, bases),
         )
         await job.download.run()
 
@@ -158,7 +158,7 @@ class ArtifactCache:
             raise job.error
         return has_ended and job.error is None
 
-    async def tidy(self, unused: Callable[[tuple[store.Held, ...]], list[str]]) -> None:
+    async def tidy(self, unused: Callable[[tuple[store.StoredArtifact, ...]], list[str]]) -> None:
         """Free disk space by removing old transfer files (packs) and unused artifacts. `unused` receives the stored
         artifacts and returns the digests to remove. Errors are logged, not raised.
         """
@@ -166,7 +166,7 @@ class ArtifactCache:
             return
         now = self.uplink.clock.wall()
         try:
-            stored = await anyio.to_thread.run_sync(self.store.held)
+            stored = await anyio.to_thread.run_sync(self.store.list_artifacts)
             for digest in set(unused(stored)) - self._bases_in_use(stored):
                 if digest not in self._jobs:
                     self.store.mark(digest, verified=False)
@@ -176,7 +176,7 @@ class ArtifactCache:
         except OSError as error:
             _LOG.warning("cannot remove unused artifacts", reason=redaction.reason(error))
 
-    def _bases_in_use(self, stored: tuple[store.Held, ...]) -> set[str]:
+    def _bases_in_use(self, stored: tuple[store.StoredArtifact, ...]) -> set[str]:
         """Return the stored artifact versions that must not be removed, because a running download may use them as
         the base of a patch.
 

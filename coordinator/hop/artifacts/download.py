@@ -82,7 +82,9 @@ async def receive(stream: streams.Stream) -> messages.Response:
 class Download:
     """The download of one artifact, from the first connection until the artifact is stored."""
 
-    def __init__(self, artifacts: store.Store, uplink: Uplink, work: Work, want: messages.Want) -> None:
+    def __init__(
+        self, artifacts: store.Store, uplink: Uplink, work: Work, want: messages.ArtifactRequest
+    ) -> None:
         self.machine = transfer.Download(want, uplink.clock.monotonic())
         self._store = artifacts
         self._uplink = uplink
@@ -122,7 +124,7 @@ class Download:
         except (errors.UnreachableError, errors.ProtocolError, errors.IdentityError) as error:
             return transfer.Failed(transfer.UNREACHABLE, error.message)
         except (errors.TiercastError, OSError) as error:
-            problem = worker.translated(error) if isinstance(error, OSError) else error
+            problem = worker.translate_os_error(error) if isinstance(error, OSError) else error
             if isinstance(problem, pack.DamagedPackError | pack.DamagedBaseError):
                 return transfer.Failed(problem.code, problem.message)
             is_full = isinstance(problem, errors.NoSpaceError)

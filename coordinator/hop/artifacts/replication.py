@@ -13,7 +13,7 @@ RETRY_S = 0.5
 
 
 async def push(
-    uplink: download.Uplink, peers: Mapping[str, download.Address], keep: messages.Keep, needed: int
+    uplink: download.Uplink, peers: Mapping[str, download.Address], keep: messages.StoreRequest, needed: int
 ) -> tuple[int, dict[str, str]]:
     """Ask the other coordinator servers (`peers`) to fetch an artifact. Wait until `needed` of them have the
     artifact, or until every peer has either succeeded or failed.
@@ -37,7 +37,9 @@ async def push(
     return len(done), problems
 
 
-async def _request_copy(uplink: download.Uplink, address: download.Address, keep: messages.Keep) -> str:
+async def _request_copy(
+    uplink: download.Uplink, address: download.Address, keep: messages.StoreRequest
+) -> str:
     """Ask another coordinator server to fetch an artifact, and wait for the result. Return an empty string once
     that server has the artifact. If the server makes no progress for `STALLED_S`, for example because it is
     unreachable, return the reason.
@@ -55,7 +57,7 @@ async def _request_copy(uplink: download.Uplink, address: download.Address, keep
                             patience.deadline = anyio.current_time() + STALLED_S
                 finally:
                     stream.close()
-                if isinstance(response, messages.Kept):
+                if isinstance(response, messages.Stored):
                     return ""
                 problem = response.reason if isinstance(response, messages.Refused) else problem
             except errors.TiercastError as error:

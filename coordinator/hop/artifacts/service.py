@@ -123,7 +123,7 @@ class Service:
         )
 
     async def _check_need(
-        self, hello: messages.Request, client: objects.Admission, want: messages.Want
+        self, hello: messages.Request, client: objects.Admission, want: messages.ArtifactRequest
     ) -> None:
         """Raise `NotAllowedError` unless the client's site needs the artifact. A present or future coordinator keeps
         every artifact.
@@ -140,14 +140,14 @@ class Service:
         try:
             client = await self._authorize_client(stream, hello)
             match request:
-                case messages.Want():
+                case messages.ArtifactRequest():
                     await self._check_need(hello, client, request)
                     await self._send_pack(stream, client, request)
-                case messages.Keep(digest, name) if self._policy.terms(client).may_replicate:
+                case messages.StoreRequest(digest, name) if self._policy.terms(client).may_replicate:
                     store.touch(self._cache.store.folder(digest))
                     while not self._cache.store.has(digest):
                         await self._wait_for_job(stream, self._cache.fetch(digest, name, DEMAND_S))
-                    await download.send(stream, messages.Kept())
+                    await download.send(stream, messages.Stored())
                 case _:
                     await download.send(
                         stream,
@@ -178,7 +178,7 @@ class Service:
         return has_ended
 
     async def _send_pack(
-        self, stream: streams.Stream, client: objects.Admission, want: messages.Want
+        self, stream: streams.Stream, client: objects.Admission, want: messages.ArtifactRequest
     ) -> None:
         base = await self._prepare(stream, want)
         path = self._cache.store.pack(want.digest, base)
@@ -217,7 +217,7 @@ class Service:
             await download.send(stream, _QUEUED)
             self._turns.rank(turn, rank())
 
-    async def _prepare(self, stream: streams.Stream, want: messages.Want) -> str:
+    async def _prepare(self, stream: streams.Stream, want: messages.ArtifactRequest) -> str:
         """Wait until the requested artifact has been packed for transfer.
 
         If the pack is a patch, return the digest of its base version. If the pack contains the whole artifact,

@@ -66,7 +66,7 @@ class Turns:
 
     def count(self, turn: Turn, sent_bytes: int) -> None:
         if self._queue is not None:
-            self._queue.count(turn, sent_bytes)
+            self._queue.record_sent(turn, sent_bytes)
 
     async def _measure(self) -> None:
         assert self._queue is not None

@@ -24,7 +24,7 @@ async def own(ctx: context.RequestContext, caller: context.Caller) -> Reference 
     """Return the release with the coordinator's version. If none is stored, store the one from which the coordinator
     was installed. Return None if there is no such release either.
     """
-    folder = release.own_folder()
+    folder = release.running_folder()
     if folder is not None and f"{release.FAMILY}/{program.VERSION}" not in catalogue.of(ctx).records:
         source, description = await anyio.to_thread.run_sync(release.in_folder, folder)
         request = artifacts.Put(

@@ -65,7 +65,7 @@ async def upload(
         try:
             return artifacts.Received(await anyio.to_thread.run_sync(append, artifact_store, *chunk))
         except OSError as error:
-            raise worker.translated(error) from error
+            raise worker.translate_os_error(error) from error
 
 
 def append(artifact_store: store.Store, pack_id: str, offset: int, size_bytes: int, data: bytes) -> int:
@@ -226,7 +226,7 @@ async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int
         if parent.server != ctx.deps.server
     }
     needed = (len(others) + 1) // 2
-    keep = messages.Keep(request.digest, request.name)
+    keep = messages.StoreRequest(request.digest, request.name)
     copies, problems = await replication.push(catalogue.of(ctx).artifact_cache.uplink, others, keep, needed)
     if copies < needed:
         reasons = wording.listing(

@@ -129,7 +129,7 @@ async def download(
     except FileNotFoundError:  # another download has just finished with the pack
         return artifacts.Content(record.digest)
     except OSError as error:
-        raise worker.translated(error) from error
+        raise worker.translate_os_error(error) from error
     if offset + len(data) >= size:
         store.retire(path)
     return artifacts.Content(record.digest, pack_id, size, data)

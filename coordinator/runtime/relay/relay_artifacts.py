@@ -62,7 +62,7 @@ class AtRelay:
 
     async def digests(self) -> tuple[str, ...]:
         """Return the digests of the intact artifacts in the cache."""
-        cached = await anyio.to_thread.run_sync(self.artifact_cache.store.held)
+        cached = await anyio.to_thread.run_sync(self.artifact_cache.store.list_artifacts)
         return tuple(one.digest for one in cached if self.artifact_cache.store.has(one.digest))
 
     async def read(self, request: holdings.ReadArtifact) -> holdings.ArtifactChunk:

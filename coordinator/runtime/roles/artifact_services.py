@@ -182,7 +182,7 @@ class AtCoordinator:
 
     async def _share(self) -> None:
         """Replace the copies in new artifacts with links. No artifact is removed in that time, because `keep` waits."""
-        unshared = await anyio.to_thread.run_sync(self.artifact_cache.store.unshared)
+        unshared = await anyio.to_thread.run_sync(self.artifact_cache.store.unshared_digests)
         if unshared and self._context.clock.monotonic() >= self._share_at:
             job = self.artifact_cache.start(
                 "share", lambda _job: self.artifact_cache.perform(worker.Task("share", ""))
@@ -195,7 +195,7 @@ class AtCoordinator:
         self,
         records: Mapping[str, catalogue.Record],
         in_backups: frozenset[str],
-        local_artifacts: tuple[store.Held, ...],
+        local_artifacts: tuple[store.StoredArtifact, ...],
     ) -> list[str]:
         needed = in_backups.union(one.digest for one in records.values() if not one.removed)
         listed, now = {one.digest for one in records.values()}, self._context.clock.wall()

@@ -229,7 +229,7 @@ class Releases:
     async def _tidy(self, wanted: Mapping[str, Reference]) -> None:
         if not self._store.root.is_dir():
             return
-        for artifact in self._store.held():
+        for artifact in self._store.list_artifacts():
             if artifact.digest not in wanted:
                 self._store.mark(artifact.digest, verified=False)
         if any(node.ack is None for node in self._shell.nodes.values()):
@@ -254,10 +254,12 @@ class Releases:
         """Update the stored history of each role's artifacts, and return the digests in it. These artifacts are kept so
         that a rollback needs no download.
         """
-        folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
+        folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.RoleHistory]()
         with contextlib.suppress(msgspec.DecodeError):
-            history = msgspec.json.decode(folder.read(HISTORY) or b"{}", type=dict[str, retention.Ran])
-        updated = retention.remember(history, ready, roles, self._env.clock.wall())
+            history = msgspec.json.decode(
+                folder.read(HISTORY) or b"{}", type=dict[str, retention.RoleHistory]
+            )
+        updated = retention.update_history(history, ready, roles, self._env.clock.wall())
         if updated != history:
             with contextlib.suppress(OSError):  # on a full disk, removing unused versions matters most
                 folder.write(HISTORY, msgspec.json.encode(updated))

@@ -54,7 +54,7 @@ def is_launched() -> bool:
 
 def find() -> Installation | None:
     """Return the installation, or None if this process was not started by the launcher of a release."""
-    folder = release.own_folder()
+    folder = release.running_folder()
     return SideBySide(folder.parents[2]) if folder is not None and is_launched() else None
 
 

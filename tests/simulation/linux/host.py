@@ -153,4 +153,4 @@ async def _run_artifact_task(artifacts, task):
     try:
         return worker.perform(artifacts, task)
     except OSError as problem:
-        raise worker.translated(problem) from problem
+        raise worker.translate_os_error(problem) from problem

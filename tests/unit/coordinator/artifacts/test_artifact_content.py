@@ -106,7 +106,7 @@ def test_a_modified_base_is_distinguished_from_a_damaged_pack(pair, name):
     artifact_trees.overwrite(pair.receiver.files(pair.old) / name, bytes(len(OLD[name])))
     with pytest.raises(pack.DamagedBaseError):
         pair.ship(pair.new, pair.old)
-    assert retention.bases(pair.receiver.held(), pair.new, "shop") == ()
+    assert retention.bases(pair.receiver.list_artifacts(), pair.new, "shop") == ()
     pair.ship(pair.new)
     assert artifact_trees.read_tree(pair.receiver.files(pair.new)) == pair.expected
 
@@ -117,7 +117,9 @@ def test_a_sender_notices_its_own_damage_and_stops_offering_that_version(pair, v
     artifact_trees.overwrite(pair.sender.files(digest) / "app.bin", b"rot")
     with pytest.raises(errors.DamagedError):
         content.export_pack(pair.sender, pair.new, pair.old)
-    assert [held.digest for held in pair.sender.held() if not pair.sender.has(held.digest)] == [digest]
+    assert [held.digest for held in pair.sender.list_artifacts() if not pair.sender.has(held.digest)] == [
+        digest
+    ]
 
 
 def test_a_damaged_cached_pack_is_made_again(pair):
@@ -146,26 +148,26 @@ def test_an_import_that_would_fill_the_disk_is_not_begun(pair, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
     with pytest.raises(errors.NoSpaceError):
         pair.ship(pair.new, pair.old)
-    assert [held.digest for held in pair.receiver.held()] == [pair.old]
+    assert [held.digest for held in pair.receiver.list_artifacts()] == [pair.old]
 
 
 def test_only_versions_of_the_same_application_are_offered_as_bases():
-    held = [store.Held(name, name, 0, 0) for name in ("shop/1", "till/1", "shop-2.0", "shop/3")]
+    held = [store.StoredArtifact(name, name, 0, 0) for name in ("shop/1", "till/1", "shop-2.0", "shop/3")]
     assert retention.bases(held, "shop/3", "shop/3") == ("shop/1", "shop-2.0")
 
 
 def test_a_relay_keeps_pinned_and_recent_versions():
     now, hour = 1e6, 3600
     ages = {"shop/1": 99, "shop/2": 98, "shop/3": 97, "shop/4": 96, "shop/5": 1, "old/1": 25, "next/1": 2}
-    held = [store.Held(name, name, 0, now - age * hour) for name, age in ages.items()]
+    held = [store.StoredArtifact(name, name, 0, now - age * hour) for name, age in ages.items()]
     assert sorted(retention.unused_at_relay(held, {"shop/1"}, now)) == ["old/1", "shop/2"]
 
 
 def test_a_server_remembers_the_previous_version_and_forgets_a_removed_role_after_a_day():
     history = {}
     for version in "1223":
-        history = retention.remember(history, {"shop": (version,)}, {"shop"}, 0)
-    assert history == {"shop": retention.Ran(("3",), ("2",))}
-    history = retention.remember(history, {}, set(), 10)
-    assert retention.remember(history, {}, set(), retention.UNUSED_S)
-    assert not retention.remember(history, {}, set(), retention.UNUSED_S + 10)
+        history = retention.update_history(history, {"shop": (version,)}, {"shop"}, 0)
+    assert history == {"shop": retention.RoleHistory(("3",), ("2",))}
+    history = retention.update_history(history, {}, set(), 10)
+    assert retention.update_history(history, {}, set(), retention.UNUSED_S)
+    assert not retention.update_history(history, {}, set(), retention.UNUSED_S + 10)

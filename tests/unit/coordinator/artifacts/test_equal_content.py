@@ -62,7 +62,7 @@ def test_equal_files_become_one_file_whatever_their_names_and_applications(head_
     sharing.share(head_office.store)
     assert head_office.file("shop/1", "b").samefile(head_office.file("till/1", "lib/other-name"))
     assert head_office.file("shop/1", "a").samefile(head_office.file("shop/3", "twin"))
-    assert (head_office.trees(), head_office.store.unshared()) == (before, frozenset())
+    assert (head_office.trees(), head_office.store.unshared_digests()) == (before, frozenset())
     head_office.store.remove(head_office.digests["shop/1"])
     assert content.verify(head_office.store, head_office.digests["shop/3"]).files == 3
 
@@ -96,7 +96,7 @@ def test_a_link_that_fails_leaves_the_copy(head_office, monkeypatch, code, is_re
             sharing.share(head_office.store)
     else:
         sharing.share(head_office.store)
-    assert (head_office.trees(), bool(head_office.store.unshared())) == (before, is_repeated)
+    assert (head_office.trees(), bool(head_office.store.unshared_digests())) == (before, is_repeated)
 
 
 def test_increments_contain_equal_content_once_and_restore_every_artifact(head_office):
@@ -116,7 +116,7 @@ def test_a_damaged_artifact_takes_no_other_artifact_out_of_a_backup(head_office,
         case "file":
             head_office.file("shop/1", "b").unlink()
         case "manifest":
-            head_office.store.condemn(digest)
+            head_office.store.mark_damaged(digest)
         case "folder":
             head_office.store.remove(digest)
     assert head_office.trees(head_office.back_up_and_restore()[1]) == expected

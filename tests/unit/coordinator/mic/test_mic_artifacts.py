@@ -248,7 +248,7 @@ async def test_a_backup_and_a_download_leave_no_pack_behind(system):
     await export.attach(system.ctx, export.Source(disk.DirectoryDisk(system.folder), folder, snapshot))
     begun = (await system.ask(Verb.BACKUP_BEGIN, backups.Begin()))[1]
     first, second = (one["digest"] for one in begun["artifacts"])
-    system.artifact_cache.store.condemn(first)
+    system.artifact_cache.store.mark_damaged(first)
     for part, state in {
         backups.INCREMENT + first: backups.MISSING,
         backups.INCREMENT + second: backups.READY,

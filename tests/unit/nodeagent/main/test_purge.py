@@ -35,7 +35,7 @@ def world(tmp_path, monkeypatch):
     create(made.prefix, *INSTALLED)
     (made.prefix / "site-packages").mkdir()
     made.link.symlink_to(made.prefix / "bin/tiercast")
-    monkeypatch.setattr(release, "own_folder", lambda: made.prefix / "versions/0.5.0/release")
+    monkeypatch.setattr(release, "running_folder", lambda: made.prefix / "versions/0.5.0/release")
     monkeypatch.setattr(install, "LINK", str(made.link))
     monkeypatch.setattr(install_service, "MACHINE", made.machine)
     made.install()
