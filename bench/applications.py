@@ -51,7 +51,7 @@ _CPU_FIELDS = slice(11, 15)  # utime, stime, cutime and cstime, counted from the
     show_default=True,
     help="The number of measured changes.",
 )
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def applications(form: str, count: int, branches: int, changes: int) -> int:
     """Change one of several applications, and compare CPU time and memory with a document without applications."""
     return showing.drain(showing.Showing(form, None), _measure(count, branches, changes))

@@ -41,7 +41,7 @@ class _Progress(output.Show):
     help="The number of revisions to measure, with and without faults.",
 )
 @click.option("--faults/--no-faults", default=True, show_default=True)
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def convergence(form: str, revisions: int, faults: bool) -> int:
     """Apply revisions to six servers, and report the median and 99th percentile of the time until all of them run
     each revision.

@@ -40,7 +40,7 @@ _SECTOR_BYTES = 512
     "--idle-seconds", "idle_s", type=click.IntRange(min=0), default=600, show_default=True,
     help="How long to count the writes of a standby group, or 0 to skip this measurement. Needs root.",
 )  # fmt: skip
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def disks(form: str, releases: int, idle_s: int) -> int:
     """Measure the disk writes of an idle standby group, and the space that releases take on disk and in a backup."""
     if idle_s and os.geteuid() != 0:

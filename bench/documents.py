@@ -53,7 +53,7 @@ TODAY = dt.date(2026, 1, 1)
 @click.option(
     "--only", default="", metavar="WORD", help="Measure only the operations whose name contains this word."
 )
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def documents(form: str, sizes: str, rounds: int, only: str) -> int:
     """Measure how long it takes to read, validate, compare and plan documents of several sizes.
 

@@ -41,7 +41,7 @@ EXITED_S = fork_client.IDLE_S + 2.0
     help="The number of idle programs.",
 )
 @click.option("--one-node", is_flag=True, help="Run all programs in one worker process.")
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def footprint(form: str, programs: int, *, one_node: bool) -> int:
     """Measure the memory of the server agent and the worker processes on a server with idle programs."""
     return showing.drain(showing.Showing(form, None), _measure(programs, one_node=one_node))

@@ -32,7 +32,7 @@ _SEEN = 'trap \'cp "$0/word" "$1/seen"\' HUP; cp "$0/word" "$1/seen"; while :; d
 @click.command()
 @click.option("--roles", "count", type=click.IntRange(1, 1000), default=100, show_default=True)
 @click.option("--one-node", is_flag=True, help="Run all programs in one worker process.")
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def roles(form: str, count: int, *, one_node: bool) -> int:
     """Measure the memory and CPU time of a server with idle programs, and the time from `apply` until a program
     runs with a new parameter.

@@ -85,7 +85,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
 @click.option("--seconds", type=click.FloatRange(2.0, 600.0), default=20.0, show_default=True)
 @_TLS
 @_DIR
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def idle(
     form: str, sites: int, servers: int, seconds: float, tls: bool, directory: pathlib.Path | None
 ) -> int:
@@ -104,7 +104,7 @@ def idle(
     help="The event loop of all processes. Without tiercast[speed], Tiercast uses asyncio.",
 )  # fmt: skip
 @_DIR
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def herd(form: str, servers: int, rounds: int, tls: bool, wanted: str, directory: pathlib.Path | None) -> int:
     """Restart the only relay of a site. Measure the time until all servers have reconnected, and the relay's CPU
     and memory use.

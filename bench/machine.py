@@ -52,7 +52,7 @@ def described(directory: pathlib.Path | None) -> Machine:
         kernel=platform.release(),
         python=platform.python_version(),
         fsync_ms=round(_fsync_ms(directory), 3),
-        day=printing.moment(clock.SystemClock().wall())[:10],
+        day=printing.format_time(clock.SystemClock().wall())[:10],
         versions=versions | ({"zookeeper": result} if (result := jars.version()) else {}),
     )
 

@@ -53,7 +53,7 @@ templates:
     show_default=True,
     help="The number of servers. Can be repeated.",
 )
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def secret_rotation(form: str, sizes: tuple[int, ...]) -> int:
     """Rotate one secret that every server uses, and measure the coordinator's CPU time and the bytes for each site."""
     return showing.drain(showing.Showing(form, None), _measure(sizes))

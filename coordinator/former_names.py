@@ -70,21 +70,71 @@ BY_MODULE: dict[str, str] = {
     "coordinator.artifacts.store": "Held=StoredArtifact Store.condemn=mark_damaged Store.held=list_artifacts",
     "coordinator.artifacts.transfer": "Window=CongestionWindow",
     "coordinator.artifacts.worker": "translated=translate_os_error",
+    "coordinator.cli.commands.admin": "done=print_result role_at=format_role",
+    "coordinator.cli.commands.configuration.change": "Change.carry_out=execute",
+    "coordinator.cli.commands.configuration.defaults": "offline=offline_system traced=compile_traced",
     "coordinator.cli.commands.configuration.history_diff": "say=print_history",
-    "coordinator.cli.commands.configuration.plan": "judged=send_document",
-    "coordinator.cli.commands.configuration.prepared": "LOOK_S=POLL_S TOLD=MAX_LISTED",
-    "coordinator.cli.commands.past_events": "say=print_events",
+    "coordinator.cli.commands.configuration.plan": "judged=send_document requested=request_plan whole=full_plan_command",
+    "coordinator.cli.commands.configuration.prepared": "LOOK_S=POLL_S TOLD=MAX_LISTED chosen=check_options number=revision_number whole=combined_json",
+    "coordinator.cli.commands.configuration.review": (
+        "ChangeOptions.removing=removal_limit Choice=ChangeOptions agrees=confirm_plan "
+        "confirmed=confirm_action must_be_able_to_ask=require_prompt planned_by=fetch_plan "
+        "planned_rollback=fetch_rollback_plan"
+    ),
+    "coordinator.cli.commands.configuration.rollout_options": "as_typed=to_command_line keeps_alone=has_only_keep",
+    "coordinator.cli.commands.enroll": "Enrolled=Enrollment",
+    "coordinator.cli.commands.events": "events_of=parse_events",
+    "coordinator.cli.commands.keys.kv_lock": "Lease.renewed=renewed_at Ran=CommandResult",
+    "coordinator.cli.commands.keys.kv_programs": "ending_by_signals=exit_on_signals passing_signals=forward_signals",
+    "coordinator.cli.commands.keys.kv_published": "local=local_options local_write=local_write_options wait=wait_options",
+    "coordinator.cli.commands.keys.user_command": "started=start",
+    "coordinator.cli.commands.lists": "counted=format_counts",
+    "coordinator.cli.commands.logs": "moment=format_time",
+    "coordinator.cli.commands.past_events": "say=print_events transition=format_transition",
+    "coordinator.cli.commands.program_files": "again=renewal_request request=signing_request system=load_context",
+    "coordinator.cli.commands.remote.inputs": "Shared=SharedInput",
     "coordinator.cli.commands.remote.port_forward": "LOOK_S=POLL_S",
-    "coordinator.cli.commands.remote.terminal": "LOOK_S=POLL_S",
+    "coordinator.cli.commands.remote.progress": "Progress.check_patience=check_timeout",
+    "coordinator.cli.commands.remote.results": "Lines=LinePrinter",
+    "coordinator.cli.commands.remote.sessions": "Sessions.kept_alive=keep_alive",
+    "coordinator.cli.commands.remote.terminal": "LOOK_S=POLL_S attached=attach",
+    "coordinator.cli.commands.restart": "Rolling=RollingRestart",
+    "coordinator.cli.commands.status": "of_rollout=print_rollout",
     "coordinator.cli.commands.switchover": "LOOK_S=POLL_S",
-    "coordinator.cli.options": "Place=Endpoint",
-    "coordinator.cli.output.condition_text": "words=format_line",
-    "coordinator.cli.output.plan_text": "say=print_plan",
-    "coordinator.cli.output.printing": "say_structured=print_structured",
-    "coordinator.cli.output.rollouts": "ways_on=next_steps_hint",
-    "coordinator.cli.output.status_summary": "remarks=notes",
+    "coordinator.cli.exits": "of_steps=of_staged_state",
+    "coordinator.cli.fleet": (
+        "Offline=SkippedRoles SkippedRoles.reachable=filter_reachable names_several=has_several_values "
+        "nothing_selected=no_match_error"
+    ),
+    "coordinator.cli.line_breaks": "fitted=wrap",
+    "coordinator.cli.main": "Listed=CommandSummary contributed=load_plugin",
+    "coordinator.cli.migration_wait": "Waited=WaitResult",
+    "coordinator.cli.options": "Place=Endpoint about_server=call_with_server entries=split_entries together=combine",
+    "coordinator.cli.output.condition_text": "of=from_view ready=ready_count words=format_line",
+    "coordinator.cli.output.machine_text": "described=describe",
+    "coordinator.cli.output.plan_text": "offer_instead=suggest_alternative say=print_plan tell=print_to_stderr",
+    "coordinator.cli.output.printing": (
+        "moment=format_time output=output_option painted=colour_column say_structured=print_structured "
+        "short=short_digest since=format_since structured=format_structured"
+    ),
+    "coordinator.cli.output.role_text": "described=describe ending=format_exit",
+    "coordinator.cli.output.rollouts": (
+        "absentee=format_offline blocker=format_blocker closing=closing_line glance=short_progress "
+        "numbers=format_counts ways_on=next_steps_hint"
+    ),
+    "coordinator.cli.output.stages": "following=next_steps_hint",
+    "coordinator.cli.output.status_summary": "away=is_site_offline overall=overall_state remarks=notes unnamed=omitted_servers_line",
+    "coordinator.cli.password_prompt": (
+        "chosen=read_new_password present=read_current_password proven=try_variants typed_twice=prompt_twice"
+    ),
+    "coordinator.cli.plan_file": "Saved=SavedPlan SavedPlan.planned=to_plan saved=from_plan",
+    "coordinator.cli.polling": "retrying=retry_line",
+    "coordinator.cli.rollout_wait": "Waited=WaitResult",
+    "coordinator.cli.session": "uncoloured=strip_colours",
+    "coordinator.cli.sources": "Named=DocumentRef named=from_arguments",
     "coordinator.cli.streams": "mend=repair",
-    "coordinator.cli.text_editor": "REMARK=COMMENT_PREFIX",
+    "coordinator.cli.text_editor": "EditedFiles.changed=has_changes REMARK=COMMENT_PREFIX Texts=EditedFiles",
+    "coordinator.cli.usage_errors": "explained=explain plain=restyle",
     "coordinator.config.admin_access": "AdminEndpoint.place=address_and_port Way=AdminEndpoint places=listen_addresses ways=endpoints",
     "coordinator.config.changes.diff": "Spot=Placement Spots=Placements",
     "coordinator.config.changes.excerpt": "Told=Rendered",

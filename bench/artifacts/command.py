@@ -35,7 +35,7 @@ _PATH = click.Path(path_type=pathlib.Path, exists=True)
     "--large", type=click.IntRange(0, 4096), default=1024, show_default=True, metavar="MIB",
     help="The artifact size for the memory measurement of --live, or 0 to skip it. Needs nine times this size in disk space.",
 )  # fmt: skip
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def artifacts(
     own: tuple[tuple[pathlib.Path, pathlib.Path], ...],
     wheels: pathlib.Path | None,

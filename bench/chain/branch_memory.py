@@ -26,7 +26,7 @@ MANY = 10
 
 @click.command()
 @click.argument("archive", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def branch(form: str, archive: pathlib.Path) -> int:
     """Measure the memory of a branch of one server that runs the release ARCHIVE, with one idle program and with ten."""
     return showing.drain(showing.Showing(form, None), measure(archive, footprint.EXITED_S))

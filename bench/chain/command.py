@@ -68,7 +68,7 @@ from coordinator.support import units
     metavar="BANDWIDTH",
     help="Send the release to the real branches through an uplink of this speed, such as 20Mbit. This needs root.",
 )
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def chain(
     form: str,
     sizes: Sequence[int],

@@ -49,7 +49,7 @@ LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
     "--dir", "directory", type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False),
     help="The directory for temporary stores and caches (default: the system's temporary directory).",
 )  # fmt: skip
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def lines(form: str, texts: tuple[str, ...], peers: str, **options: Any) -> int:  # noqa: ANN401 click has checked them
     """Measure a change, a reconnection and the idle traffic over slow network links to the sites.
 

@@ -99,7 +99,7 @@ class Size(click.ParamType[int]):
 @click.option(
     "--png", "picture", type=report.MADE, help="Write the plots as a PNG file (needs tiercast[bench])."
 )
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def propagation(
     form: str,
     change: str,

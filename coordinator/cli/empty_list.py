@@ -21,7 +21,7 @@ def explain(
     """Print a message for each site or server that the selector names but that does not exist. `is_empty` says whether
     the list has no entries.
     """
-    if not is_empty and not fleet.names_several(selector):
+    if not is_empty and not fleet.has_several_values(selector):
         return
     for error in fleet.unknown_names(client, selector):
         console.message(f"{error.message}\n  hint: {error.hint}")

@@ -5,8 +5,8 @@ A command uses this module as follows:
 
 - The decorator `@fleet.selectors` adds the selector options.
 - `fleet.targets` returns the selected roles.
-- The command acts on the reachable servers, and records the unreachable servers in an `Offline` object.
-- `Offline.finish()` lists the skipped servers and returns the exit code.
+- The command acts on the reachable servers, and records the unreachable servers in an `SkippedRoles` object.
+- `SkippedRoles.finish()` lists the skipped servers and returns the exit code.
 """
 
 import fnmatch
@@ -35,7 +35,7 @@ _OPTIONS = (
                      help="Select sites by name or pattern. Separate several values with commas, or repeat the option."),
     options.selector("--on", metavar="SERVER", shell_complete=completion.servers,
                      help="Select servers by name or pattern. Separate several values with commas, or repeat the option."),
-    click.option("--label", multiple=True, callback=options.entries, metavar="KEY=VALUE",
+    click.option("--label", multiple=True, callback=options.split_entries, metavar="KEY=VALUE",
                      help="Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY alone for any value. Can be repeated."),
     options.selector("--like", metavar="TEMPLATE",
                      help="Select the roles that are based on this template. If no role is based on TEMPLATE, the value is matched against role names instead."),
@@ -62,7 +62,7 @@ def selectors(command: Callable[..., int]) -> Callable[..., int]:
         site, server, labels, like = (given.pop(name) for name in ("site", "on", "label", "like"))
         return command(selector=selection.Selector(site, server, ",".join(labels), like), **given)
 
-    return options.together(*_OPTIONS)(with_selector)
+    return options.combine(*_OPTIONS)(with_selector)
 
 
 def pages(
@@ -160,13 +160,13 @@ def targets(
             ):
                 matched[row.role] = target
     if not matched:
-        raise nothing_selected(client, selector, words, role_type)
+        raise no_match_error(client, selector, words, role_type)
     for word in words:
         if not _matching(rows, word, role_type):
             if not _matching(_roles(client, selection.Selector()), word, role_type):
-                raise nothing_selected(client, selection.Selector(), (word,), role_type)
+                raise no_match_error(client, selection.Selector(), (word,), role_type)
             session.current().message(
-                f"warning: {nothing_selected(client, selector, (word,), role_type).message}"
+                f"warning: {no_match_error(client, selector, (word,), role_type).message}"
             )
     return list(matched.values())
 
@@ -183,11 +183,11 @@ def require_known_names(client: api_client.Client, selector: selection.Selector)
     """Raise `NotFoundError` if one of several values of `--site` or `--on` matches nothing. A single unknown value
     needs no check, because the selection is then empty.
     """
-    if names_several(selector) and (unknown := next(unknown_names(client, selector), None)):
+    if has_several_values(selector) and (unknown := next(unknown_names(client, selector), None)):
         raise unknown
 
 
-def names_several(selector: selection.Selector) -> bool:
+def has_several_values(selector: selection.Selector) -> bool:
     """Return whether `--site` or `--on` has several values."""
     return "," in selector.site + selector.server
 
@@ -200,7 +200,7 @@ def _is_candidate(row: views.RoleRow, role_type: str) -> bool:
     )
 
 
-def nothing_selected(
+def no_match_error(
     client: api_client.Client, selector: selection.Selector, words: Sequence[str] = (), role_type: str = ""
 ) -> errors.NotFoundError:
     """Return the error to raise when the selectors and names match nothing. If a site, server or role seems to be
@@ -253,14 +253,14 @@ def server_is_unreachable(error: errors.TiercastError) -> bool:
     return isinstance(error, api_client.ProblemError) and error.problem.code == errors.UnreachableError.code
 
 
-class Offline:
+class SkippedRoles:
     """The roles that a command skipped because their servers are offline."""
 
     def __init__(self) -> None:
         self._roles: dict[str, list[str]] = {}
         self._states: dict[str, str] = {}
 
-    def reachable(
+    def filter_reachable(
         self, client: api_client.Client, wanted: Sequence[Target], selector: selection.Selector
     ) -> list[Target]:
         """Return the roles in `wanted` whose servers are connected, and record the remaining roles as skipped."""

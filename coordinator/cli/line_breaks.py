@@ -10,7 +10,7 @@ _WORD = re.compile(r"( *)((?<=: )tiercast .*|(?:`[^`]*`|[^ ])+)")
 """Matches a word with the spaces before it. A command counts as one word, so that the user can copy it."""
 
 
-def fitted(text: str, columns: int) -> str:
+def wrap(text: str, columns: int) -> str:
     """Return the text with its lines broken to fit into `columns`. Continuation lines are indented, and a word that
     is longer than a line stays whole.
     """

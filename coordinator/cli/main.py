@@ -27,7 +27,7 @@ ENTRY_POINTS = "tiercast.commands"
 TRACE = "TIERCAST_TRACE"
 
 
-class Listed(msgspec.Struct, frozen=True):
+class CommandSummary(msgspec.Struct, frozen=True):
     """The description of a command in `tiercast --help`. It is stored separately from the command, so that printing
     the help does not import every command.
     """
@@ -39,122 +39,148 @@ class Listed(msgspec.Struct, frozen=True):
 
 
 _COMMANDS = "coordinator.cli.commands"
-COMMANDS: dict[str, Listed] = {
-    "status": Listed(
+COMMANDS: dict[str, CommandSummary] = {
+    "status": CommandSummary(
         "daily", f"{_COMMANDS}.status:status", "Show whether all servers run the active revision"
     ),
-    "describe": Listed("daily", f"{_COMMANDS}.describe:describe", "Show the details of a server or a role"),
-    "logs": Listed("daily", f"{_COMMANDS}.logs:logs", "Print the output of programs"),
-    "events": Listed("daily", f"{_COMMANDS}.events:events", "Show recent events, or follow new ones"),
-    "plan": Listed(
+    "describe": CommandSummary(
+        "daily", f"{_COMMANDS}.describe:describe", "Show the details of a server or a role"
+    ),
+    "logs": CommandSummary("daily", f"{_COMMANDS}.logs:logs", "Print the output of programs"),
+    "events": CommandSummary("daily", f"{_COMMANDS}.events:events", "Show recent events, or follow new ones"),
+    "plan": CommandSummary(
         "daily", f"{_COMMANDS}.configuration.plan:plan", "Show what applying a document would change"
     ),
-    "apply": Listed(
+    "apply": CommandSummary(
         "daily",
         f"{_COMMANDS}.configuration.apply:apply",
         "Make a document the active revision and wait for its rollout",
     ),
-    "rollback": Listed(
+    "rollback": CommandSummary(
         "daily", f"{_COMMANDS}.configuration.apply:rollback", "Roll back to an earlier revision"
     ),
-    "artifact": Listed("daily", f"{_COMMANDS}.artifact:artifact", "Upload and manage application releases"),
-    "restart": Listed("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
-    "jobs": Listed("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
-    "run": Listed("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
-    "exec": Listed("daily", f"{_COMMANDS}.remote.execute:execute", "Run a command on servers"),
-    "cp": Listed("daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from or to a role's state directory"),
-    "port-forward": Listed(
+    "artifact": CommandSummary(
+        "daily", f"{_COMMANDS}.artifact:artifact", "Upload and manage application releases"
+    ),
+    "restart": CommandSummary("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
+    "jobs": CommandSummary("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
+    "run": CommandSummary("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
+    "exec": CommandSummary("daily", f"{_COMMANDS}.remote.execute:execute", "Run a command on servers"),
+    "cp": CommandSummary(
+        "daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from or to a role's state directory"
+    ),
+    "port-forward": CommandSummary(
         "daily", f"{_COMMANDS}.remote.port_forward:port_forward", "Forward a local port to a port of a server"
     ),
-    "web": Listed("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
-    "sites": Listed("look", f"{_COMMANDS}.lists:sites", "List sites"),
-    "servers": Listed("look", f"{_COMMANDS}.lists:servers", "List servers"),
-    "roles": Listed("look", f"{_COMMANDS}.lists:roles", "List roles"),
-    "nodes": Listed("look", f"{_COMMANDS}.lists:nodes", "List worker processes"),
-    "history": Listed("look", f"{_COMMANDS}.configuration.revisions:history", "List revisions, newest first"),
-    "show": Listed(
+    "web": CommandSummary("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
+    "sites": CommandSummary("look", f"{_COMMANDS}.lists:sites", "List sites"),
+    "servers": CommandSummary("look", f"{_COMMANDS}.lists:servers", "List servers"),
+    "roles": CommandSummary("look", f"{_COMMANDS}.lists:roles", "List roles"),
+    "nodes": CommandSummary("look", f"{_COMMANDS}.lists:nodes", "List worker processes"),
+    "history": CommandSummary(
+        "look", f"{_COMMANDS}.configuration.revisions:history", "List revisions, newest first"
+    ),
+    "show": CommandSummary(
         "look", f"{_COMMANDS}.configuration.revisions:show", "Show a revision or print its document"
     ),
-    "diff": Listed("look", f"{_COMMANDS}.configuration.diff:diff", "Compare two documents or revisions"),
-    "audit": Listed("look", f"{_COMMANDS}.audit:audit", "Show the audit log of changes and denied requests"),
-    "edit": Listed(
+    "diff": CommandSummary(
+        "look", f"{_COMMANDS}.configuration.diff:diff", "Compare two documents or revisions"
+    ),
+    "audit": CommandSummary(
+        "look", f"{_COMMANDS}.audit:audit", "Show the audit log of changes and denied requests"
+    ),
+    "edit": CommandSummary(
         "document", f"{_COMMANDS}.configuration.edit:edit", "Edit the active document and apply the result"
     ),
-    "validate": Listed(
+    "validate": CommandSummary(
         "document", f"{_COMMANDS}.configuration.documents:validate", "Check a document for errors, offline"
     ),
-    "compile": Listed(
+    "compile": CommandSummary(
         "document",
         f"{_COMMANDS}.configuration.documents:compile_",
         "Print a document with its templates expanded",
     ),
-    "explain": Listed(
+    "explain": CommandSummary(
         "document", f"{_COMMANDS}.configuration.explain:explain", "Show where each value of a role comes from"
     ),
-    "fmt": Listed(
+    "fmt": CommandSummary(
         "document", f"{_COMMANDS}.configuration.documents:fmt", "Print a document in the standard order"
     ),
-    "example": Listed("document", "", "Print an example document as a starting point"),
-    "schema": Listed(
+    "example": CommandSummary("document", "", "Print an example document as a starting point"),
+    "schema": CommandSummary(
         "document",
         f"{_COMMANDS}.configuration.documents:schema",
         "Print the document's JSON Schema, for editors",
     ),
-    "upload": Listed("document", f"{_COMMANDS}.configuration.documents:upload", "Save a document as a draft"),
-    "rollout": Listed(
+    "upload": CommandSummary(
+        "document", f"{_COMMANDS}.configuration.documents:upload", "Save a document as a draft"
+    ),
+    "rollout": CommandSummary(
         "undo",
         f"{_COMMANDS}.configuration.rollout:rollout",
         "Follow, pause, resume or abort a staged rollout",
     ),
-    "confirm": Listed(
+    "confirm": CommandSummary(
         "undo", f"{_COMMANDS}.configuration.confirm:confirm", "Confirm a revision so that it is not reverted"
     ),
-    "migration": Listed(
+    "migration": CommandSummary(
         "undo", f"{_COMMANDS}.configuration.migration:migration", "Follow or control a multi-step migration"
     ),
-    "freeze": Listed("undo", f"{_COMMANDS}.holds:freeze", "Reject changes until a given time"),
-    "thaw": Listed("undo", f"{_COMMANDS}.holds:thaw", "End a freeze"),
-    "maintenance": Listed("undo", f"{_COMMANDS}.holds:maintenance", "Put servers or sites into maintenance"),
-    "switchover": Listed(
+    "freeze": CommandSummary("undo", f"{_COMMANDS}.holds:freeze", "Reject changes until a given time"),
+    "thaw": CommandSummary("undo", f"{_COMMANDS}.holds:thaw", "End a freeze"),
+    "maintenance": CommandSummary(
+        "undo", f"{_COMMANDS}.holds:maintenance", "Put servers or sites into maintenance"
+    ),
+    "switchover": CommandSummary(
         "undo", f"{_COMMANDS}.switchover:switchover", "Make a standby the active instance of its group"
     ),
-    "server": Listed("server", "", "Set up, run, join and remove servers"),
-    "bundle": Listed(
+    "server": CommandSummary("server", "", "Set up, run, join and remove servers"),
+    "bundle": CommandSummary(
         "server", f"{_COMMANDS}.bundle:bundle", "Update an offline site by carrying a file to it"
     ),
-    "token": Listed("server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"),
-    "backup": Listed("server", f"{_COMMANDS}.backup:backup", "Create and verify backups of the whole system"),
-    "recovery": Listed(
+    "token": CommandSummary(
+        "server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"
+    ),
+    "backup": CommandSummary(
+        "server", f"{_COMMANDS}.backup:backup", "Create and verify backups of the whole system"
+    ),
+    "recovery": CommandSummary(
         "server",
         f"{_COMMANDS}.recovery:recovery",
         "Adopt or overwrite a site's newer revision after a restore",
     ),
-    "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
-    "upgrade": Listed("server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"),
-    "notify": Listed("server", f"{_COMMANDS}.notify:notify", "Test the receivers of notifications"),
-    "compat": Listed("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
-    "check-downgrade": Listed(
+    "store": CommandSummary("server", "", "Check, back up and recover the coordinator's store"),
+    "upgrade": CommandSummary(
+        "server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"
+    ),
+    "notify": CommandSummary("server", f"{_COMMANDS}.notify:notify", "Test the receivers of notifications"),
+    "compat": CommandSummary("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
+    "check-downgrade": CommandSummary(
         "server", f"{_COMMANDS}.check_downgrade:check_downgrade", "List what stands in the way of a downgrade"
     ),
-    "login": Listed(
+    "login": CommandSummary(
         "people", f"{_COMMANDS}.login:login", "Log in and store the token in the current context"
     ),
-    "logout": Listed("people", f"{_COMMANDS}.login:logout", "Revoke the current context's token"),
-    "whoami": Listed("people", f"{_COMMANDS}.context:whoami", "Show the account that you are logged in as"),
-    "context": Listed(
+    "logout": CommandSummary("people", f"{_COMMANDS}.login:logout", "Revoke the current context's token"),
+    "whoami": CommandSummary(
+        "people", f"{_COMMANDS}.context:whoami", "Show the account that you are logged in as"
+    ),
+    "context": CommandSummary(
         "people", f"{_COMMANDS}.context:context", "Choose which system the commands connect to"
     ),
-    "admin": Listed("people", f"{_COMMANDS}.admin:admin", "Manage accounts and API tokens"),
-    "sso": Listed("people", f"{_COMMANDS}.sso:sso", "Configure single sign-on with OpenID Connect"),
-    "secret": Listed("people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"),
-    "domains": Listed("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
-    "kv": Listed("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
-    "watch": Listed("keys", "", "Watch the configuration of the local server"),
-    "python": Listed("keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"),
-    "demo": Listed("try", "", "Run a demonstration with two sites on this machine"),
-    "bench": Listed("try", "", "Run benchmarks against other systems"),
-    "version": Listed("try", f"{_COMMANDS}.about:version", "Print the version"),
-    "completion": Listed(
+    "admin": CommandSummary("people", f"{_COMMANDS}.admin:admin", "Manage accounts and API tokens"),
+    "sso": CommandSummary("people", f"{_COMMANDS}.sso:sso", "Configure single sign-on with OpenID Connect"),
+    "secret": CommandSummary("people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"),
+    "domains": CommandSummary("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
+    "kv": CommandSummary("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
+    "watch": CommandSummary("keys", "", "Watch the configuration of the local server"),
+    "python": CommandSummary(
+        "keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"
+    ),
+    "demo": CommandSummary("try", "", "Run a demonstration with two sites on this machine"),
+    "bench": CommandSummary("try", "", "Run benchmarks against other systems"),
+    "version": CommandSummary("try", f"{_COMMANDS}.about:version", "Print the version"),
+    "completion": CommandSummary(
         "try", f"{_COMMANDS}.about:completion", "Print a completion script for bash, zsh or fish"
     ),
 }
@@ -202,12 +228,12 @@ class Commands(click.Group):
         return _names()
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:  # noqa: ARG002 click's own signature
-        if (own := _own(name)) is not None:
-            return contributed(name, (own,))
+        if (own := _user_entry_point(name)) is not None:
+            return load_plugin(name, (own,))
         name = name.removeprefix(own_packages.PREFIX)
         listed = COMMANDS.get(ALIASES.get(name, name))
         if listed is None or not listed.place:
-            return contributed(name, filter(own_packages.is_builtin, _entry_points()))
+            return load_plugin(name, filter(own_packages.is_builtin, _entry_points()))
         module, _, attribute = listed.place.partition(":")
         command = getattr(importlib.import_module(module), attribute)
         assert isinstance(command, click.Command)
@@ -217,7 +243,11 @@ class Commands(click.Group):
         self, context: click.Context, arguments: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = arguments[0]
-        if (name in COMMANDS or name in ALIASES) and not context.resilient_parsing and (own := _own(name)):
+        if (
+            (name in COMMANDS or name in ALIASES)
+            and not context.resilient_parsing
+            and (own := _user_entry_point(name))
+        ):
             session.current().message(own_packages.warning("tiercast", own))
         try:
             return super().resolve_command(context, arguments)
@@ -245,7 +275,7 @@ class Commands(click.Group):
                     formatter.write_dl(rows)
 
 
-def _own(name: str) -> "importlib.metadata.EntryPoint | None":
+def _user_entry_point(name: str) -> "importlib.metadata.EntryPoint | None":
     """Return the command that the user's own package provides under this name, if it may have that name."""
     return None if name in FIRST_RELEASE else own_packages.find(_entry_points(), name, builtin=False)
 
@@ -277,7 +307,7 @@ def _entry_points() -> Iterable["importlib.metadata.EntryPoint"]:
     return importlib.metadata.entry_points(group=ENTRY_POINTS)
 
 
-def contributed(name: str, entry_points: Iterable["importlib.metadata.EntryPoint"]) -> click.Command | None:
+def load_plugin(name: str, entry_points: Iterable["importlib.metadata.EntryPoint"]) -> click.Command | None:
     """Load the command that another package provides under this name, or return None if no package does. Raises
     `UsageError` if the command's entry point cannot be imported.
     """
@@ -410,7 +440,7 @@ def _usage(console: session.Session, error: click.ClickException, arguments: Seq
         return exits.Exit.USAGE
     from coordinator.cli import usage_errors  # noqa: PLC0415 only where something was mistyped
 
-    message, hint = usage_errors.explained(error, root, arguments)
+    message, hint = usage_errors.explain(error, root, arguments)
     console.message(f"error: {message}")
     console.message(f"  hint: {hint}")
     return exits.Exit.USAGE

@@ -15,14 +15,14 @@ PATH = waiting.MIGRATION
 CONTINUES = "the migration continues; follow it with `tiercast migration show --watch`"
 
 
-class Waited(msgspec.Struct, frozen=True):
+class WaitResult(msgspec.Struct, frozen=True):
     """The result of waiting for a migration."""
 
     view: migration.MigrationView | None
     exit: exits.Exit
     body: bytes = b"null"
     """The last state of the migration, as the JSON that the API sent."""
-    rollout: rollout_wait.Waited | None = None
+    rollout: rollout_wait.WaitResult | None = None
     """The rollout of the last step."""
     is_scheduled: bool = False
     """Whether the wait has ended because the current step waits only for maintenance windows."""
@@ -52,7 +52,7 @@ class Waiter:
         addresses = waiting.Addresses(console.system, console.client, console.learn)
         self._migration = waiting.Migration(self._poller, addresses, wanted, first)
 
-    def wait(self, level: rollout_wait.Level, timeout_s: float) -> Waited:
+    def wait(self, level: rollout_wait.Level, timeout_s: float) -> WaitResult:
         """Wait until the migration has finished, has been paused or stopped, or needs confirmation, but for at most
         `timeout_s` seconds. Raises `TiercastError` for errors that are not temporary.
         """
@@ -62,28 +62,32 @@ class Waiter:
             for latest in self._migration.views(deadline):
                 self._report(latest)
                 if level is rollout_wait.Level.SCHEDULED and latest.waiting_for == "window":
-                    return Waited(latest, exits.Exit.OK, self._poller.body, is_scheduled=True)
+                    return WaitResult(latest, exits.Exit.OK, self._poller.body, is_scheduled=True)
         except KeyboardInterrupt:
             self._console.message(f"detached; {CONTINUES}")
-            return Waited(self._migration.view, exits.Exit.INTERRUPTED, self._poller.body)
+            return WaitResult(self._migration.view, exits.Exit.INTERRUPTED, self._poller.body)
         view = self._migration.view
         if view is None or self._migration.is_running:
             self._console.message(CONTINUES)
             is_offline = (
                 view and view.waits_for and all(row.sync in migration_text.OFFLINE for row in view.waits_for)
             )
-            return Waited(view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._poller.body)
+            return WaitResult(
+                view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._poller.body
+            )
         if view.state in {"paused", "stopped"}:
-            return Waited(
+            return WaitResult(
                 view, exits.Exit.OK if view.state == "paused" else exits.Exit.FAILED, self._poller.body
             )
         if self._migration.is_diverted:
-            return Waited(
+            return WaitResult(
                 view, exits.Exit.FAILED if view.failed else exits.Exit.SUPERSEDED, self._poller.body
             )
         waiter = rollout_wait.Waiter(self._console, self._poller.client, view.rollout)
         rollout = waiter.wait(level, max(1.0, deadline - clock.monotonic()))
-        return Waited(view, exits.Exit.FAILED if view.failed else rollout.exit, self._poller.body, rollout)
+        return WaitResult(
+            view, exits.Exit.FAILED if view.failed else rollout.exit, self._poller.body, rollout
+        )
 
     def _report(self, view: migration.MigrationView) -> None:
         blocking = [(row.server, row.sync) for row in view.waits_for]

@@ -22,17 +22,19 @@ from_stdin = click.option(
 )
 
 
-def present(console: session.Session, *, from_stdin: bool, question: str = "password: ") -> tuple[str, ...]:
+def read_current_password(
+    console: session.Session, *, from_stdin: bool, question: str = "password: "
+) -> tuple[str, ...]:
     """Read an existing password, and return the variants of it to try, in order. There can be more than one variant
     if stdin starts with a byte-order mark. Raises `UsageError` if there is no terminal and no password on stdin.
     """
     if from_stdin:
-        return _readings(console, new=False)
+        return _read_variants(console, new=False)
     _require_terminal(console)
     return (_read_hidden(console, question),)
 
 
-def proven(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> api_client.Answer:
+def try_variants(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> api_client.Answer:
     """Call `ask` with each variant of a password in `readings` until the API accepts one, and return that response.
     If the API accepts no variant, raise the last error.
     """
@@ -46,7 +48,7 @@ def proven(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> 
     return ask(last)
 
 
-def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
+def read_new_password(console: session.Session, *, from_stdin: bool, whose: str) -> str:
     """Read a new password. On a terminal, the user must type it twice. Raises `UsageError` if the password is too
     short or the two entries differ.
     """
@@ -67,7 +69,7 @@ def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
     return first
 
 
-def typed_twice(console: session.Session, question: str) -> bytes:
+def prompt_twice(console: session.Session, question: str) -> bytes:
     """Prompt for a secret value twice, without echo, and return the value. Raises `UsageError` if the two entries
     differ.
     """
@@ -102,10 +104,10 @@ def _read_hidden(console: session.Session, question: str) -> str:
 
 
 def _line(console: session.Session) -> str:
-    return _readings(console, new=True)[0]
+    return _read_variants(console, new=True)[0]
 
 
-def _readings(console: session.Session, *, new: bool) -> tuple[str, ...]:
+def _read_variants(console: session.Session, *, new: bool) -> tuple[str, ...]:
     line, console.stdin = secret_input.next_line(console.stdin)
     result = secret_input.readings(line, secret_input.PIPED, new=True)
     if new:

@@ -33,7 +33,7 @@ _OBJECT = re.compile(rb"(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)?\s*\{")
 """Matches the start of a JSON object in every encoding, after zero bytes have been removed."""
 
 
-class Saved(msgspec.Struct, frozen=True, kw_only=True):
+class SavedPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The content of a plan file. The field `tiercast_plan` identifies the file and is written first. A reader must
     not rely on its position, because other tools may reorder the fields.
     """
@@ -45,14 +45,14 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
     base_digest: str
     digest: str
     text: str
-    source: sources.Named
+    source: sources.DocumentRef
     rollout: dict[str, Any] = {}
     """The rollout options of the plan, as fields of the request."""
     early: forecast.Early | None = None
     """The waiting changes that the plan starts on other servers."""
 
     @property
-    def planned(self) -> apitypes_base.Planned:
+    def to_plan(self) -> apitypes_base.Planned:
         """Return the plan as the coordinator sent it."""
         version = names.Version(*self.base)
         predicted = None if self.early is None else forecast.Forecast(revision=0, early=self.early)
@@ -67,14 +67,14 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def saved(
-    planned: apitypes_base.Planned, named: sources.Named, rollout: dict[str, Any] | None = None
-) -> Saved:
+def from_plan(
+    planned: apitypes_base.Planned, named: sources.DocumentRef, rollout: dict[str, Any] | None = None
+) -> SavedPlan:
     """Build the content of a plan file from the coordinator's plan, the document that was planned (`named`) and the
     rollout options.
     """
     early = None if planned.forecast is None else planned.forecast.early
-    return Saved(
+    return SavedPlan(
         tiercast_plan=WITH_OPTIONS if rollout else FORMAT,
         rollout=rollout or {},
         verdict=verdict(planned),
@@ -94,7 +94,7 @@ def verdict(planned: apitypes_base.Planned) -> str:
     return STEPS if planned.steps else planned.verdict
 
 
-def write(path: str, plan: Saved) -> None:
+def write(path: str, plan: SavedPlan) -> None:
     """Write a plan file. Only its owner can read the file, because the document in it may contain confidential
     values. Raises `UsageError` if the file cannot be written.
     """
@@ -107,7 +107,7 @@ def write(path: str, plan: Saved) -> None:
         raise errors.UsageError(f"cannot write {path}: {redaction.reason(error)}") from error
 
 
-def read(words: Sequence[str]) -> Saved | None:
+def read(words: Sequence[str]) -> SavedPlan | None:
     """Return the saved plan if the only argument is a plan file, and otherwise None. Raises `UsageError` if the
     file cannot be read, and `NewerError` if a newer version wrote it.
     """
@@ -124,7 +124,7 @@ def read(words: Sequence[str]) -> Saved | None:
                 return None
         text = decoding.document(data)
         _check_format(words[0], text)
-        plan = msgspec.json.decode(text, type=Saved)
+        plan = msgspec.json.decode(text, type=SavedPlan)
     except OSError as error:
         raise errors.UsageError(f"cannot read {words[0]}: {redaction.reason(error)}") from error
     except (msgspec.DecodeError, decoding.NotTextError) as error:
@@ -157,7 +157,7 @@ def _check_format(name: str, text: str) -> None:
         raise NewerPlanError(newer.message, hint=newer.hint) from None
 
 
-def check(plan: Saved, if_revision: int | None, *, prepares: bool = False) -> None:
+def check(plan: SavedPlan, if_revision: int | None, *, prepares: bool = False) -> None:
     """Check that a saved plan can be applied. Raises `RefusedError` if the plan was rejected when it was created,
     and `ConflictError` if `--if-revision` contradicts the plan.
     """

@@ -7,7 +7,7 @@ from coordinator.client import api_client, polling
 SLACK_S = polling.SLACK_S
 
 
-def retrying(client: api_client.Client, error: errors.TiercastError) -> str:
+def retry_line(client: api_client.Client, error: errors.TiercastError) -> str:
     """Return the progress line for a temporary error."""
     if isinstance(error, errors.UnreachableError):  # its message already names the address
         return f"{error.message}, retrying"
@@ -25,7 +25,7 @@ class Poller(polling.Poller):
         self._reported = ""
 
     def retrying(self, error: errors.TiercastError, prefix: str) -> None:
-        self.report(prefix + retrying(self.client, error), api_client.code_of(error))
+        self.report(prefix + retry_line(self.client, error), api_client.code_of(error))
 
     def report(self, line: str, state: str = "") -> None:
         """Print a progress line. If there is no terminal, the line is printed only if `state` has changed since the

@@ -26,7 +26,7 @@ class Level(enum.StrEnum):
     ALL = "all"
 
 
-class Waited(msgspec.Struct, frozen=True):
+class WaitResult(msgspec.Struct, frozen=True):
     """The result of waiting for a rollout."""
 
     view: base.RolloutView | None
@@ -63,26 +63,26 @@ class Waiter:
         self._rollout = rollout
         self._view: base.RolloutView | None = None
 
-    def wait(self, level: Level, timeout_s: float) -> Waited:
+    def wait(self, level: Level, timeout_s: float) -> WaitResult:
         """Wait until the servers that `level` selects run the revision, or until the timeout. Raises
         `TiercastError` for errors that are not temporary.
         """
         try:
-            self._until(level, timeout_s)
+            self._wait_until(level, timeout_s)
         except KeyboardInterrupt:
             self._console.message(
                 f"detached; the rollout continues; follow it with `tiercast status {self._rollout} -w`"
             )
-            return Waited(self._view, exits.Exit.INTERRUPTED, self._poller.body)
+            return WaitResult(self._view, exits.Exit.INTERRUPTED, self._poller.body)
         if self._view is None:
-            return Waited(None, exits.Exit.TIMED_OUT)
+            return WaitResult(None, exits.Exit.TIMED_OUT)
         if self._is_complete(self._view, level):
-            return Waited(self._view, exits.Exit.OK, self._poller.body)
-        return Waited(
+            return WaitResult(self._view, exits.Exit.OK, self._poller.body)
+        return WaitResult(
             self._view, exits.of_state(self._view.state, absent_matter=level is Level.ALL), self._poller.body
         )
 
-    def _until(self, level: Level, timeout_s: float) -> None:
+    def _wait_until(self, level: Level, timeout_s: float) -> None:
         clock, is_terminal = self._console.clock, self._console.terminal
         started, poll_s = clock.monotonic(), POLL_S if is_terminal else waiting.POLL_S
         for view in waiting.rollout_views(
@@ -114,6 +114,6 @@ class Waiter:
 
     def _report(self, view: base.RolloutView, elapsed_s: float) -> None:
         first = view.blocking[0] if view.blocking else None
-        state = f"{view.state} {rollouts.numbers(view)} {first and (first.server, first.sync, first.reason)}"
-        line = rollouts.glance if self._console.terminal else rollouts.progress
+        state = f"{view.state} {rollouts.format_counts(view)} {first and (first.server, first.sync, first.reason)}"
+        line = rollouts.short_progress if self._console.terminal else rollouts.progress
         self._poller.report(line(view, elapsed_s), state)

@@ -118,13 +118,13 @@ class Session:
         text = clean(text).rstrip("\n")
         if paint is not None and self._takes_colour(stream):
             text = "\n".join(map(paint, text.split("\n")))
-        stream.write((self._fitted(stream, text) if is_prose else text) + "\n")
+        stream.write((self._wrap(stream, text) if is_prose else text) + "\n")
         stream.flush()
 
-    def _fitted(self, stream: TextIO, text: str) -> str:
+    def _wrap(self, stream: TextIO, text: str) -> str:
         if not stream.isatty():
             return text
-        return line_breaks.fitted(text, _columns(self.environment, 1 if stream is self._out else 2))
+        return line_breaks.wrap(text, _columns(self.environment, 1 if stream is self._out else 2))
 
     def raw(self, text: str) -> None:
         """Print text exactly as given, for example a document. Control characters are removed only if stdout is a
@@ -212,7 +212,7 @@ class Session:
         removed, so the caller must already have cleaned any untrusted text.
         """
         self._clear()
-        text = self._fitted(self._out, "".join(f"{line.rstrip()}\n" for line in lines))
+        text = self._wrap(self._out, "".join(f"{line.rstrip()}\n" for line in lines))
         self._out.write(text if _supports_line_drawing(self._out) else text.translate(_BRANCHES))
         self._out.flush()
 
@@ -318,14 +318,14 @@ class _NotifyingClient:
         return self._client.follow(ask)
 
 
-def uncoloured(text: str) -> str:
+def strip_colours(text: str) -> str:
     """Remove colour codes from a program's output."""
     return _COLOUR_CODE.sub("", text)
 
 
 def clean(text: str) -> str:
     """Remove colour codes, and replace characters that would move a terminal's cursor or change the text direction."""
-    return _CONTROL.sub("\ufffd", uncoloured(text))
+    return _CONTROL.sub("\ufffd", strip_colours(text))
 
 
 def current() -> Session:
@@ -341,7 +341,7 @@ def _https(context: contexts.Context) -> api_client.Client:
     return https.HttpsClient(context)
 
 
-def _installed(report: Callable[[str], None]) -> role.Catalogue:
+def _installed_catalogue(report: Callable[[str], None]) -> role.Catalogue:
     from coordinator.host import role_types  # noqa: PLC0415 25 ms that only a command that reads documents needs
 
     def left_out(name: str, reason: str) -> None:
@@ -362,7 +362,7 @@ def here() -> Session:
         random=clocks.SystemRandom(),
         sleep=time.sleep,
         connect=_https,
-        catalogue=_installed,
+        catalogue=_installed_catalogue,
     )
 
 

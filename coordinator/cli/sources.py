@@ -27,7 +27,7 @@ class File(msgspec.Struct, frozen=True):
     text: str
 
 
-class Named(msgspec.Struct, frozen=True, omit_defaults=True):
+class DocumentRef(msgspec.Struct, frozen=True, omit_defaults=True):
     """The document that an API request refers to, given as files, a draft or a revision. Exactly one field is set."""
 
     files: tuple[File, ...] = ()
@@ -40,7 +40,7 @@ class Named(msgspec.Struct, frozen=True, omit_defaults=True):
         return {file.name: file.text for file in self.files}
 
 
-def named(words: Sequence[str], draft: str = "") -> Named:
+def from_arguments(words: Sequence[str], draft: str = "") -> DocumentRef:
     """Return the document that a command's arguments refer to.
 
     If an argument is both the name of an existing file and a valid draft ID or revision number, the file is used.
@@ -52,13 +52,13 @@ def named(words: Sequence[str], draft: str = "") -> Named:
             hint="name a file such as system.yaml, a draft such as d-7f3a, or a revision such as 42",
         )
     if draft:
-        return Named(draft=draft)
+        return DocumentRef(draft=draft)
     if len(words) == 1 and not pathlib.Path(words[0]).exists():
         if _DRAFT.fullmatch(words[0]):
-            return Named(draft=words[0])
+            return DocumentRef(draft=words[0])
         if match := _REVISION.fullmatch(words[0]):
-            return Named(revision=int(match[1]))
-    return Named(files=files(words))
+            return DocumentRef(revision=int(match[1]))
+    return DocumentRef(files=files(words))
 
 
 def files(words: Sequence[str]) -> tuple[File, ...]:

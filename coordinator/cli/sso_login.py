@@ -44,7 +44,7 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
     start = msgspec.json.encode(sso.Start(origin(port)))
     started = client.call(api_client.post(f"{LOGIN}/start", start, console.random.token(16))).as_(sso.Started)
     redirects: _Redirects = queue.SimpleQueue()
-    with _listening(console, port, started.state, redirects) as is_listening:
+    with _listen(console, port, started.state, redirects) as is_listening:
         console.message(f"log in at this address:\n\n  {started.url}\n")
         if browser and is_listening and _has_browser(console.environment):
             threading.Thread(target=_open, args=(started.url,), daemon=True).start()
@@ -88,7 +88,7 @@ def _wait(
                     "the login cannot finish: the port for the browser's redirect is unavailable, and no redirect address was pasted before standard input ended",
                     hint="choose a free port with --port",
                 )
-        elif _belongs(query, started.state):
+        elif _is_own_redirect(query, started.state):
             return query
         else:
             console.message(
@@ -96,20 +96,20 @@ def _wait(
             )
 
 
-def _belongs(query: str, state: str) -> bool:
+def _is_own_redirect(query: str, state: str) -> bool:
     values = dict(urllib.parse.parse_qsl(query))
     return values.get("state") == state and ("code" in values or "error" in values)
 
 
 @contextlib.contextmanager
-def _listening(console: session.Session, port: int, state: str, redirects: _Redirects) -> Iterator[bool]:
+def _listen(console: session.Session, port: int, state: str, redirects: _Redirects) -> Iterator[bool]:
     """Listen for the identity provider's redirect in a background thread during the `with` block. Yields False if
     the port cannot be opened, and True otherwise.
     """
     from coordinator.cli.http import redirect_listener  # noqa: PLC0415 a password login does not need a server
 
     def accept(query: str) -> bool:
-        return _belongs(query, state)
+        return _is_own_redirect(query, state)
 
     try:
         listener = redirect_listener.Listener(port, accept, redirects.put)

@@ -51,12 +51,12 @@ class Waiter:
         return otherwise. At the level `SCHEDULED`, that state is a success.
         """
         try:
-            return self._until(self._console.clock.monotonic() + timeout_s, level, for_window=for_window)
+            return self._wait_until(self._console.clock.monotonic() + timeout_s, level, for_window=for_window)
         except KeyboardInterrupt:
             self._console.message(f"detached; the rollout continues; follow it with `{self._command}`")
             return exits.Exit.INTERRUPTED, ""
 
-    def _until(
+    def _wait_until(
         self, deadline: float, level: rollout_wait.Level, *, for_window: bool
     ) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
@@ -64,7 +64,10 @@ class Waiter:
             self._poller, self._revision, deadline, any_kind=self._any_kind, path=self._path
         ):
             own = next((one for one in view.releases if one.id == view.id), None)
-            self.started, self.sentence = view.started, releases.sentence(own, view.releases) if own else ""
+            self.started, self.sentence = (
+                view.started,
+                releases.status_sentence(own, view.releases) if own else "",
+            )
             if waiting.has_passed_stages(view):
                 return exits.Exit.OK, view.rollout
             only_windows = view.waiting_for == "window"
@@ -85,5 +88,5 @@ class Waiter:
 
     def _explain(self, view: stages.StagesView) -> None:
         self._console.message(f"{stages_text.headline(view)}; {view.reason}")
-        if hint := stages_text.following(view):
+        if hint := stages_text.next_steps_hint(view):
             self._console.message(f"  hint: {hint}")

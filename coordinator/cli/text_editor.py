@@ -23,7 +23,7 @@ COMMENT_PREFIX = "# tiercast edit: "
 FALLBACK = "vi"
 
 
-class Texts:
+class EditedFiles:
     """The files that `tiercast edit` opens in the editor. Both the original text and the edited text of each file
     are kept.
     """
@@ -38,7 +38,7 @@ class Texts:
         self._unread = False
 
     @property
-    def changed(self) -> bool:
+    def has_changes(self) -> bool:
         """Whether the user may have saved edits in the temporary folder. This is also true if the files could not
         be read back after editing.
         """

@@ -15,7 +15,7 @@ _NUMBER = re.compile(r"^('.*') is not a valid integer(?: range)?$", re.DOTALL)
 _CHOSEN = re.compile(r"'([^']*)' is not one of")
 
 
-def explained(error: click.ClickException, root: click.Group, arguments: Sequence[str]) -> tuple[str, str]:
+def explain(error: click.ClickException, root: click.Group, arguments: Sequence[str]) -> tuple[str, str]:
     """Return the message and the hint for a usage error."""
     context = error.ctx if isinstance(error, click.UsageError) else None
     path = context.command_path if context is not None else _path(root, arguments)
@@ -35,15 +35,15 @@ def explained(error: click.ClickException, root: click.Group, arguments: Sequenc
         case click.BadParameter():
             chosen = _CHOSEN.match(error.message)
             suggestion = usage_hints.choice(error.param, chosen[1]) if chosen else ""
-            return f"{_display_name(error.param)}: {plain(error.message)}", suggestion or help_of
+            return f"{_display_name(error.param)}: {restyle(error.message)}", suggestion or help_of
         case click.UsageError():
             suggestion = usage_hints.argument(error, root, path, arguments)
-            return plain(error.format_message()), suggestion or help_of
+            return restyle(error.format_message()), suggestion or help_of
         case _:
-            return plain(error.format_message()), help_of
+            return restyle(error.format_message()), help_of
 
 
-def plain(message: str) -> str:
+def restyle(message: str) -> str:
     """Convert one of click's error messages to Tiercast's style, which starts in lower case and has no full stop."""
     text = _NUMBER.sub(r"\1 is not a whole number", message.strip().removesuffix("."))
     return text[:1].lower() + text[1:] if text[:2].istitle() else text

@@ -100,7 +100,7 @@ def command(error: click.NoSuchCommand, root: click.Group, path: str, arguments:
     """Return a hint for an unknown command, or an empty string if no command is similar or equivalent."""
     word, top = error.command_name, click.Context(root, info_name=root.name)
     own = path.removeprefix(root.name or "").strip()
-    following = _after(arguments, word)
+    following = _argument_after(arguments, word)
     if word == "help" and following:
         return f"{root.name} {own and f'{own} '}{following} --help"
     other = (
@@ -181,7 +181,7 @@ def in_directory(hint: str, arguments: Sequence[str]) -> str:
     if not arguments or arguments[0] not in _ON_THIS_MACHINE or "machine" in hint:
         return hint
     words = [word for one in arguments for word in (one.split("=", 1) if one.startswith("--dir=") else [one])]
-    directory = _after(words, "--dir") if "--dir" in words else ""
+    directory = _argument_after(words, "--dir") if "--dir" in words else ""
     if not directory:
         return hint
     return _OF_A_SERVER.sub(lambda match: f"{match[1]} --dir {shlex.quote(directory)}", hint)
@@ -199,7 +199,7 @@ def _in_full(name: str, arguments: Sequence[str]) -> str:
     return next((one for one in written if one in _OPTIONS_ELSEWHERE), name)
 
 
-def _after(arguments: Sequence[str], word: str) -> str:
+def _argument_after(arguments: Sequence[str], word: str) -> str:
     """Return the argument that follows `word`, or an empty string if there is none or it is an option."""
     place = arguments.index(word) + 1 if word in arguments else len(arguments)
     following = arguments[place] if place < len(arguments) else ""

@@ -11,13 +11,13 @@ from coordinator.cli.output import printing
 
 
 @click.command()
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def version(form: str) -> int:
     """Print the version of Tiercast."""
     console = session.current()
     number = program.VERSION
     python = platform.python_version()
-    structured = printing.structured(form, msgspec.json.encode({"tiercast": number, "python": python}))
+    structured = printing.format_structured(form, msgspec.json.encode({"tiercast": number, "python": python}))
     console.say(structured if structured is not None else f"tiercast {number} (python {python})")
     return exits.Exit.OK
 

@@ -25,9 +25,9 @@ _DOMAIN = options.selector(
     metavar="NAME",
     help="Act on the accounts of this domain [default: your account's domain].",
 )
-_SITE = click.option("--site", "sites", multiple=True, callback=options.entries, metavar="SITE",
+_SITE = click.option("--site", "sites", multiple=True, callback=options.split_entries, metavar="SITE",
                      help="Limit the account to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
-_LABEL = click.option("--label", "labels", multiple=True, callback=options.entries, metavar="KEY=VALUE",
+_LABEL = click.option("--label", "labels", multiple=True, callback=options.split_entries, metavar="KEY=VALUE",
                       help="Limit the account to the sites with this label. Can be repeated.")  # fmt: skip
 _RESULT_FORMS = ("table", "json", "yaml")
 _FORMS = ("table", "wide", "json", "yaml", "name")
@@ -61,7 +61,7 @@ def admin() -> None:
 @_LABEL
 @password_prompt.from_stdin
 @options.system
-@printing.output(*_RESULT_FORMS)
+@printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
 def add(  # noqa: PLR0913 one parameter per option
     *,
@@ -78,12 +78,14 @@ def add(  # noqa: PLR0913 one parameter per option
     """Add a user account or a service account."""
     console = session.current()
     client = console.client()
-    password = "" if no_password else password_prompt.chosen(console, from_stdin=from_stdin, whose=name)
+    password = (
+        "" if no_password else password_prompt.read_new_password(console, from_stdin=from_stdin, whose=name)
+    )
     body = {"name": name, "domain": domain, "role": role, "password": password, "note": note}
     ask = api_client.post(
         PEOPLE, msgspec.json.encode({**body, **site_limit(sites, labels)}), console.random.token(16)
     )
-    return done(console, client.call(ask), form)
+    return print_result(console, client.call(ask), form)
 
 
 def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
@@ -96,7 +98,7 @@ def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, peo
 @admin.command("list")
 @_DOMAIN
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 def list_people(domain: str, form: str) -> int:
     """List the accounts that you are allowed to see."""
     console = session.current()
@@ -104,7 +106,7 @@ def list_people(domain: str, form: str) -> int:
         api_client.Ask(path=f"{PEOPLE}?{urllib.parse.urlencode({'domain': domain})}")
     )
     result = answer.as_(people.PeopleView).people
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -120,17 +122,17 @@ def list_people(domain: str, form: str) -> int:
     return exits.Exit.OK
 
 
-def role_at(role: str, sites: people.SiteLimit | None) -> str:
+def format_role(role: str, sites: people.SiteLimit | None) -> str:
     """Format an account's access role together with the sites that it is limited to."""
     return role if sites is None else f"{role} at {' with '.join(filter(None, (sites.site, sites.label)))}"
 
 
 def _account_row(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
-    created = (printing.moment(person.made), person.by) if wide else ()
+    created = (printing.format_time(person.made), person.by) if wide else ()
     return (
         person.name,
         person.domain,
-        role_at(person.role, person.sites),
+        format_role(person.role, person.sites),
         "yes" if person.password else "no",
         str(person.tokens),
         *created,
@@ -143,7 +145,7 @@ def _account_row(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
 @_DOMAIN
 @options.yes
 @options.system
-@printing.output(*_RESULT_FORMS)
+@printing.output_option(*_RESULT_FORMS)
 def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
     """Remove an account and revoke all its tokens immediately."""
     console = session.current()
@@ -152,7 +154,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
         console.message("nothing was changed")
         return exits.Exit.OK
     path = _account_path(client, name, domain)
-    return done(
+    return print_result(
         console,
         client.call(api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))),
         form,
@@ -169,7 +171,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
     "--all-sites", is_flag=True, help="Give the account access to all sites by removing its site restriction."
 )
 @options.system
-@printing.output(*_RESULT_FORMS)
+@printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
 def role(  # noqa: PLR0913 one parameter per option
     *,
@@ -193,7 +195,7 @@ def role(  # noqa: PLR0913 one parameter per option
         {"role": role, **({"sites": people.SiteLimit()} if all_sites else site_limit(sites, labels))}
     )
     ask = api_client.post(f"{_account_path(client, name, domain)}/role", body, console.random.token(16))
-    return done(console, client.call(ask), form)
+    return print_result(console, client.call(ask), form)
 
 
 @admin.command()
@@ -201,7 +203,7 @@ def role(  # noqa: PLR0913 one parameter per option
 @_DOMAIN
 @password_prompt.from_stdin
 @options.system
-@printing.output(*_RESULT_FORMS)
+@printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
 def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int:
     """Change your own password or, as an administrator, the password of NAME.
@@ -214,19 +216,19 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
     account = _account(client)
     own = name in {None, account.name} and domain in {"", account.domain}
     present = (
-        password_prompt.present(console, from_stdin=from_stdin, question="current password: ")
+        password_prompt.read_current_password(console, from_stdin=from_stdin, question="current password: ")
         if own
         else ("",)
     )
     owner = name or account.name
-    new = password_prompt.chosen(console, from_stdin=from_stdin, whose=owner)
+    new = password_prompt.read_new_password(console, from_stdin=from_stdin, whose=owner)
     path = f"{_account_path(client, owner, domain or account.domain)}/password"
 
     def ask(password: str) -> api_client.Answer:
         body = msgspec.json.encode({"password": new, "present": password})
         return client.call(api_client.post(path, body, console.random.token(16)))
 
-    return done(console, password_prompt.proven(present, ask), form)
+    return print_result(console, password_prompt.try_variants(present, ask), form)
 
 
 # --- tokens -----------------------------------------------------------------------------------------------------------
@@ -273,7 +275,7 @@ def token() -> None:
     help="Also write a TLS client certificate and its private key to this directory, for use by etcd clients. The certificate has the same permissions as the token.",
 )  # fmt: skip
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 @yes_option.accepted
 def create(  # noqa: PLR0913 one parameter per option
     *,
@@ -293,18 +295,18 @@ def create(  # noqa: PLR0913 one parameter per option
     console = session.current()
     body = {"name": name or "", "domain": domain, "ttl_s": ttl, "role": role, "scopes": scopes, "note": note}
     if folder is not None:
-        body["request_pem"] = program_files.request(folder)
+        body["request_pem"] = program_files.signing_request(folder)
     ask = api_client.post(TOKENS, msgspec.json.encode(body), console.random.token(16))
     answer = console.client().call(ask)
     issued = answer.as_(people.Issued)
     if folder is not None:
         program_files.write(folder, issued, console.system())
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     console.say(issued.token if structured is None else structured)
     scope_text = ", ".join(issued.scopes) or "all operations of that role"
     console.message(
         f"created token {issued.id} for {issued.name} in domain {issued.domain} (role {issued.role}, {scope_text}). "
-        f"The token expires at {printing.moment(issued.expires)} and is not shown again."
+        f"The token expires at {printing.format_time(issued.expires)} and is not shown again."
     )
     console.message(f"  To use the token, put it in the environment variable {session.TOKEN}.")
     if folder is not None:
@@ -319,7 +321,7 @@ def create(  # noqa: PLR0913 one parameter per option
 @click.argument(
     "folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False, exists=True)
 )
-@printing.output(*_RESULT_FORMS)
+@printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
 def renew(folder: pathlib.Path, form: str) -> int:
     """Renew the API token and the client certificate that are stored in DIR.
@@ -329,19 +331,19 @@ def renew(folder: pathlib.Path, form: str) -> int:
     request.
     """
     console = session.current()
-    client = console.client(program_files.system(folder))
+    client = console.client(program_files.load_context(folder))
     certificate_pem = (folder / program_files.CERTIFICATE).read_text(encoding="ascii")
     body = msgspec.json.encode(
-        {"request_pem": program_files.again(folder), "certificate_pem": certificate_pem}
+        {"request_pem": program_files.renewal_request(folder), "certificate_pem": certificate_pem}
     )
     answer = client.call(api_client.post(f"{TOKENS}/renew", body, console.random.token(16)))
     renewed = answer.as_(people.Renewed)
     program_files.replace(folder, renewed)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     console.message(
-        f"token {renewed.id} and its certificate are valid until {printing.moment(renewed.expires)}"
+        f"token {renewed.id} and its certificate are valid until {printing.format_time(renewed.expires)}"
     )
     return exits.Exit.OK
 
@@ -350,14 +352,14 @@ def renew(folder: pathlib.Path, form: str) -> int:
 @click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.accounts)
 @_DOMAIN
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 def list_tokens(name: str | None, domain: str, form: str) -> int:
     """List API tokens, without their secrets."""
     console = session.current()
     query = urllib.parse.urlencode({"domain": domain, "person": name or ""})
     answer = console.client().call(api_client.Ask(path=f"{TOKENS}?{query}"))
     result = answer.as_(people.TokensView).tokens
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -382,8 +384,10 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
 
 
 def _token_row(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
-    until = "never" if not token.expires else "expired" if token.expired else printing.moment(token.expires)
-    created = (printing.moment(token.made), token.by) if wide else ()
+    until = (
+        "never" if not token.expires else "expired" if token.expired else printing.format_time(token.expires)
+    )
+    created = (printing.format_time(token.made), token.by) if wide else ()
     return (
         token.id,
         token.name,
@@ -400,7 +404,7 @@ def _token_row(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
 @token.command()
 @click.argument("token_id", metavar="ID")
 @options.system
-@printing.output(*_RESULT_FORMS)
+@printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
 def revoke(token_id: str, form: str) -> int:
     """Revoke an API token immediately."""
@@ -410,17 +414,17 @@ def revoke(token_id: str, form: str) -> int:
     )  # if a whole token was given, only its id is sent
     path = f"{TOKENS}/{urllib.parse.quote(identifier, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))
-    return done(console, console.client().call(ask), form)
+    return print_result(console, console.client().call(ask), form)
 
 
 # --- common -----------------------------------------------------------------------------------------------------------
 
 
-def done(console: session.Session, answer: api_client.Answer, form: str) -> int:
+def print_result(console: session.Session, answer: api_client.Answer, form: str) -> int:
     """Print the coordinator's description of a completed change on stderr, and return exit code 0. If `form` is
     JSON or YAML, also print the whole response on stdout.
     """
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     console.message(answer.as_(people.Done).detail)

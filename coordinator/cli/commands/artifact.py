@@ -58,7 +58,7 @@ def artifact() -> None:
     help="Unpack PATH, which must be a tar archive, a zip archive or a wheel, and upload the files in it. PATH can be a pipe, or `-` for standard input.",
 )
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
     """Upload a folder, a file or the contents of an archive.
@@ -90,7 +90,7 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
             f"note: {manifest.quote_path(private.path)} has the mode {private.mode:04o}, so a program with its own `user` cannot read it"
         )
     line = f"{'unchanged' if stored.unchanged else 'stored'}: {artifact_text.headline(stored.artifact)}"
-    console.say(printing.structured(form, answer.body) or line)
+    console.say(printing.format_structured(form, answer.body) or line)
     return exits.Exit.OK
 
 
@@ -125,13 +125,13 @@ def _upload(
 
 @artifact.command("list", epilog=options.examples("tiercast artifact list", "tiercast artifact list -o name"))
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def list_(form: str) -> int:
     """List the artifacts, each with the number of roles that run it."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=PATH))
     stored = answer.as_(artifacts.Artifacts).artifacts
-    if (structured := printing.structured(form, answer.body)) is not None:
+    if (structured := printing.format_structured(form, answer.body)) is not None:
         console.say(structured)
     elif form == "name":
         for one in stored:
@@ -147,7 +147,7 @@ def list_(form: str) -> int:
 @artifact.command(epilog=options.examples("tiercast artifact status shop/2"))
 @click.argument("name", shell_complete=completion.artifacts)
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def status(name: str, form: str) -> int:
     """Show which sites run an artifact or are waiting for it, and how far their downloads have progressed."""
     console = session.current()
@@ -155,7 +155,7 @@ def status(name: str, form: str) -> int:
         api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}")
     )
     view = answer.as_(artifacts.ArtifactStatus)
-    if (structured := printing.structured(form, answer.body)) is not None:
+    if (structured := printing.format_structured(form, answer.body)) is not None:
         console.say(structured)
     else:
         console.say(artifact_text.headline(view.artifact))

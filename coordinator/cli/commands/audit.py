@@ -59,7 +59,7 @@ _NOBODY = "(anonymous)"
     help="Write all entries to FILE as JSON lines, oldest first. Use `-` for stdout.",
 )  # fmt: skip
 @options.system
-@printing.output("table", "wide", "json", "yaml", "name")
+@printing.output_option("table", "wide", "json", "yaml", "name")
 def audit(  # noqa: PLR0913 one parameter per option
     *, since: float | None, who: str, verb: str, outcome: str, limit: int, follow: bool,
     output: pathlib.Path | None, form: str,
@@ -78,7 +78,7 @@ def audit(  # noqa: PLR0913 one parameter per option
             return _follow(console, client, wanted, form, limit)
     result = _fetch_newest(client, wanted, limit)
     if form in {"json", "yaml"}:
-        console.say(printing.structured(form, msgspec.json.encode(result)) or "")
+        console.say(printing.format_structured(form, msgspec.json.encode(result)) or "")
     else:
         _print(console, result.entries, form, head=True)
         complete_from = max(result.first, result.complete_from)
@@ -119,11 +119,11 @@ def _print(console: session.Session, entries: tuple[people.AuditView, ...], form
 
 
 def _row(entry: people.AuditView, *, wide: bool) -> tuple[str, ...]:
-    more = (entry.request, printing.short(entry.digest), str(entry.version)) if wide else ()
+    more = (entry.request, printing.short_digest(entry.digest), str(entry.version)) if wide else ()
     caller = entry.who or _NOBODY
     return (
         str(entry.number),
-        printing.moment(entry.at),
+        printing.format_time(entry.at),
         caller,
         entry.source,
         entry.verb,
@@ -225,6 +225,6 @@ def _print_streamed(
             console.say(msgspec.json.encode(entry).decode())
     elif form == "yaml":
         for entry in entries:
-            console.say("---\n" + (printing.structured("yaml", msgspec.json.encode(entry)) or ""))
+            console.say("---\n" + (printing.format_structured("yaml", msgspec.json.encode(entry)) or ""))
     elif entries:
         _print(console, entries, form, head=head)

@@ -154,7 +154,7 @@ def verify(file: pathlib.Path, passphrase_file: str | None) -> int:
 
 def _contents(manifest: backup_archive.Manifest) -> str:
     return (
-        f"revision {manifest.version.revision} of {printing.moment(manifest.created)}, with the keys of "
+        f"revision {manifest.version.revision} of {printing.format_time(manifest.created)}, with the keys of "
         f"{manifest.server} and {wording.count(len(manifest.artifacts), 'artifact')}"
     )
 

@@ -87,7 +87,7 @@ def create(site: str, path: pathlib.Path | None) -> int:
 @bundle.command()
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @options.system
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 @yes_option.accepted
 def receipt(file: pathlib.Path, form: str) -> int:
     """Tell the coordinator the result of a bundle import at an offline site.
@@ -117,7 +117,7 @@ def receipt(file: pathlib.Path, form: str) -> int:
         for one in view.servers
     ] + [(server, "unknown", "-", "not in the receipt") for server in view.missing]
     table = printing.table(("SERVER", "STATE", "REVISION", "DETAIL"), rows)
-    console.say(printing.structured(form, answer.body) or "\n".join(table))
+    console.say(printing.format_structured(form, answer.body) or "\n".join(table))
     if view.failed_jobs:
         console.message(
             f"failed jobs: {wording.listing(view.failed_jobs)}; see `tiercast jobs NAME --history`"

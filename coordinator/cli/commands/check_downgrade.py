@@ -15,7 +15,7 @@ _RELEASES = typing.get_args(compatibility.Release)
 @click.command("check-downgrade", epilog=options.examples("tiercast check-downgrade 0.2.0"))
 @click.argument("release", type=click.Choice(_RELEASES))
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def check_downgrade(release: str, form: str) -> int:
     """List what stands in the way of a downgrade to an earlier release.
 

@@ -18,7 +18,7 @@ ROLES_LISTED = 20
 @options.yes
 @options.dry_run
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
     """Turn the compatibility mode off or on for the whole system.
 
@@ -44,7 +44,7 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
             console.message("nothing was changed")
             return exits.Exit.OK
         response = _send(console, mode, dry_run=False)
-    if (structured := printing.structured(form, response.body)) is not None:
+    if (structured := printing.format_structured(form, response.body)) is not None:
         console.say(structured)
     if not result.changed:
         console.message(f"the compatibility mode is already {mode}")

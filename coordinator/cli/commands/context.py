@@ -17,13 +17,13 @@ CA_BYTES = 64 * 1024  # a CA that Tiercast creates has about 600 bytes
 
 @click.command()
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def whoami(form: str) -> int:
     """Show the account that you are logged in as."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{api_client.ADMIN}/whoami"))
     account = answer.as_(base.Who)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     else:
@@ -39,7 +39,7 @@ def _description(account: base.Who) -> str:
     domain = f" of {account.domain}" if account.domain else ""
     scope_suffix = f", limited to {', '.join(account.scopes)}" if account.scopes else ""
     sites = f", limited to the sites {account.site_limit}" if account.site_limit else ""
-    until = f", valid until {printing.moment(account.expires)}" if account.expires else ""
+    until = f", valid until {printing.format_time(account.expires)}" if account.expires else ""
     return f"{account.name}, {account.role}{domain}, cluster {account.cluster}{sites}{scope_suffix}{until}"
 
 
@@ -52,7 +52,7 @@ def context() -> None:
 
 
 @context.command("list")
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def list_contexts(form: str) -> int:
     """List all contexts, without their tokens."""
     console = session.current()
@@ -61,7 +61,7 @@ def list_contexts(form: str) -> int:
         {"name": name, "current": name == known.current, "servers": list(item.servers)}
         for name, item in sorted(known.contexts.items())
     ]
-    structured = printing.structured(form, msgspec.json.encode(plain))
+    structured = printing.format_structured(form, msgspec.json.encode(plain))
     if structured is not None:
         console.say(structured)
     elif form == "name":

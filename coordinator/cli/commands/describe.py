@@ -22,7 +22,7 @@ def _names(context: click.Context, parameter: click.Parameter, begun: str) -> li
 @click.command(epilog=options.examples("tiercast describe n1", "tiercast describe web1"))
 @click.argument("name", metavar="SERVER|ROLE", shell_complete=_names)
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def describe(name: str, form: str) -> int:
     """Show the details of a server or a role.
 
@@ -32,14 +32,14 @@ def describe(name: str, form: str) -> int:
     """
     console = session.current()
     answer, is_server = _lookup(console.client(), name)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif is_server:
         console.say_coloured(list(_server_lines(console, answer.as_(base.Described))))
     else:
         role = answer.as_(programs.RoleDescribed)
-        console.say_coloured(list(role_text.described(console, role)))
+        console.say_coloured(list(role_text.describe(console, role)))
         if role.state is None and role.enabled and role.server:
             console.message(f"hint: for the last known state, run `tiercast describe {role.server}`")
     return exits.Exit.OK
@@ -81,10 +81,10 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
     if view.outbox:
         yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox, is_current=not view.reason))}"
     if view.untaken:
-        yield f"  {'untaken:':<10}{session.clean(machine_text.untaken(view.untaken))}"
+        yield f"  {'untaken:':<10}{session.clean(machine_text.format_pending(view.untaken))}"
     if server.machine:
         yield ""
-        yield from machine_text.described(server.machine)
+        yield from machine_text.describe(server.machine)
     if view.reason:
         yield ""
         yield from _last_known(view)
@@ -123,7 +123,9 @@ def _roles(console: session.Session, nodes: Sequence[base.NodeView]) -> Iterator
         state = [node.state, f"pid {node.pid}" if node.pid else "", printing.count(node.restarts, "restart")]
         yield f"{session.clean(node.node)}  {session.clean(', '.join(filter(None, state)))}"
         for _ in node.roles:
-            yield from (f"  {line}" for line in printing.painted(console, [header, *next(remaining)], 1)[1:])
+            yield from (
+                f"  {line}" for line in printing.colour_column(console, [header, *next(remaining)], 1)[1:]
+            )
 
 
 def _role_row(role: base.RoleView, now: float) -> tuple[str, ...]:

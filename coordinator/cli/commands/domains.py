@@ -58,7 +58,7 @@ def domains() -> None:
     help="With --local, read the copy of the server whose data is in this directory.",
 )
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def list_domains(form: str, directory: str | None, *, local: bool) -> int:
     """List the domains that you are allowed to see, with their attached entities."""
     console = session.current()
@@ -66,7 +66,7 @@ def list_domains(form: str, directory: str | None, *, local: bool) -> int:
         _read_local_copy(console, directory) if local else console.client().call(api_client.Ask(path=DOMAINS))
     )
     result = answer.as_(people.DomainsView).domains
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -97,7 +97,7 @@ def _read_local_copy(console: session.Session, directory: str | None) -> api_cli
         )
     newest = max(result, key=lambda answer: answer.as_(people.Roster).at)
     console.message(
-        f"this list is the local domain centre's copy from {printing.moment(newest.as_(people.Roster).at)}"
+        f"this list is the local domain centre's copy from {printing.format_time(newest.as_(people.Roster).at)}"
     )
     return newest
 
@@ -124,7 +124,7 @@ def _row(domain: people.DomainView) -> tuple[str, ...]:
 @_DOMAIN
 @click.option("--note", default="", help="Store a note with the entity.")
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
     """Attach the entity NAME to a role, to record that the role stores data of a domain.
@@ -135,14 +135,14 @@ def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
     client = console.client()
     body = msgspec.json.encode({"name": name, "role": role, "note": note})
     ask = api_client.post(f"{_domain_path(client, domain)}/entities", body, console.random.token(16))
-    return admin.done(console, client.call(ask), form)
+    return admin.print_result(console, client.call(ask), form)
 
 
 @domains.command()
 @click.argument("name")
 @_DOMAIN
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def detach(name: str, domain: str, form: str) -> int:
     """Detach the entity NAME from its role, so that the entity no longer prevents moving or stopping the role."""
@@ -150,7 +150,7 @@ def detach(name: str, domain: str, form: str) -> int:
     client = console.client()
     path = f"{_domain_path(client, domain)}/entities/{urllib.parse.quote(name, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers={"Idempotency-Key": console.random.token(16)})
-    return admin.done(console, client.call(ask), form)
+    return admin.print_result(console, client.call(ask), form)
 
 
 @domains.command()
@@ -213,7 +213,7 @@ def _write(output: pathlib.Path, text: bytes) -> None:
 )
 @click.option("--dry-run", is_flag=True, help="Show what the import would change, without changing anything.")
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: bool) -> int:
     """Import the accounts and entities from a file that `tiercast domains export` wrote.
@@ -237,7 +237,7 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
         api_client.post(f"{_domain_path(client, into)}/import", body, console.random.token(16))
     )
     done = answer.as_(people.Imported)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     else:

@@ -25,7 +25,7 @@ KEY_SUFFIX = ".key"
 """Suffix of the file that keeps the private key until the identity is complete."""
 
 
-class Enrolled(msgspec.Struct, frozen=True):
+class Enrollment(msgspec.Struct, frozen=True):
     """The coordinator's response to the enrolment of a server. In JSON, the fields of type `bytes` are encoded as
     base64.
     """
@@ -69,7 +69,7 @@ def enroll(name: str, output: pathlib.Path) -> int:
 
 def write_identity(
     console: session.Session, name: str, output: pathlib.Path, wrap: Callable[[bytes], bytes] = bytes
-) -> Enrolled:
+) -> Enrollment:
     """Enrol a server, and write its identity to a new private file. `wrap` turns the identity into the file's content."""
     from coordinator.host import disk  # noqa: PLC0415 cryptography takes time that no other command of the group needs
     from coordinator.trust import authority, certificates  # noqa: PLC0415
@@ -103,13 +103,13 @@ def write_identity(
     return issued
 
 
-def _request_identity(console: session.Session, body: bytes) -> Enrolled:
+def _request_identity(console: session.Session, body: bytes) -> Enrollment:
     client = console.client()
     ask = api_client.post(f"{api_client.ADMIN}/servers", body, console.random.token(16))
     end = console.clock.monotonic() + AGAIN_S
     while True:
         try:
-            return client.call(ask).as_(Enrolled)
+            return client.call(ask).as_(Enrollment)
         except errors.TiercastError as error:
             code = api_client.code_of(error)
             if (

@@ -56,7 +56,7 @@ _CONTROL_EVENTS = frozenset({"state", "reset", "coordinator"})
     help="With -f, start with the first event after the event that has this ID.",
 )
 @options.system_or_server
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 def events(  # noqa: PLR0913 one parameter per option
     since: float | None, site: str, limit: int, after: str, on: str, form: str, *, follow: bool
 ) -> int:
@@ -105,7 +105,7 @@ class _EventPrinter:
         """
         while True:
             try:
-                for number, kind, data in events_of(client.follow(self._ask())):
+                for number, kind, data in parse_events(client.follow(self._ask())):
                     self._last_failure = ""
                     self._handle_event(number, kind, data)
                 reason = "the event stream has ended"
@@ -147,7 +147,7 @@ class _EventPrinter:
             self._console.say_coloured([line(self._console, msgspec.json.decode(data, type=views.Event))])
 
 
-def events_of(lines: Iterator[bytes]) -> Iterator[tuple[str, str, bytes]]:
+def parse_events(lines: Iterator[bytes]) -> Iterator[tuple[str, str, bytes]]:
     """Parse a stream of server-sent events, and yield the ID, kind and data of each event. Comment lines are
     skipped.
     """
@@ -165,7 +165,7 @@ def events_of(lines: Iterator[bytes]) -> Iterator[tuple[str, str, bytes]]:
 
 def line(console: session.Session, event: views.Event) -> str:
     """Format an event as one line."""
-    moment = printing.moment(event.wall)
+    moment = printing.format_time(event.wall)
     clean = session.clean
     match event.kind:
         case "revision":
@@ -180,7 +180,7 @@ def line(console: session.Session, event: views.Event) -> str:
                 f"{moment}  rollout {clean(event.rollout)}  {console.coloured(clean(event.now))}: {numbers}"
             )
         case "server" | "job":
-            return f"{moment}  {past_events.transition(console, event)}"
+            return f"{moment}  {past_events.format_transition(console, event)}"
         case "site":
             counts = states.counted(event.counts)
             return f"{moment}  site {clean(event.site)}: {clean(counts)}"

@@ -39,7 +39,7 @@ UNTIL = click.option(
 @click.argument(
     "names",
     nargs=-1,
-    callback=options.entries,
+    callback=options.split_entries,
     metavar="[SERVER or SITE]...",
     shell_complete=completion.servers,
 )
@@ -47,7 +47,7 @@ UNTIL = click.option(
 @click.option("--end", "ended", is_flag=True, help="End the maintenance now.")
 @options.message
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @fleet.selectors
 @yes_option.accepted
 def maintenance(
@@ -69,7 +69,7 @@ def maintenance(
         fleet.require_known_names(console.client(), selector)
         names = tuple(server.server for server in fleet.servers(console.client(), selector))
         if not names:
-            raise fleet.nothing_selected(console.client(), selector)
+            raise fleet.no_match_error(console.client(), selector)
     if not names:
         if end or ended:
             raise errors.UsageError(
@@ -103,7 +103,7 @@ def maintenance(
 @UNTIL
 @options.message
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def freeze(site: str, end: str, message: str, form: str) -> int:
     """Reject configuration changes until a given time.
@@ -131,7 +131,7 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
 @click.command(epilog=options.examples("tiercast thaw", "tiercast thaw --site north"))
 @options.selector("--site", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites)
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def thaw(site: str, form: str) -> int:
     """End the freeze of the whole system, or of one site.
@@ -146,7 +146,7 @@ def _send(console: session.Session, form: str, verb: str, request: dict[str, Any
     body = msgspec.json.encode(request)
     path = f"{api_client.CFG}/{urllib.parse.quote(verb)}"
     answer = console.client().call(api_client.post(path, body, console.random.token(16)))
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     result = answer.as_(holds.Holds)
@@ -170,7 +170,7 @@ def _describe_end(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> 
     last = request.get("names", ("",))[-1].rpartition(":")[2] or request.get("site", "")
     end = next((one.until for one in current if (one.server or one.site) == last.rpartition(",")[2]), None)
     subject = ", ".join(request.get("names", ())) or (f"site {last}" if last else "everything")
-    return f"{'' if end is None else f' until {printing.moment(end)}'}: {subject}"
+    return f"{'' if end is None else f' until {printing.format_time(end)}'}: {subject}"
 
 
 def _print_holds(console: session.Session, form: str, kind: str, site: str = "") -> int:
@@ -179,7 +179,7 @@ def _print_holds(console: session.Session, form: str, kind: str, site: str = "")
         one for one in answer.as_(holds.Holds).holds if one.kind == kind and name_lists.admits(site, one.site)
     ]
     empty_list.explain(console, console.client(), selection.Selector(site=site))
-    structured = printing.structured(form, msgspec.json.encode({"holds": matching}))
+    structured = printing.format_structured(form, msgspec.json.encode({"holds": matching}))
     if structured is not None:
         console.say(structured)
     elif matching:
@@ -187,7 +187,7 @@ def _print_holds(console: session.Session, form: str, kind: str, site: str = "")
             (
                 one.kind,
                 one.server or one.site or "everything",
-                printing.moment(one.until),
+                printing.format_time(one.until),
                 one.author,
                 one.message,
             )

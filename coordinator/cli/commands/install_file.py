@@ -43,7 +43,7 @@ def write(
                 console.say(command)
     except OSError as error:
         raise errors.UsageError(f"the file cannot be written: {redaction.reason(error)}") from error
-    if (structured := printing.structured(form, msgspec.json.encode({"files": results}))) is not None:
+    if (structured := printing.format_structured(form, msgspec.json.encode({"files": results}))) is not None:
         console.say(structured)
     return exits.Exit.OK
 

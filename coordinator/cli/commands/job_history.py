@@ -24,7 +24,7 @@ def show(console: session.Session, rows: Sequence[api.JobRow], form: str, *, fai
         runs = client.call(api_client.Ask(path=path)).as_(api.JobHistory).runs
         wanted = tuple(run for run in runs if not failed or run.result in job_messages.FAILURES)
         histories.append(api.JobHistory(row.role, wanted))
-    structured = printing.structured(form, msgspec.json.encode({"jobs": histories}))
+    structured = printing.format_structured(form, msgspec.json.encode({"jobs": histories}))
     if structured is not None:
         console.say(structured)
     elif not any(history.runs for history in histories):
@@ -46,7 +46,7 @@ def _lines(console: session.Session, histories: Sequence[api.JobHistory]) -> Ite
     [header], *row_lines = printing.table_rows(HEAD, [_cells(role, run) for role, run in runs])
     yield header
     for (_role, run), lines in zip(runs, row_lines, strict=True):
-        yield from printing.painted(console, [header, *lines], 1)[1:]
+        yield from printing.colour_column(console, [header, *lines], 1)[1:]
         yield from (f"  | {session.clean(line)}" for line in run.last_lines.splitlines())
 
 
@@ -57,5 +57,5 @@ def _cells(role: str, run: api.PastRun) -> tuple[str, ...]:
         run.detail,
     )
     duration = durations.written(run.duration_s) if run.duration_s else "-"
-    started = printing.moment(run.started)
+    started = printing.format_time(run.started)
     return role, run.result, run.server, started, duration, run.trigger, "; ".join(filter(None, notes))

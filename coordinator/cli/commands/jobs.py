@@ -40,7 +40,7 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 )
 @click.option("--cancel", is_flag=True, help="Cancel the queued runs of the selected jobs.")
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 @fleet.selectors
 @yes_option.accepted
 def jobs(  # noqa: PLR0913 one parameter per option
@@ -77,7 +77,7 @@ def jobs(  # noqa: PLR0913 one parameter per option
     if queued or cancel:
         rows = [row for row in rows if row.queued_until]
         return (queued_runs.cancel if cancel else queued_runs.show)(console, rows, form)
-    structured = printing.structured(form, msgspec.json.encode({"jobs": rows}))
+    structured = printing.format_structured(form, msgspec.json.encode({"jobs": rows}))
     if structured is not None:
         console.say(structured)
     elif not rows:
@@ -88,7 +88,7 @@ def jobs(  # noqa: PLR0913 one parameter per option
     else:
         now = console.clock.wall()
         console.say_coloured(
-            printing.painted(console, printing.table(HEAD, [_cells(row, now) for row in rows]), 1)
+            printing.colour_column(console, printing.table(HEAD, [_cells(row, now) for row in rows]), 1)
         )
     if failed and offline and form == "table":
         console.message(
@@ -140,12 +140,12 @@ def _cells(row: api.JobRow, now: float) -> tuple[str, ...]:
     if row.skipped > (0.0 if run is None else run.started):
         notes.append("a scheduled run was skipped")
     if row.queued_until:
-        notes.append(f"run queued until {printing.moment(row.queued_until)}")
-    following = _relative(row.next_run, now) if row.next_run else "-" if row.schedule else "on request"
+        notes.append(f"run queued until {printing.format_time(row.queued_until)}")
+    following = _relative_time(row.next_run, now) if row.next_run else "-" if row.schedule else "on request"
     is_outdated = not row.online and 0 < row.next_run <= now
     if is_outdated:
         following = "unknown"
-        notes.append(f"no result yet for the run that was due {_relative(row.next_run, now)}")
+        notes.append(f"no result yet for the run that was due {_relative_time(row.next_run, now)}")
     if run is None:
         result = "never run" if row.reported and not is_outdated else "unknown"
         last: tuple[str, ...] = (result, row.server, "-", "-")
@@ -154,11 +154,11 @@ def _cells(row: api.JobRow, now: float) -> tuple[str, ...]:
         last = (
             run.result,
             row.server,
-            _relative(run.started, now),
+            _relative_time(run.started, now),
             durations.written(run.duration_s) if timed else "-",
         )
     return (row.role, *last, following, "; ".join(notes))
 
 
-def _relative(wall: float, now: float) -> str:
+def _relative_time(wall: float, now: float) -> str:
     return f"in {durations.written(wall - now)}" if wall > now else f"{durations.written(now - wall)} ago"

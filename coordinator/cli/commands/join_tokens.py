@@ -61,7 +61,7 @@ def token() -> None:
     help="Make the new server keep its data in this directory [default: /var/lib/tiercast].",
 )
 @options.context
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 @yes_option.accepted
 def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Create a join token, and print the command to run on the new machine.
@@ -103,14 +103,15 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
             for one, command in zip(made, commands, strict=True)
         ]
         console.say(
-            printing.structured(form, msgspec.json.encode({"tokens": items} if site else items[0])) or ""
+            printing.format_structured(form, msgspec.json.encode({"tokens": items} if site else items[0]))
+            or ""
         )
         return exits.Exit.OK
     for created, command in zip(made, commands, strict=True):
         if form != "name":
             machine = f"{'as root ' if install else ''}on {created.server if created.server and (site or install) else 'the new machine'}"
             console.message(
-                f"run this {machine} before {printing.moment(created.expires)} (the token works once and is not shown again):"
+                f"run this {machine} before {printing.format_time(created.expires)} (the token works once and is not shown again):"
             )
         console.say(created.line if form == "name" else command)
     if not (name or site or form == "name"):
@@ -162,7 +163,7 @@ def _command(created: servers.LineMade, places: tuple[str, ...], directory: str)
 @token.command("list")
 @click.option("--all", "every", is_flag=True, help="Include used, revoked and expired tokens.")
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def list_lines(form: str, *, every: bool) -> int:
     """List join tokens, newest first, without their secrets."""
     console = session.current()
@@ -170,7 +171,7 @@ def list_lines(form: str, *, every: bool) -> int:
         api_client.Ask(path=f"{TOKENS}?{urllib.parse.urlencode({'all': str(every).lower()})}")
     )
     result = answer.as_(servers.Lines)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -189,8 +190,8 @@ def _row(line: servers.LineView) -> tuple[str, ...]:
         line.state,
         f"{server_name} ({line.server_id})" if line.server_id else server_name,
         line.author,
-        printing.moment(line.made),
-        printing.moment(line.expires),
+        printing.format_time(line.made),
+        printing.format_time(line.expires),
     )
 
 
@@ -213,7 +214,7 @@ def revoke(line_id: str) -> int:
 @click.argument("server_id", metavar="ID")
 @click.argument("name")
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 @yes_option.accepted
 def accept(server_id: str, name: str, form: str) -> int:
     """Give a name to a server that joined without a name.
@@ -237,7 +238,7 @@ def accept(server_id: str, name: str, form: str) -> int:
 @click.option("-m", "--message", "reason", default="", help="Record this reason in the audit log.")
 @options.yes
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     """Remove a server from the system permanently.
 
@@ -303,7 +304,7 @@ def _send_change(
     """
     ask = api_client.post(path, msgspec.json.encode(body), console.random.token(16))
     answer = (client or console.client()).call(ask)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
         return None

@@ -21,13 +21,13 @@ _STRUCTURED = frozenset({"json", "yaml"})
 
 @click.command()
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def sites(form: str) -> int:
     """List sites with their health, progress and presence."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/status"))
     view = answer.as_(base.StatusView)
-    structured = printing.structured(form, bytes(answer.as_(dict[str, msgspec.Raw])["sites"]))
+    structured = printing.format_structured(form, bytes(answer.as_(dict[str, msgspec.Raw])["sites"]))
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -38,7 +38,7 @@ def sites(form: str) -> int:
                 one.site,
                 *condition_text.cells(one),
                 str(sum(one.counts.values())),
-                str(condition_text.ready(one)),
+                str(condition_text.ready_count(one)),
             )
             for one in view.sites
         ]
@@ -51,7 +51,7 @@ def sites(form: str) -> int:
 @click.command()
 @status.NOT_CONVERGED
 @options.system
-@printing.output("table", "wide", "json", "yaml", "name")
+@printing.output_option("table", "wide", "json", "yaml", "name")
 @fleet.selectors
 def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> int:
     """List servers, including those that are not assigned to a site (state `parked`)."""
@@ -60,7 +60,7 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
     whole = fleet.pages(client, "servers", selector, {"not_converged": "true" if not_converged else ""})
     empty_list.explain(console, client, selector, is_empty=not whole["servers"])
     if form in _STRUCTURED:
-        console.say(printing.structured(form, msgspec.json.encode(whole["servers"])) or "")
+        console.say(printing.format_structured(form, msgspec.json.encode(whole["servers"])) or "")
         return exits.Exit.OK
     result = msgspec.convert(whole["servers"], tuple[base.ServerView, ...])
     if form == "name":
@@ -83,7 +83,7 @@ def _wide_cells(server: base.ServerView) -> tuple[str, ...]:
 
 @click.command()
 @options.system
-@printing.output("table", "wide", "tree", "json", "yaml", "name")
+@printing.output_option("table", "wide", "tree", "json", "yaml", "name")
 @fleet.selectors
 def nodes(selector: selection.Selector, form: str) -> int:
     """List worker processes and whether their roles are ready."""
@@ -112,13 +112,13 @@ def _print_nodes(console: session.Session, form: str, whole: dict[str, Any], vie
     _print(console, form, whole, (("NODE", "STATE", "SITE", "SERVER", "ROLES"), rows))
     if form in {"table", "wide"}:
         total = wording.count(view.total, "worker process", "worker processes")
-        console.message(f"{total}: {counted(view.counts)}")
+        console.message(f"{total}: {format_counts(view.counts)}")
 
 
 @click.command()
 @options.selector("--type", "kind", metavar="TYPE", help="Show only roles of this type.")
 @options.system
-@printing.output("table", "wide", "json", "yaml", "name")
+@printing.output_option("table", "wide", "json", "yaml", "name")
 @fleet.selectors
 def roles(selector: selection.Selector, kind: str, form: str) -> int:
     """List enabled roles and whether they are ready."""
@@ -160,7 +160,7 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
             counts = collections.Counter(
                 condition_text.role_state(row) for row in view.roles if row.type == name
             )
-            console.message(f"{name}: {counted(counts)}")
+            console.message(f"{name}: {format_counts(counts)}")
         if view.artifacts:
             console.message(artifact_text.versions(view.artifacts))
         for group in dict.fromkeys(item.group for item in view.roles if item.group):
@@ -206,7 +206,7 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
                 yield f"{'   ' if last else '│  '}{twig} {session.clean(node.node)}  {console.coloured(states.label(node.state))}  {roles}"
 
 
-def counted(counts: Mapping[str, int]) -> str:
+def format_counts(counts: Mapping[str, int]) -> str:
     """Format the number of items in each state, as in `12 ready, 1 failed`."""
     return states.counted(counts) or "none"
 
@@ -219,8 +219,8 @@ def _print(
 ) -> None:
     head, rows = table
     if form in _STRUCTURED:
-        console.say(printing.structured(form, msgspec.json.encode(whole)) or "")
+        console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "")
     elif form == "name":
         console.say("\n".join(row[0] for row in rows))
     else:
-        console.say_coloured(printing.painted(console, printing.table(head, rows), head.index("STATE")))
+        console.say_coloured(printing.colour_column(console, printing.table(head, rows), head.index("STATE")))

@@ -42,7 +42,7 @@ HIDDEN = "token"
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT",
               help=f"With --sso, receive the identity provider's redirect on this port of 127.0.0.1 [default: {sso_login.PORT}].")  # fmt: skip
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def login(  # noqa: PLR0913 one parameter per option
     name: str | None,
     ttl: float,
@@ -83,13 +83,13 @@ def login(  # noqa: PLR0913 one parameter per option
     issued = answer.as_(people.Issued)
     _store_token(console, context, issued.token)
     plain = {key: value for key, value in msgspec.to_builtins(issued).items() if key != HIDDEN}
-    structured = printing.structured(form, msgspec.json.encode(plain))
+    structured = printing.format_structured(form, msgspec.json.encode(plain))
     if structured is not None:
         console.say(structured)
     elif form == "name":
         console.say(issued.name)
     console.message(
-        f"logged in as {issued.name} ({issued.role} in domain {issued.domain}) until {printing.moment(issued.expires)}"
+        f"logged in as {issued.name} ({issued.role} in domain {issued.domain}) until {printing.format_time(issued.expires)}"
     )
     return exits.Exit.OK
 
@@ -115,17 +115,17 @@ def _with_password(
         )
         path, owner = f"{LOGIN}/first", {"name": account_name}
         readings: tuple[str, ...] = (
-            password_prompt.chosen(console, from_stdin=from_stdin, whose=account_name),
+            password_prompt.read_new_password(console, from_stdin=from_stdin, whose=account_name),
         )
     else:
         path, owner = LOGIN, {"name": account_name, "domain": domain}
-        readings = password_prompt.present(console, from_stdin=from_stdin)
+        readings = password_prompt.read_current_password(console, from_stdin=from_stdin)
 
     def ask(password: str) -> api_client.Answer:
         body = msgspec.json.encode({**owner, "password": password, "ttl_s": ttl})
         return client.call(api_client.post(path, body, console.random.token(16)))
 
-    return password_prompt.proven(readings, ask)
+    return password_prompt.try_variants(readings, ask)
 
 
 def _is_first(client: api_client.Client) -> bool:

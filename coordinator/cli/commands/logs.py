@@ -48,7 +48,7 @@ _BUFFERED = 'a Python program buffers its output unless you set `environment: {P
     help="Print the output of the program's previous run, for example after a crash.",
 )
 @options.system
-@printing.output("table", "plain", "json")
+@printing.output_option("table", "plain", "json")
 @fleet.selectors
 def logs(  # noqa: PLR0913 one parameter per option
     roles: Sequence[str],
@@ -85,7 +85,7 @@ def logs(  # noqa: PLR0913 one parameter per option
     if since is not None:
         query["since"] = str(int(console.clock.wall() - since))
     query |= {name: "true" for name, wanted in (("previous", previous), ("follow", follow)) if wanted}
-    client, offline = console.client(), fleet.Offline()
+    client, offline = console.client(), fleet.SkippedRoles()
     selected, reachable = fleet.with_copies(
         client, roles, selector, lambda words: _select(client, words, selector, offline)
     )
@@ -99,7 +99,7 @@ def logs(  # noqa: PLR0913 one parameter per option
                 style = (form, len(readers) + len(copies) > 1)
                 new = [copy for copy in copies if all(copy.role != known.role for known in readers)]
                 readers |= {copy: _reader(console, copy, selector, style, query) for copy in new}
-                unread += offline.reachable(client, new, selector)
+                unread += offline.filter_reachable(client, new, selector)
         offline_code = offline.finish(console, len(readers))
         if follow:
             try:
@@ -123,7 +123,7 @@ def _reader(
 
 
 def _select(
-    client: api_client.Client, words: Sequence[str], selector: selection.Selector, offline: fleet.Offline
+    client: api_client.Client, words: Sequence[str], selector: selection.Selector, offline: fleet.SkippedRoles
 ) -> tuple[Sequence[fleet.Target], Sequence[fleet.Target]]:
     """Return two lists: all selected roles, and the selected roles whose servers are not known to be offline."""
     names = [word for word in words if not fleet.is_pattern(word)]
@@ -134,14 +134,14 @@ def _select(
     for name in names:
         fleet.describe_role(client, name)  # reports a mistyped name
     selected = fleet.targets(client, words, selector)
-    return selected, offline.reachable(client, selected, selector)
+    return selected, offline.filter_reachable(client, selected, selector)
 
 
 def _print_existing(
     client: api_client.Client,
     target: fleet.Target,
     reader: "_Reader",
-    offline: fleet.Offline,
+    offline: fleet.SkippedRoles,
     selector: selection.Selector,
 ) -> list[fleet.Target]:
     """Print the lines that a role's log already contains. If the role's server is unreachable, add the role to
@@ -268,16 +268,16 @@ class _Reader:
         if self._form == "json":
             fields = {"role": page.role, "server": page.server, "at": line.at, "text": line.text}
             return msgspec.json.encode(fields).decode()
-        text = session.uncoloured(line.text) if self._form == "table" else line.text
+        text = session.strip_colours(line.text) if self._form == "table" else line.text
         prefix = f"{page.role}  " if self._with_name else ""
         if self._form == "plain":
             return prefix + text
-        return f"{moment(line.at)}  {prefix}{text}"
+        return f"{format_time(line.at)}  {prefix}{text}"
 
 
-def moment(at: float | None) -> str:
+def format_time(at: float | None) -> str:
     """Format a timestamp in UTC with milliseconds."""
     if at is None:
         return _NO_TIME
-    whole = printing.moment(at)
+    whole = printing.format_time(at)
     return f"{whole[:-1]}.{int(at * 1000) % 1000:03d}Z" if whole.endswith("Z") else whole

@@ -21,7 +21,7 @@ def notify() -> None:
 @notify.command(epilog=options.examples("tiercast notify test ops"))
 @click.argument("receiver", callback=options.not_empty)
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def test(receiver: str, form: str) -> int:
     """Send a trial message to a receiver.
 

@@ -25,7 +25,7 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
         path = f"{api_client.CFG}/past-events?{query}"
         return console.client().call(api_client.Ask(path=path)).as_(views.PastEventsView)
 
-    view = options.about_server(console, on, ask)
+    view = options.call_with_server(console, on, ask)
     selector = selection.Selector(site=str(wanted.get("site") or ""))
     empty_list.explain(console, console.client(), selector, is_empty=not view.events)
     if form == "json":
@@ -35,7 +35,9 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
     if view.events:
         console.say_coloured([_line(console, one) for one in view.events])
     else:
-        retention_note = f"; the stored events begin at {printing.moment(view.first)}" if view.first else ""
+        retention_note = (
+            f"; the stored events begin at {printing.format_time(view.first)}" if view.first else ""
+        )
         console.message(f"no events found{retention_note}")
     if view.next:
         console.message("there are older events; increase --limit, or filter with --on or --site")
@@ -43,7 +45,7 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
 
 
 def _line(console: session.Session, one: views.Event) -> str:
-    moment, clean = printing.moment(one.wall), session.clean
+    moment, clean = printing.format_time(one.wall), session.clean
     reason = f": {clean(one.reason)}" if one.reason else ""
     match one.kind:
         case "revision":
@@ -65,10 +67,10 @@ def _line(console: session.Session, one: views.Event) -> str:
         case "site":
             return f"{moment}  site {clean(one.site)}{reason}"
         case _:
-            return f"{moment}  {transition(console, one)}"
+            return f"{moment}  {format_transition(console, one)}"
 
 
-def transition(console: session.Session, event: views.Event) -> str:
+def format_transition(console: session.Session, event: views.Event) -> str:
     """Format the new state of a server or a job, as in `n1 (north)  converged -> offline: not connected`."""
     clean = session.clean
     before, now = (states.label(clean(state)) for state in (event.before, event.now))

@@ -17,7 +17,7 @@ KEY, CERTIFICATE, CA, CONTEXTS = "key.pem", "cert.pem", "ca.pem", "contexts.yaml
 _CREATE_HINT = "run `tiercast admin token create NAME --certificate DIR` to create the certificate files"
 
 
-def request(folder: pathlib.Path) -> str:
+def signing_request(folder: pathlib.Path) -> str:
     """Return a signing request for a directory's first client certificate, and create the private key if necessary.
     Raises `InUseError` if the directory already contains a certificate.
     """
@@ -31,10 +31,10 @@ def request(folder: pathlib.Path) -> str:
     files = disk.DirectoryDisk(folder.absolute())
     if files.read(KEY) is None:
         files.write(KEY, certificates.new_key())
-    return again(folder)
+    return renewal_request(folder)
 
 
-def again(folder: pathlib.Path) -> str:
+def renewal_request(folder: pathlib.Path) -> str:
     """Return a certificate signing request for the private key in `folder`. Raises `NotFoundError` if there is no
     key.
     """
@@ -58,7 +58,7 @@ def write(folder: pathlib.Path, issued: people.Issued, system: contexts.Context)
     files.write(CERTIFICATE, issued.certificate_pem.encode())
 
 
-def system(folder: pathlib.Path) -> contexts.Context:
+def load_context(folder: pathlib.Path) -> contexts.Context:
     """Return the context (addresses, CA and token) that is stored in a program's certificate directory. Raises
     `NotFoundError` if there is no context, and `UsageError` if the context cannot be read.
     """

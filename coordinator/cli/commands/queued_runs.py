@@ -15,7 +15,7 @@ _NONE = "no run of the selected jobs is queued"
 
 def show(console: session.Session, rows: Sequence[api.JobRow], form: str) -> int:
     """Print the queued runs of the jobs in `rows`."""
-    structured = printing.structured(form, msgspec.json.encode({"jobs": rows}))
+    structured = printing.format_structured(form, msgspec.json.encode({"jobs": rows}))
     if structured is not None:
         console.say(structured)
     elif not rows:
@@ -24,7 +24,7 @@ def show(console: session.Session, rows: Sequence[api.JobRow], form: str) -> int
         console.say("\n".join(row.role for row in rows))
     else:
         cells = [
-            (row.role, row.server, run.id, run.author, printing.moment(run.until))
+            (row.role, row.server, run.id, run.author, printing.format_time(run.until))
             for row in rows
             for run in row.queued or (api.QueuedRun("-", "-", row.queued_until),)  # an older coordinator
         ]
@@ -40,7 +40,7 @@ def cancel(console: session.Session, rows: Sequence[api.JobRow], form: str) -> i
         request = api.CancelRuns(roles=tuple(roles[start : start + api.BATCH]))
         ask = api_client.post(CANCEL, msgspec.json.encode(request), console.random.token(16))
         runs += client.call(ask).as_(api.RunsView).runs
-    structured = printing.structured(form, msgspec.json.encode(api.RunsView(tuple(runs))))
+    structured = printing.format_structured(form, msgspec.json.encode(api.RunsView(tuple(runs))))
     if structured is not None:
         console.say(structured)
     elif not runs:

@@ -37,7 +37,7 @@ def _is_confirmed(console: session.Session, question: str, *, yes: bool, dry_run
 @options.dry_run
 @options.yes
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def adopt(form: str, *, dry_run: bool, yes: bool) -> int:
     """Roll the newest revision of the sites out to the whole system.
 

@@ -54,21 +54,21 @@ def restart(
             "no role was specified", hint="name a role or a pattern, or use a selector such as --site"
         )
     console = session.current()
-    client, offline = console.client(), fleet.Offline()
+    client, offline = console.client(), fleet.SkippedRoles()
 
     def select(words: Sequence[str]) -> tuple[list[fleet.Target], list[fleet.Target]]:
         named = [_find_role(client, word) for word in words if word in roles and not fleet.is_pattern(word)]
         if len(named) == len(words) and selector == selection.Selector() and not dry_run:
             return named, named
         matched = _without_unnamed_jobs(fleet.targets(client, words, selector), words)
-        return matched, list(matched) if console.mode else offline.reachable(client, matched, selector)
+        return matched, list(matched) if console.mode else offline.filter_reachable(client, matched, selector)
 
     selected, reachable = fleet.with_copies(client, roles, selector, select)
     if dry_run:
         console.say_coloured(_order_table(console, reachable, at_once))
         offline.report(console)
         return exits.Exit.OK
-    code = Rolling(console, client, timeout, offline).run(reachable, at_once)
+    code = RollingRestart(console, client, timeout, offline).run(reachable, at_once)
     offline_code = offline.finish(console, len(selected))
     return code or offline_code
 
@@ -111,14 +111,20 @@ def _order_table(console: session.Session, targets: Sequence[fleet.Target], at_o
         (str(number // at_once + 1), target.role, states.label(target.state), target.server, target.site)
         for number, target in enumerate(targets)
     ]
-    return printing.painted(console, printing.table(("BATCH", "ROLE", "STATE", "SERVER", "SITE"), rows), 2)
+    return printing.colour_column(
+        console, printing.table(("BATCH", "ROLE", "STATE", "SERVER", "SITE"), rows), 2
+    )
 
 
-class Rolling:
+class RollingRestart:
     """Restarts a list of roles in batches, and waits for each batch to become ready."""
 
     def __init__(
-        self, console: session.Session, client: api_client.Client, timeout_s: float, offline: fleet.Offline
+        self,
+        console: session.Session,
+        client: api_client.Client,
+        timeout_s: float,
+        offline: fleet.SkippedRoles,
     ) -> None:
         self._console = console
         self._client = client

@@ -46,7 +46,7 @@ _IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNO
               help="Stop waiting for results after this time. Jobs that have already started keep running.")  # fmt: skip
 @click.option("--dry-run", is_flag=True, help="List the selected jobs without running them.")
 @options.system
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 @fleet.selectors
 @yes_option.accepted
 def run(  # noqa: PLR0913 one parameter per option
@@ -75,14 +75,14 @@ def run(  # noqa: PLR0913 one parameter per option
             f"--when-back is too long: {durations.written(when_back or 0.0)} (limit 30 days)"
         )
     console = session.current()
-    client, offline = console.client(), fleet.Offline()
+    client, offline = console.client(), fleet.SkippedRoles()
     selected = fleet.with_copies(
         client, names, selector, lambda words: fleet.targets(client, words, selector, references.JOB)
     )
-    reachable = offline.reachable(client, selected, selector)
+    reachable = offline.filter_reachable(client, selected, selector)
     if dry_run:
         rows = [(target.role, target.server, target.site) for target in reachable]
-        listed = printing.structured(form, msgspec.json.encode({"jobs": reachable}))
+        listed = printing.format_structured(form, msgspec.json.encode({"jobs": reachable}))
         console.say(listed or "\n".join(printing.table(("JOB", "SERVER", "SITE"), rows)))
         offline.report(console)
         return exits.Exit.OK
@@ -204,7 +204,7 @@ class Runs:
         """Print the number of job runs in each state on stderr. With `-o json`, also print all results on stdout."""
         if self._quiet:
             encoded = msgspec.json.encode(jobs.RunsView(tuple(self.views.values())))
-            self._console.say(printing.structured("json", encoded) or "")
+            self._console.say(printing.format_structured("json", encoded) or "")
         counts = collections.Counter(view.state for view in self.views.values())
         if counts.keys() == {NOT_STARTED}:
             return
@@ -214,7 +214,7 @@ class Runs:
         if not _IN_PROGRESS.isdisjoint(counts):
             self._console.message("runs that have started continue on their servers; see `tiercast jobs`")
 
-    def exit_code(self, offline: fleet.Offline, total: int) -> exits.Exit:
+    def exit_code(self, offline: fleet.SkippedRoles, total: int) -> exits.Exit:
         """Print the list of offline servers, and return the exit code for the worst result among the job runs."""
         states = {view.state for view in self.views.values()}
         if jobs.QUEUED in states:

@@ -62,7 +62,7 @@ def secret() -> None:
 @options.yes
 @options.dry_run
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def put(
     name: str,
     misplaced: tuple[str, ...],
@@ -87,7 +87,9 @@ def put(
     if generate and file is not None:
         raise errors.UsageError("--generate and --from-file cannot be used together")
     rollout = rollout_options.fields(option_values)
-    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.Choice)
+    choice = msgspec.convert(
+        {**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions
+    )
     client = console.client()
     value = _generate_value() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
@@ -95,7 +97,7 @@ def put(
     sender.undo = (
         f"tiercast secret put {shlex.quote(name)} --urgent" if rollout.get("urgent") else change.ABORT
     )
-    answer = sender.send(SECRETS, request, sources.Named())
+    answer = sender.send(SECRETS, request, sources.DocumentRef())
     stored = answer.as_(secrets.Stored)
     verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"
     console.message(
@@ -118,7 +120,7 @@ def put(
 @options.yes
 @options.dry_run
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN401 as in `put`
     """Give each matching secret a new random password, and roll all of them out as one revision.
 
@@ -126,27 +128,31 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     confirmation.
     """
     console, rollout = session.current(), rollout_options.fields(option_values)
-    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.Choice)
+    choice = msgspec.convert(
+        {**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions
+    )
     request = {"patterns": patterns, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     if is_reviewed := console.terminal and not (choice.yes or choice.dry_run):
         preview = _post(console, "rotate", {**request, "dry_run": True}).as_(secrets.Rotated)
         predicted = None if preview.applied is None else preview.applied.forecast
         _tell_forecast(console, predicted)
-        if not review.confirmed(console, f"rotate {_listed(preview.secrets)}", predicted):
+        if not review.confirm_action(console, f"rotate {_format_names(preview.secrets)}", predicted):
             return exits.Exit.OK
     sender = change.Change(
         console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE
     )
     sender.undo = "tiercast secret put NAME --urgent" if rollout.get("urgent") else change.ABORT
-    answer = sender.send(f"{SECRETS}/rotate", request, sources.Named())
+    answer = sender.send(f"{SECRETS}/rotate", request, sources.DocumentRef())
     rotated = answer.as_(secrets.Rotated)
-    console.message(f"{'would rotate' if choice.dry_run else 'new values for'} {_listed(rotated.secrets)}")
+    console.message(
+        f"{'would rotate' if choice.dry_run else 'new values for'} {_format_names(rotated.secrets)}"
+    )
     if unused := [row.name for row in rotated.secrets if not row.in_use]:
         console.message(f"no role uses {wording.listing(unused)}")
     return _follow(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
 
 
-def _listed(rows: Sequence[secrets.NewVersion]) -> str:
+def _format_names(rows: Sequence[secrets.NewVersion]) -> str:
     return f"{wording.count(len(rows), 'secret')} ({wording.listing(row.name for row in rows)})"
 
 
@@ -155,7 +161,7 @@ def _follow(
     sender: change.Change,
     answer: api_client.Answer,
     applied: base.Applied | None,
-    choice: review.Choice,
+    choice: review.ChangeOptions,
     *,
     is_reviewed: bool = False,
 ) -> int:
@@ -190,7 +196,7 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
     and a larger value raises `TooLargeError`.
     """
     if file is None and console.terminal:
-        return password_prompt.typed_twice(console, f"value of {name}: ")
+        return password_prompt.prompt_twice(console, f"value of {name}: ")
     read_limit = limits.SECRET_BYTES + len(codecs.BOM_UTF8 + b"\r\n") + 1
     if file is None or file == "-":
         value = console.stdin.read(read_limit)
@@ -267,7 +273,7 @@ def get(name: str, version: int | None) -> int:
 @secret.command(name="list", epilog=options.examples("tiercast secret list", "tiercast secret list db/"))
 @_PREFIX
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def list_(prefix: str, form: str) -> int:
     """List secrets, without their values."""
     console = session.current()
@@ -285,7 +291,7 @@ def list_(prefix: str, form: str) -> int:
                 row.name,
                 str(row.version),
                 str(row.roles),
-                "lost" if row.lost else printing.moment(row.created),
+                "lost" if row.lost else printing.format_time(row.created),
                 row.author,
             )
             for row in listed
@@ -299,7 +305,7 @@ def list_(prefix: str, form: str) -> int:
 )
 @_PREFIX
 @options.system
-@printing.output("table", "wide", "json", "yaml")
+@printing.output_option("table", "wide", "json", "yaml")
 def status(prefix: str, form: str) -> int:
     """Show which servers use which version of each secret.
 
@@ -318,11 +324,11 @@ def status(prefix: str, form: str) -> int:
         ]
         console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVER", "ROLE", "DETAIL"), rows))
     else:
-        console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVERS"), _grouped(uses)))
+        console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVERS"), _group_uses(uses)))
     return exits.Exit.OK
 
 
-def _grouped(uses: Sequence[secrets.Use]) -> list[tuple[str, ...]]:
+def _group_uses(uses: Sequence[secrets.Use]) -> list[tuple[str, ...]]:
     servers: dict[tuple[str, int, str], dict[str, None]] = collections.defaultdict(dict)
     for use in uses:
         servers[use.name, -use.version, _state(use)][use.server] = None
@@ -363,7 +369,7 @@ def _query(console: session.Session, path: str, prefix: str) -> api_client.Answe
 
 def _print_structured(console: session.Session, form: str, answer: api_client.Answer) -> bool:
     """Print the response if the output format is JSON or YAML, and return whether it was printed."""
-    text = printing.structured(form, answer.body)
+    text = printing.format_structured(form, answer.body)
     if text is not None:
         console.say(text)
     return text is not None

@@ -69,7 +69,7 @@ def sso() -> None:
 @click.option("--session-ttl", "session_ttl_s", type=options.Duration(),
               help="Make each new single sign-on session expire after this time [default: 12h].")  # fmt: skip
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 @yes_option.accepted
 def configure(form: str, ca: str | None, **option_values: Any) -> int:  # noqa: ANN401 the options, as click converts them
     """Turn single sign-on on, or change its settings.
@@ -141,13 +141,13 @@ def _redirect_uris(current: api.SettingsView) -> list[str]:
 
 @sso.command()
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 def show(form: str) -> int:
     """Show the single sign-on settings, and the role that each group is mapped to."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=SSO))
     current = answer.as_(api.SettingsView)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
         return exits.Exit.OK
@@ -169,7 +169,7 @@ def show(form: str) -> int:
     console.say("\n".join(f"{name:<16}{value}" for name, value in facts.items() if value))
     if current.groups:
         rows = [
-            (group.group, admin.role_at(group.role, group.sites), ", ".join(group.scopes))
+            (group.group, admin.format_role(group.role, group.sites), ", ".join(group.scopes))
             for group in current.groups
         ]
         console.say_coloured(["", *printing.table(("GROUP", "ROLE", "SCOPES"), rows)])
@@ -190,14 +190,14 @@ def show(form: str) -> int:
 )
 @click.argument("group")
 @click.argument("role", type=click.Choice(admin.ROLES))
-@click.option("--site", "sites", multiple=True, callback=options.entries, metavar="SITE",
+@click.option("--site", "sites", multiple=True, callback=options.split_entries, metavar="SITE",
               help="Limit the group's members to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
-@click.option("--label", "labels", multiple=True, callback=options.entries, metavar="KEY=VALUE",
+@click.option("--label", "labels", multiple=True, callback=options.split_entries, metavar="KEY=VALUE",
               help="Limit the group's members to the sites with this label. Can be repeated.")  # fmt: skip
 @click.option("--scope", "scopes", multiple=True, metavar="SCOPE",
               help="Limit the group's members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.")  # fmt: skip
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 @yes_option.accepted
 def map_group(
     *,
@@ -220,7 +220,7 @@ def map_group(
 @sso.command()
 @click.argument("group")
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 @yes_option.accepted
 def unmap(group: str, form: str) -> int:
     """Remove the mapping of a group to a role. The group's members lose the role immediately."""
@@ -231,7 +231,7 @@ def unmap(group: str, form: str) -> int:
 @click.argument("name", required=False, default="")
 @click.option("--all", "everyone", is_flag=True, help="End the sessions of all single sign-on users.")
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 @yes_option.accepted
 def revoke(name: str, form: str, *, everyone: bool) -> int:
     """End all single sign-on sessions of a user immediately.
@@ -244,7 +244,7 @@ def revoke(name: str, form: str, *, everyone: bool) -> int:
 @sso.command()
 @options.yes
 @options.system
-@printing.output(*_FORMS)
+@printing.output_option(*_FORMS)
 def disable(form: str, *, yes: bool) -> int:
     """Turn single sign-on off, remove its settings, and log out everyone who has used it to log in."""
     console = session.current()
@@ -258,4 +258,4 @@ def disable(form: str, *, yes: bool) -> int:
 
 def _post(console: session.Session, path: str, request: dict[str, Any], form: str) -> int:
     ask = api_client.post(SSO + path, msgspec.json.encode(request), console.random.token(16))
-    return admin.done(console, console.client().call(ask), form)
+    return admin.print_result(console, console.client().call(ask), form)

@@ -61,7 +61,7 @@ NOT_CONVERGED = click.option(
     help="Print the status again whenever it changes. If ROLLOUT is given, exit when that rollout has finished.",
 )
 @options.system
-@printing.output("table", "wide", "tree", "json", "yaml", "name")
+@printing.output_option("table", "wide", "tree", "json", "yaml", "name")
 def status(  # noqa: PLR0913 one argument for each option
     rollout: str | None,
     site: str,
@@ -80,7 +80,9 @@ def status(  # noqa: PLR0913 one argument for each option
     console = session.current()
     client = console.client()
     if rollout:
-        return of_rollout(console, client, rollout_of(client, application, rollout), (form, watch, exit_code))
+        return print_rollout(
+            console, client, rollout_of(client, application, rollout), (form, watch, exit_code)
+        )
     details = form in {"wide", "tree"} or bool(site) or not_converged
     query = {"site": site, "not_converged": str(not_converged).lower(), "details": str(details).lower()}
     query |= {"application": application} if application else {}
@@ -113,7 +115,7 @@ def _system_exit(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
     if view.next_revision is not None:
         codes.add(exits.of_sync(view.next_revision.sync))
     if steps_count and view.next_revision is not None:
-        codes.add(exits.of_steps(view.next_revision.state))
+        codes.add(exits.of_staged_state(view.next_revision.state))
     if steps_count and (view.staged or view.migration):
         codes.add(exits.Exit.TIMED_OUT)
     return exits.worst(codes)
@@ -132,7 +134,7 @@ def rollout_of(client: api_client.Client, application: str, which: str) -> str:
     return which if view.rollout is None else view.rollout.id
 
 
-def of_rollout(
+def print_rollout(
     console: session.Session, client: api_client.Client, rollout: str, wanted: tuple[str, bool, bool]
 ) -> int:
     """Print the state of one rollout, and return the exit code. `wanted` holds the values of the options
@@ -150,13 +152,13 @@ def of_rollout(
         )
         view, body = answer.as_(base.RolloutView), answer.body
         code = _state_exit(view)
-    structured = printing.structured(form, body)
+    structured = printing.format_structured(form, body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
         console.say(view.id if view is not None else rollout)
     elif view is not None:
-        console.say(rollouts.closing(view))
+        console.say(rollouts.closing_line(view))
         console.say_coloured(_by_site(console, view))
     return code if exit_code or code is exits.Exit.INTERRUPTED else exits.Exit.OK
 
@@ -175,7 +177,7 @@ def _by_site(console: session.Session, view: base.RolloutView) -> list[str]:
         if site_progress.ready < site_progress.asked
     ]
     head = ("SITE", "STATE", "READY", "REACHABLE", "TOTAL")
-    return printing.painted(console, printing.table(head, rows), 1) if rows else []
+    return printing.colour_column(console, printing.table(head, rows), 1) if rows else []
 
 
 def _state_exit(view: base.RolloutView | None) -> exits.Exit:
@@ -203,7 +205,7 @@ def _watch(
             except errors.TiercastError as error:
                 if api_client.code_of(error) not in errors.TEMPORARY:
                     raise
-                console.progress(polling.retrying(client, error))
+                console.progress(polling.retry_line(client, error))
             else:
                 view = answer.as_(base.StatusView)
                 if view.index != index or answer.as_of:
@@ -220,7 +222,7 @@ def _print_status(
     console: session.Session, answer: api_client.Answer, view: base.StatusView, wanted: tuple[str, bool]
 ) -> None:
     form, details = wanted
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -239,16 +241,16 @@ def _print_status(
 
 def plain_headline(view: base.StatusView) -> str:
     """Return the first line of the status without colours."""
-    state, counts = status_summary.overall(view)
+    state, counts = status_summary.overall_state(view)
     text = f"  {state}: {counts}" if state else ""
     return f"revision {view.version.revision}{text}"
 
 
 def _headline(console: session.Session, view: base.StatusView) -> str:
-    line = f"revision {view.version.revision}  digest {printing.short(view.digest)}"
+    line = f"revision {view.version.revision}  digest {printing.short_digest(view.digest)}"
     if view.version.generation > 1:
         line += f"  generation {view.version.generation}"
-    state, counts = status_summary.overall(view)
+    state, counts = status_summary.overall_state(view)
     if state:
         line += f"  {console.coloured(state)}: {counts}"
     return line if view.coordinator == "active" else f"{line}  coordinator: {view.coordinator}"
@@ -264,8 +266,10 @@ def _delayed_servers_table(console: session.Session, view: base.StatusView) -> l
     and why.
     """
     rows = status_summary.server_rows(view)
-    table = printing.painted(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
-    more = status_summary.unnamed(view)
+    table = (
+        printing.colour_column(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
+    )
+    more = status_summary.omitted_servers_line(view)
     return ["", *table, *([more] if more else [])] if table or more else []
 
 
@@ -296,7 +300,7 @@ def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
     yield _headline(console, view)
     for index, site in enumerate(view.sites):
         last = index == len(view.sites) - 1
-        ready, total = condition_text.ready(site), sum(site.counts.values())
+        ready, total = condition_text.ready_count(site), sum(site.counts.values())
         yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.format_line(console, site)}  {ready} of {total}"
         yield from _branch(console, site.servers, "   " if last else "│  ")
 
@@ -304,7 +308,9 @@ def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
 def _branch(console: session.Session, servers: Sequence[base.ServerView], before: str) -> Iterator[str]:
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
-        details = map(session.clean, (server.revision, reason_of(server), printing.since(server.since_s)))
+        details = map(
+            session.clean, (server.revision, reason_of(server), printing.format_since(server.since_s))
+        )
         parts = (session.clean(server.server), condition_text.format_line(console, server), *details)
         line = "  ".join(filter(None, parts))
         yield f"{before}{'└─' if last else '├─'} {line}"

@@ -47,7 +47,7 @@ POLL_S = 0.5
               help="Stop waiting for the standby to become active after this time.")  # fmt: skip
 @options.yes
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def switchover(  # noqa: PLR0913 one parameter per option
     group: str, to: str, site: str, timeout: float, form: str, *, force: bool, yes: bool
 ) -> int:
@@ -123,7 +123,7 @@ def _wait(
         passed_s = console.clock.monotonic() - began
         mode, waits = _poll_standby(client, accepted)
         if mode == "active":
-            structured = printing.structured(form, msgspec.json.encode(accepted))
+            structured = printing.format_structured(form, msgspec.json.encode(accepted))
             console.say(structured or f"{place} is active after {durations.written(passed_s)}")
             return exits.Exit.OK
         if passed_s >= timeout_s:

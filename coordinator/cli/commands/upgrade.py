@@ -52,11 +52,11 @@ def upgrade() -> None:
 
 # fmt: off
 _SKIP_FROZEN = rollout_options.option("skip_frozen", "Proceed although a site is frozen. That site follows after the thaw.")
-_COMMON = options.together(
+_COMMON = options.combine(
     options.wait, options.timeout, options.message, options.yes, options.dry_run, options.system,
-    printing.output("table", "json", "yaml"),
+    printing.output_option("table", "json", "yaml"),
 )
-_ROLLOUT = options.together(
+_ROLLOUT = options.combine(
     click.option("--stages", default="", metavar="1,10%,rest",
                  help="Proceed in these stages, and stop at the first failure. The coordinators always come last."),
     rollout_options.option("by"),
@@ -90,8 +90,8 @@ def _carry_out(
     if not (request.get("version") or request.get("rollback")):
         sender.undo = change.ABORT
     if not (choice.yes or choice.dry_run):
-        planned = sender.send(PATH, request | {"dry_run": True}, sources.Named()).as_(base.Applied)
-        plan_text.tell(console, planned.plan_text, planned.left_out, "")
+        planned = sender.send(PATH, request | {"dry_run": True}, sources.DocumentRef()).as_(base.Applied)
+        plan_text.print_to_stderr(console, planned.plan_text, planned.left_out, "")
         early = planned.forecast and planned.forecast.early
         if early and not early.instead and as_scheduled:
             console.message(
@@ -101,14 +101,14 @@ def _carry_out(
         if request.get("refresh"):
             restart = "restart the programs of outdated worker processes"
             action = f"{action}, and then {restart}" if request.get("version") else restart
-        if (early or not planned.unchanged) and not review.confirmed(console, action, planned.forecast):
+        if (early or not planned.unchanged) and not review.confirm_action(console, action, planned.forecast):
             return exits.Exit.OK
-    answer = sender.send(PATH, request | {"dry_run": choice.dry_run}, sources.Named())
+    answer = sender.send(PATH, request | {"dry_run": choice.dry_run}, sources.DocumentRef())
     return sender.follow(answer, answer.as_(base.Applied))
 
 
-def _choice(given: dict[str, Any]) -> review.Choice:
-    return msgspec.convert(given | {"if_revision": None, "allow_removals": None}, review.Choice)
+def _choice(given: dict[str, Any]) -> review.ChangeOptions:
+    return msgspec.convert(given | {"if_revision": None, "allow_removals": None}, review.ChangeOptions)
 
 
 def _upload(
@@ -171,7 +171,7 @@ def start(source: str, *, at_once: bool, refreshes: bool, **given: Any) -> int: 
         raise errors.UsageError(
             f"{source} is neither a file nor a version", hint=f"did you mean `tiercast upgrade {command}`?"
         )
-    review.must_be_able_to_ask(console, _choice(given))
+    review.require_prompt(console, _choice(given))
     client = console.client()
     current = view(client)  # an older coordinator fails here, before a long upload
     version = source if is_version else _upload(console, client, path)[0]
@@ -223,7 +223,7 @@ def refresh(**given: Any) -> int:  # noqa: ANN401 as above
     offline or not upgraded yet follows after its upgrade.
     """
     console = session.current()
-    review.must_be_able_to_ask(console, _choice(given))
+    review.require_prompt(console, _choice(given))
     client = console.client()
     if view(client).refresh is None:
         raise errors.RefusedError(
@@ -240,7 +240,7 @@ def rollback(**given: Any) -> int:  # noqa: ANN401 as above
     An upgrade that is still in its stages is aborted. A rollback ignores the stages and the window of the document.
     """
     console, choice = session.current(), _choice(given)
-    review.must_be_able_to_ask(console, choice)
+    review.require_prompt(console, choice)
     client = console.client()
     current = view(client)
     if not current.revision:
@@ -259,7 +259,7 @@ def rollback(**given: Any) -> int:  # noqa: ANN401 as above
 @upgrade.command(epilog=options.examples("tiercast upgrade upload tiercast-0.7.0.tar.zst"))
 @click.argument("path", metavar="FILE", type=click.Path(path_type=pathlib.Path, readable=False))
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def upload(path: pathlib.Path, form: str) -> int:
     """Store a release without rolling it out.
@@ -269,7 +269,7 @@ def upload(path: pathlib.Path, form: str) -> int:
     console = session.current()
     version, answer = _upload(console, console.client(), path)
     word = "unchanged" if answer.as_(artifacts.Stored).unchanged else "stored"
-    console.say(printing.structured(form, answer.body) or f"{word}: Tiercast {version}")
+    console.say(printing.format_structured(form, answer.body) or f"{word}: Tiercast {version}")
     return exits.Exit.OK
 
 
@@ -280,12 +280,12 @@ def view(client: api_client.Client) -> upgrades.UpgradeView:
 @upgrade.command(epilog=options.examples("tiercast upgrade status", "tiercast upgrade status --all -o json"))
 @click.option("--all", "every", is_flag=True, help="Also list the servers that need no attention.")
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def status(form: str, *, every: bool) -> int:
     """Show which version each server runs, and which worker processes are still old."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=PATH))
-    if (structured := printing.structured(form, answer.body)) is not None:
+    if (structured := printing.format_structured(form, answer.body)) is not None:
         console.say(structured)
         return exits.Exit.OK
     current = answer.as_(upgrades.UpgradeView)

@@ -26,10 +26,10 @@ def table(console: session.Session, application: applications.Application) -> li
                 wording.listing(
                     [one.site + ("" if one.online or not revisions else " (offline)") for one in sites]
                 ),
-                f"{wait}, until {printing.moment(until)}" if until else wait,
+                f"{wait}, until {printing.format_time(until)}" if until else wait,
             )
         )
-    return ["", *printing.painted(console, printing.table(HEAD, rows), 1)] if rows else []
+    return ["", *printing.colour_column(console, printing.table(HEAD, rows), 1)] if rows else []
 
 
 def _group(site: applications.Site) -> tuple[tuple[int, ...], str, str, float]:

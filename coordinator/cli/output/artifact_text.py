@@ -13,14 +13,19 @@ _ORDER = (artifacts.RUNNING, artifacts.OFFLINE, artifacts.FELL_BACK)
 
 def headline(artifact: artifacts.Artifact) -> str:
     files, size = wording.count(artifact.files, "file"), units.written_size(artifact.size_bytes)
-    return f"{artifact.name}, {files}, {size}, digest {printing.short(artifact.digest)}"
+    return f"{artifact.name}, {files}, {size}, digest {printing.short_digest(artifact.digest)}"
 
 
 def listing(stored: Sequence[artifacts.Artifact]) -> list[str]:
     rows = [
         (
-            *(one.name, printing.short(one.digest), f"{one.files:,}", units.written_size(one.size_bytes)),
-            *(str(one.roles), printing.moment(one.created), one.author),
+            *(
+                one.name,
+                printing.short_digest(one.digest),
+                f"{one.files:,}",
+                units.written_size(one.size_bytes),
+            ),
+            *(str(one.roles), printing.format_time(one.created), one.author),
         )
         for one in stored
     ]
@@ -31,7 +36,7 @@ def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
     """Return a table of the sites that run an artifact or are waiting for it. The waiting sites come first."""
     ordered = sorted(uses, key=lambda use: (not use.waiting, use.site))
     rows = [
-        (use.site, _counted(use.counts, name_states=True), _counted(use.waiting), use.detail)
+        (use.site, _format_counts(use.counts, name_states=True), _format_counts(use.waiting), use.detail)
         for use in ordered
     ]
     return printing.table(("SITE", "RUNNING", "NOT RUNNING", "DETAIL"), rows)
@@ -39,10 +44,10 @@ def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
 
 def versions(counts: artifacts.Versions) -> str:
     """Summarise how many roles run each artifact, as in `shop/2: 243 roles; shop/1: 5 offline, 2 fell back`."""
-    return "; ".join(f"{name}: {_counted(by_state)}" for name, by_state in counts.items())
+    return "; ".join(f"{name}: {_format_counts(by_state)}" for name, by_state in counts.items())
 
 
-def _counted(counts: Mapping[str, int], *, name_states: bool = False) -> str:
+def _format_counts(counts: Mapping[str, int], *, name_states: bool = False) -> str:
     states = sorted(
         counts, key=lambda state: (_ORDER.index(state) if state in _ORDER else len(_ORDER), state)
     )

@@ -11,7 +11,7 @@ HEAD = ("HEALTH", "PROGRESS", "PRESENCE")
 NOT_INSTALLED = "not installed"
 
 
-def of(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> conditions.Condition:
+def from_view(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> conditions.Condition:
     """Return the condition in a view. That of a site or a server is derived if the coordinator is older than 0.5.0."""
     if view.presence or isinstance(view, programs.RoleDescribed):
         return conditions.Condition(view.health, view.progress, view.presence)
@@ -26,7 +26,7 @@ def of(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> condit
 
 def cells(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> tuple[str, str, str]:
     """Return the cells for the columns `HEAD`."""
-    health, progress, presence = of(view)
+    health, progress, presence = from_view(view)
     is_outdated = health and presence == conditions.OFFLINE
     return f"was {health}" if is_outdated else health, progress, presence.replace("_", " ")
 
@@ -40,11 +40,11 @@ def table(console: session.Session, head: Sequence[str], rows: Sequence[Sequence
     """Return the lines of a table whose second to fourth columns are `HEAD`."""
     lines = printing.table(head, rows)
     for column in (3, 2, 1):  # from the right, because a colour shifts what follows it
-        lines = printing.painted(console, lines, column)
+        lines = printing.colour_column(console, lines, column)
     return lines
 
 
-def ready(site: base.SiteView) -> int:
+def ready_count(site: base.SiteView) -> int:
     """Return how many of a site's servers are ready."""
     return site.ready if site.presence else site.counts.get("converged", 0)
 

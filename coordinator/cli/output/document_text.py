@@ -14,14 +14,14 @@ from coordinator.config.compiler import source, upgrade
 
 def yaml_text(document: model.Document) -> str:
     """Format a document as YAML in block style, with short lists on one line."""
-    return yaml_output.formatted(_ordered(document))
+    return yaml_output.formatted(_to_ordered_builtins(document))
 
 
 def json_text(document: model.Document) -> str:
-    return msgspec.json.format(msgspec.json.encode(_ordered(document)), indent=2).decode() + "\n"
+    return msgspec.json.format(msgspec.json.encode(_to_ordered_builtins(document)), indent=2).decode() + "\n"
 
 
-def _ordered(document: model.Document) -> dict[str, Any]:
+def _to_ordered_builtins(document: model.Document) -> dict[str, Any]:
     """Convert a document to dictionaries and lists, and omit the fields that have their default values. Fields are
     in the order in which the document's types declare them.
     """

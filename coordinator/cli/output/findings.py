@@ -42,10 +42,10 @@ def lines(items: Sequence[faults.Finding], texts: Mapping[str, str]) -> str:
     """Format validation errors and warnings for the terminal. Each one includes its source line if `texts` contains
     the file's text or the server has sent the line.
     """
-    return "\n".join(_rendered(finding, texts.get(finding.file, "")) for finding in items)
+    return "\n".join(_render(finding, texts.get(finding.file, "")) for finding in items)
 
 
-def _rendered(finding: faults.Finding, text: str) -> str:
+def _render(finding: faults.Finding, text: str) -> str:
     if not text and isinstance(finding, base.Fault):
         return rendering.render_pointed(finding, finding.text, finding.caret)
     return rendering.render_finding(finding, text)

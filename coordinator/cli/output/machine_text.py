@@ -34,7 +34,7 @@ def _share(free_bytes: int, total_bytes: int) -> str:
     return f"{units.written_size(free_bytes)} ({100 * free_bytes // total_bytes}%)" if total_bytes else "-"
 
 
-def described(machine: machine_facts.Reading) -> Iterator[str]:
+def describe(machine: machine_facts.Reading) -> Iterator[str]:
     """Yield the lines about a machine. Facts that are not current begin with their age."""
     is_current = machine.age_s < FRESH_S
     yield "Machine" if is_current else f"Machine, as measured {durations.written(machine.age_s)} ago"
@@ -72,7 +72,7 @@ def outbox(known: backlog.Backlog, *, is_current: bool) -> str:
     return "; ".join(filter(None, parts))
 
 
-def untaken(known: backlog.Backlog) -> str:
+def format_pending(known: backlog.Backlog) -> str:
     """Describe a server's entries that wait in the store."""
     waiting = f"{known.summary} in the store, the oldest for {durations.written(known.age_s)}"
     return "; ".join(filter(None, (waiting, known.cause)))

@@ -9,7 +9,7 @@ from coordinator.client import migration_text
 
 def page(view: migration.MigrationView, wall_s: float) -> Iterator[str]:
     """Yield the lines that describe a migration in full."""
-    yield f"{view.id} by {view.author}, {printing.moment(view.begun)}{view.message and f': {view.message}'}"
+    yield f"{view.id} by {view.author}, {printing.format_time(view.begun)}{view.message and f': {view.message}'}"
     yield migration_text.line(view, wall_s)
     yield from (f"  waiting until {condition}" for condition in view.waits)
     if view.hint:

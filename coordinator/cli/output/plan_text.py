@@ -26,19 +26,19 @@ def print_plan(console: session.Session, text: str, left_out: int = 0, whole: st
     """Print a plan or a diff to standard output. If `left_out` items were omitted from the text, suggest the
     command `whole`, which shows everything.
     """
-    console.say(text, paint=_painted, is_prose=True)
+    console.say(text, paint=_colourise, is_prose=True)
     _hint(console, left_out, whole)
 
 
-def tell(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
+def print_to_stderr(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
     """Print a plan or a diff to standard error. If `left_out` items were omitted from the text, suggest the command
     `whole`, which shows everything.
     """
-    console.message(text, paint=_painted)
+    console.message(text, paint=_colourise)
     _hint(console, left_out, whole)
 
 
-def offer_instead(console: session.Session, predicted: forecast.Forecast | None) -> None:
+def suggest_alternative(console: session.Session, predicted: forecast.Forecast | None) -> None:
     """If a change would start waiting changes on other servers, print the user's command in a form that would not."""
     if predicted is not None and predicted.early is not None and predicted.early.instead:
         words = (word for word in console.arguments if word != "--now")
@@ -52,7 +52,7 @@ def _hint(console: session.Session, left_out: int, whole: str) -> None:
         console.message(f"{changes} not listed individually; to see everything, run: {whole}")
 
 
-def _painted(line: str) -> str:
+def _colourise(line: str) -> str:
     action = _ACTION.match(line)
     code = _OF_ACTIONS[action[1].strip()] if action else _OF_LINES.get(line[:5])
     return f"\x1b[{code}m{line}\x1b[0m" if code else line

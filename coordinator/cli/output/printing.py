@@ -25,7 +25,7 @@ WRAPPED_COLUMNS = 24  # a narrower column of wrapped text is hard to read
 DIGEST_CHARACTERS = 12
 
 
-def output(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def output_option(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Return a decorator that adds the option `-o`, with the given output formats as its choices. The first format
     is the default.
     """
@@ -40,7 +40,7 @@ def output(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     )
 
 
-def structured(form: str, body: bytes) -> str | None:
+def format_structured(form: str, body: bytes) -> str | None:
     """Format a JSON response body for `-o json` or `-o yaml`. Return None if `form` is any other output format."""
     if form == "json":
         return msgspec.json.format(body, indent=2).decode()
@@ -54,7 +54,7 @@ def structured(form: str, body: bytes) -> str | None:
 
 def print_structured(console: session.Session, form: str, body: bytes) -> bool:
     """Print a response if the format is JSON or YAML, and return whether it was printed."""
-    text = structured(form, body)
+    text = format_structured(form, body)
     if text is not None:
         console.say(text)
     return text is not None
@@ -83,7 +83,7 @@ def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int =
     column_count = len(head) if wraps else max(1, sum(end - len(GAP) <= limit for end in starts[1:]))
     result = []
     for row in cells:
-        last = _wrapped(row[column_count - 1], limit - starts[column_count - 1])
+        last = _wrap(row[column_count - 1], limit - starts[column_count - 1])
         lines = [GAP.join([*map(str.ljust, row[: column_count - 1], widths), last[0]])]
         lines += [" " * starts[column_count - 1] + line for line in last[1:]]
         below = [
@@ -92,18 +92,18 @@ def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int =
             if cell != EMPTY
         ]
         if below and row is not cells[0]:
-            lines += [f"{GAP}{line}" for line in _wrapped("; ".join(below), limit - len(GAP))]
+            lines += [f"{GAP}{line}" for line in _wrap("; ".join(below), limit - len(GAP))]
         result.append(lines)
     return result
 
 
-def _wrapped(text: str, width: int) -> list[str]:
+def _wrap(text: str, width: int) -> list[str]:
     if len(text) <= width:
         return [text.rstrip()]
     return textwrap.wrap(text, max(width, 1), break_long_words=False, break_on_hyphens=False) or [""]
 
 
-def painted(console: session.Session, lines: Sequence[str], column: int) -> list[str]:
+def colour_column(console: session.Session, lines: Sequence[str], column: int) -> list[str]:
     """Colour the states in one column of a table without changing the alignment."""
     head = lines[0]
     starts = [0] + [
@@ -124,7 +124,7 @@ def version(value: names.Version) -> str:
     return str(value)
 
 
-def short(digest: str) -> str:
+def short_digest(digest: str) -> str:
     return digest[:DIGEST_CHARACTERS]
 
 
@@ -133,12 +133,12 @@ def count(number: int, thing: str) -> str:
     return f"{number} {thing}" if number == 1 else f"{number} {thing}s"
 
 
-def since(span_s: float | None) -> str:
+def format_since(span_s: float | None) -> str:
     """Format how long a state has lasted, as in `for 5 m`."""
     return "" if span_s is None else f"for {durations.written(span_s)}"
 
 
-def moment(wall_s: float) -> str:
+def format_time(wall_s: float) -> str:
     """Format a timestamp in UTC to the second. A value that is out of range is shown as a number."""
     try:
         return dt.datetime.fromtimestamp(wall_s, dt.UTC).strftime("%Y-%m-%d %H:%M:%SZ")

@@ -35,7 +35,7 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
     )
     hint = "tiercast status --site SITE" if every else "tiercast status -o wide"
     return [
-        *printing.painted(console, printing.table(head, rows), 0),
+        *printing.colour_column(console, printing.table(head, rows), 0),
         *([f"{more}; see `{hint}`"] if more else ()),
         "",
     ]

@@ -34,7 +34,7 @@ def table(console: session.Session, releases: Sequence[stages.Release]) -> list[
         )
         for one in releases
     ]
-    return printing.painted(console, printing.table(head, rows), 1) if rows else []
+    return printing.colour_column(console, printing.table(head, rows), 1) if rows else []
 
 
 def _subject(release: stages.Release) -> str:
@@ -49,7 +49,7 @@ def _waiting(sites: stages.Sites) -> list[str]:
     ]
 
 
-def halted(releases: Sequence[stages.Release], shown: str) -> Iterator[str]:
+def halted_lines(releases: Sequence[stages.Release], shown: str) -> Iterator[str]:
     """Yield the cause and the next command for each halted release other than the one with the ID `shown`."""
     for one in releases:
         if one.id != shown and one.state != stages.RUNNING:
@@ -60,7 +60,7 @@ def halted(releases: Sequence[stages.Release], shown: str) -> Iterator[str]:
             )
 
 
-def sentence(change: stages.Release, releases: Sequence[stages.Release]) -> str:
+def status_sentence(change: stages.Release, releases: Sequence[stages.Release]) -> str:
     """Return a sentence such as `b002 runs this change; revision 3 (shop) still waits for 99 sites`."""
     sites, parts = change.sites, []
     if sites.failed:

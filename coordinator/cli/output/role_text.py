@@ -9,7 +9,7 @@ from coordinator.host import durations
 from coordinator.support import job_messages, program_messages
 
 SHOWN = 5
-uncoloured = session.uncoloured  # its location in release 0.2.0
+uncoloured = session.strip_colours  # its location in release 0.2.0
 WHY = {
     "crash": "crash",
     "change": "its parameters changed",
@@ -22,7 +22,7 @@ WHY = {
 }
 
 
-def described(console: session.Session, view: programs.RoleDescribed) -> Iterator[str]:
+def describe(console: session.Session, view: programs.RoleDescribed) -> Iterator[str]:
     """Yield the lines that describe a role, with control characters removed."""
     state = view.state
     if state is None:
@@ -42,7 +42,7 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
     }
     facts |= {"state": ", ".join(filter(None, condition_text.cells(view)))} if view.presence else {}
     if view.began or view.exits:
-        facts["running"] = f"since {printing.moment(view.began)}" if view.began else "no"
+        facts["running"] = f"since {printing.format_time(view.began)}" if view.began else "no"
         facts["restarts"] = restarts(view)
     facts |= {"memory": view.memory_limit} if view.memory_limit else {}
     if view.job:
@@ -60,21 +60,27 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
     if view.runs:
         yield ""
         yield "last runs:"
-        yield from (f"  {printing.moment(run.started)}  {_run(console, run)}" for run in view.runs[:SHOWN])
+        yield from (
+            f"  {printing.format_time(run.started)}  {_run(console, run)}" for run in view.runs[:SHOWN]
+        )
     if view.exits:
         yield ""
         yield "last exits:"
     for one in view.exits[:SHOWN]:
-        yield f"  {printing.moment(one.at)}  {session.clean(ending(one))}"
+        yield f"  {printing.format_time(one.at)}  {session.clean(format_exit(one))}"
         yield from (f"      {session.clean(line)}" for line in one.said)
 
 
 def _job_facts(job: jobs.JobRow) -> dict[str, str]:
     facts = {
         "schedule": job.schedule or "on request",
-        "success": printing.moment(job.last_success) if job.last_success else "never" if job.reported else "",
-        "next run": printing.moment(job.next_run) if job.next_run else "",
-        "queued": ", ".join(f"by {run.author} until {printing.moment(run.until)}" for run in job.queued),
+        "success": printing.format_time(job.last_success)
+        if job.last_success
+        else "never"
+        if job.reported
+        else "",
+        "next run": printing.format_time(job.next_run) if job.next_run else "",
+        "queued": ", ".join(f"by {run.author} until {printing.format_time(run.until)}" for run in job.queued),
     }
     return {name: value for name, value in facts.items() if value}
 
@@ -111,7 +117,7 @@ def restarts(view: programs.RoleDescribed) -> str:
     return f"{sum(view.restarts.values())} ({each})" if each else "0"
 
 
-def ending(one: program_messages.Exit) -> str:
+def format_exit(one: program_messages.Exit) -> str:
     """Describe how a role's program exited, as in `exited with status 1 after 3.2 s: crash`."""
     outcome = "ended"
     if one.signal:

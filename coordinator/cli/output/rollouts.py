@@ -8,21 +8,21 @@ from coordinator.support import states, wording
 
 def progress(view: base.RolloutView, elapsed_s: float) -> str:
     """Return a line such as `12.3 s  running: 4/6 servers ready, 1 offline; waiting for n2 (north): applying, ...`."""
-    line = f"{durations.written(elapsed_s)}  {view.state}: {numbers(view)}"
+    line = f"{durations.written(elapsed_s)}  {view.state}: {format_counts(view)}"
     if view.interrupted:
-        return line + _interrupted(view)
+        return line + _format_interrupted(view)
     if view.blocking and view.state != "converged":
-        return f"{line}; waiting for {_blocking(view, 1)}"
+        return f"{line}; waiting for {_format_blockers(view, 1)}"
     return line + _offline(view, 1)
 
 
-def glance(view: base.RolloutView, elapsed_s: float) -> str:
+def short_progress(view: base.RolloutView, elapsed_s: float) -> str:
     """Return a short progress line for a terminal. The server that delays the rollout comes early in the line, so
     that it stays visible if the terminal cuts the line off.
     """
     line = f"{durations.written(elapsed_s)}  {view.ready}/{view.asked} ready"
     if view.interrupted:
-        return line + _interrupted(view)
+        return line + _format_interrupted(view)
     if view.blocking:
         first, others = view.blocking[0], wording.and_more(view.reachable - view.ready - 1)
         state = f"{states.label(first.sync)}{first.reason and f', {first.reason}'}"
@@ -33,7 +33,7 @@ def glance(view: base.RolloutView, elapsed_s: float) -> str:
     return f"{line}, {view.state}" + (f"; {offline} offline" if offline and view.state != "converged" else "")
 
 
-def closing(view: base.RolloutView, took_s: float | None = None) -> str:
+def closing_line(view: base.RolloutView, took_s: float | None = None) -> str:
     """Return a line such as `converged: revision 42, 2 sites, 6 servers, 11 roles, 840 ms (6/6 servers ready)`.
 
     For a rollout with several steps, pass its total duration as `took_s`, because `view` has only the duration of
@@ -43,13 +43,13 @@ def closing(view: base.RolloutView, took_s: float | None = None) -> str:
     line = (
         f"{view.state}: revision {view.version.revision}, {printing.count(view.sites, 'site')}, "
         f"{printing.count(view.asked, 'server')}, {printing.count(view.roles, 'role')}, {took_ms:.0f} ms "
-        f"({numbers(view)})"
+        f"({format_counts(view)})"
     )
     if view.state in {"failed", "running", "aborted"} and view.blocking:
-        line += f"; {_blocking(view, wording.NAMES_LISTED)}"
+        line += f"; {_format_blockers(view, wording.NAMES_LISTED)}"
     if view.state == "superseded" and view.outcome not in {"", "superseded"}:
         line += f"; its last state was {view.outcome}"
-    return line + _interrupted(view) + _offline(view, wording.NAMES_LISTED)
+    return line + _format_interrupted(view) + _offline(view, wording.NAMES_LISTED)
 
 
 def waits_for_windows(view: base.RolloutView) -> bool:
@@ -87,22 +87,22 @@ def revision_of(current: int, first: int) -> str:
     return f"revision {first} (now in revision {current})" if first else f"revision {current}"
 
 
-def numbers(view: base.RolloutView | base.NextRevision) -> str:
+def format_counts(view: base.RolloutView | base.NextRevision) -> str:
     """Return the counts of a rollout, such as `5/6 servers ready, 1 offline`."""
     not_installed = view.not_installed if isinstance(view, base.RolloutView) else 0
     return wording.servers_ready(view.ready, view.reachable, view.asked, not_installed)
 
 
-def _blocking(view: base.RolloutView, limit: int) -> str:
+def _format_blockers(view: base.RolloutView, limit: int) -> str:
     """Format up to `limit` of the reachable servers that are not ready, and say how many more there are. That
     number comes from the rollout's counts, because the API lists only some of the servers.
     """
     return wording.listing(
-        map(blocker, view.blocking), limit, total=view.reachable - view.ready, separator="; "
+        map(format_blocker, view.blocking), limit, total=view.reachable - view.ready, separator="; "
     )
 
 
-def _interrupted(view: base.RolloutView) -> str:
+def _format_interrupted(view: base.RolloutView) -> str:
     servers = wording.listing(view.interrupted)
     return servers and f"; {servers} went offline before starting the change"
 
@@ -112,16 +112,16 @@ def _offline(view: base.RolloutView, limit: int) -> str:
     total = view.asked - view.reachable - view.not_installed
     if not view.absent or total <= 0 or view.state == "converged":
         return ""
-    return f"; offline: {wording.listing(map(absentee, view.absent[:total]), limit, total=total)}"
+    return f"; offline: {wording.listing(map(format_offline, view.absent[:total]), limit, total=total)}"
 
 
-def blocker(server: base.Blocking) -> str:
+def format_blocker(server: base.Blocking) -> str:
     """Describe a reachable server that is not ready."""
     state = ", ".join(filter(None, (states.label(server.sync), server.reason)))
-    return f"{server.server} ({server.site}): {state}, {printing.since(server.since_s)}"
+    return f"{server.server} ({server.site}): {state}, {printing.format_since(server.since_s)}"
 
 
-def absentee(server: base.Blocking) -> str:
+def format_offline(server: base.Blocking) -> str:
     """Describe an offline server."""
     maintenance = "in maintenance, " if server.sync == "maintenance" else ""
-    return f"{server.server} ({server.site}, {maintenance}{printing.since(server.since_s)})"
+    return f"{server.server} ({server.site}, {maintenance}{printing.format_since(server.since_s)})"

@@ -70,11 +70,11 @@ def lines(console: session.Session, view: stages.StagesView) -> list[str]:
         for stage in view.stages
         if stage.servers or len(view.stages) > 1
     ]
-    table = printing.painted(console, printing.table(HEAD, rows), 1) if rows else []
+    table = printing.colour_column(console, printing.table(HEAD, rows), 1) if rows else []
     text = [session.clean(headline(view)), *table, *map(session.clean, _details(view))]
     if view.releases:
         text += ("", *releases.table(console, view.releases))
-        text += map(session.clean, releases.halted(view.releases, view.id))
+        text += map(session.clean, releases.halted_lines(view.releases, view.id))
     return text
 
 
@@ -93,10 +93,10 @@ def _details(view: stages.StagesView) -> Iterator[str]:
     if view.auto_revert:
         yield "the change is reverted automatically if a server fails"
     if view.confirmation is not None and view.confirmation.state == "waiting":
-        yield f"the change is reverted unless it is confirmed by {printing.moment(view.confirmation.until)}"
+        yield f"the change is reverted unless it is confirmed by {printing.format_time(view.confirmation.until)}"
 
 
-def following(view: stages.StagesView) -> str:
+def next_steps_hint(view: stages.StagesView) -> str:
     """Return a hint with the commands that continue or abort a rollout, or an empty string if the rollout needs no
     action.
     """

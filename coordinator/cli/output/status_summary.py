@@ -24,7 +24,7 @@ STARTING = "starting"
 _OFFLINE_STATES = frozenset({"pending", "unknown", "maintenance"})
 
 
-def overall(view: base.StatusView) -> tuple[str, str]:
+def overall_state(view: base.StatusView) -> tuple[str, str]:
     """Return the overall state and the server counts for the first line of `tiercast status`. The counts include
     the servers that already have the revision of a staged rollout.
     """
@@ -57,7 +57,7 @@ def has_failed_server(view: base.StatusView) -> bool:
     return view.rollout is not None and any(server.sync == "failed" for server in view.rollout.blocking)
 
 
-def away(site: base.SiteView) -> bool:
+def is_site_offline(site: base.SiteView) -> bool:
     """Return whether all servers of a site are offline or not installed."""
     if site.presence:
         return bool(site.counts) and site.presence != conditions.ONLINE
@@ -68,14 +68,14 @@ def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, ...]]:
     """Return a table row for each site that is online, with the worst state first. If there are more than
     `SITES_SHOWN` sites, those whose servers are all ready are omitted unless `every` is set.
     """
-    sites = [site for site in view.sites if not away(site)]
+    sites = [site for site in view.sites if not is_site_offline(site)]
     if len(view.sites) > SITES_SHOWN and not every:
         sites = [site for site in sites if not _is_ready(site)]
     return [_site_row(site) for site in sorted(sites, key=_severity_rank)]
 
 
 def _is_ready(site: base.SiteView) -> bool:
-    return condition_text.ready(site) == sum(site.counts.values()) and not site.download
+    return condition_text.ready_count(site) == sum(site.counts.values()) and not site.download
 
 
 def _severity_rank(site: base.SiteView) -> int:
@@ -96,7 +96,7 @@ def _site_row(site: base.SiteView) -> tuple[str, ...]:
     return (
         site.site,
         *condition_text.cells(site),
-        f"{condition_text.ready(site)} of {sum(site.counts.values())}",
+        f"{condition_text.ready_count(site)} of {sum(site.counts.values())}",
         "; ".join(filter(None, (states.counted(+others), site.download))),
     )
 
@@ -132,9 +132,13 @@ def _blocking_servers(view: base.StatusView) -> list[base.Blocking]:
     """Return the servers that a rollout is waiting for. The servers that delay a staged rollout come first."""
     if view.rollout is None:
         return []
-    following, offline_sites = view.next_revision, {site.site for site in view.sites if away(site)}
+    following, offline_sites = view.next_revision, {site.site for site in view.sites if is_site_offline(site)}
     early = () if following is None else (_of_revision(following, one) for one in following.blocking)
-    return [*early, *view.rollout.blocking, *(one for one in _absent(view) if one.site not in offline_sites)]
+    return [
+        *early,
+        *view.rollout.blocking,
+        *(one for one in _offline_servers(view) if one.site not in offline_sites),
+    ]
 
 
 def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Blocking:
@@ -142,7 +146,7 @@ def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Block
     return msgspec.structs.replace(one, reason=reason)
 
 
-def _absent(view: base.StatusView) -> tuple[base.Blocking, ...]:
+def _offline_servers(view: base.StatusView) -> tuple[base.Blocking, ...]:
     """Return the offline servers that a rollout has not reached. The result covers both the staged rollout and the
     rollout of the active revision.
     """
@@ -173,7 +177,7 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if view.migration:
         yield "a migration is in progress; see `tiercast migration`"
     if view.trial:
-        until, number = printing.moment(view.trial.until), view.trial.version.revision
+        until, number = printing.format_time(view.trial.until), view.trial.version.revision
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
     yield from _after_recovery(view)
     if view.problems is None:  # an older coordinator
@@ -203,11 +207,15 @@ def _sites_without_a_row(view: base.StatusView, *, every: bool) -> Iterator[str]
             if sites:
                 count = sum(sum(site.counts.values()) for site in sites)
                 yield f"{title}: {printing.count(len(sites), 'site')}, {printing.count(count, 'server')}"
-    planned = [site.site for site in view.sites if away(site) and site.presence == conditions.NOT_INSTALLED]
+    planned = [
+        site.site
+        for site in view.sites
+        if is_site_offline(site) and site.presence == conditions.NOT_INSTALLED
+    ]
     if offline_sites := [
-        site for site in view.sites if away(site) and site.presence != conditions.NOT_INSTALLED
+        site for site in view.sites if is_site_offline(site) and site.presence != conditions.NOT_INSTALLED
     ]:
-        order = [one.site for one in _absent(view)]  # servers that have not joined come last
+        order = [one.site for one in _offline_servers(view)]  # servers that have not joined come last
         offline_sites.sort(key=lambda site: order.index(site.site) if site.site in order else len(order))
         yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
     if planned:
@@ -215,7 +223,7 @@ def _sites_without_a_row(view: base.StatusView, *, every: bool) -> Iterator[str]
 
 
 def _owed_restarts(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
-    offline_sites = (site for site in sites if condition_text.of(site).presence == conditions.OFFLINE)
+    offline_sites = (site for site in sites if condition_text.from_view(site).presence == conditions.OFFLINE)
     lines = [f"{site.site}: offline; {site.owes}" for site in offline_sites if site.owes]
     yield from lines if every else lines[:NAMED]
     if not every and len(lines) > NAMED:
@@ -230,7 +238,7 @@ def _stages(following: base.NextRevision | None) -> str:
         return ""
     if not following.asked:  # no server runs the revision yet, for example because a window is closed
         return f": {following.state}, {following.reason or 'no server has been updated yet'}"
-    return f": {following.state}, {rollouts.numbers(following)}"
+    return f": {following.state}, {rollouts.format_counts(following)}"
 
 
 def newer_sites(sites: Mapping[str, int]) -> str:
@@ -306,21 +314,25 @@ def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
     for one in held:
         subject = one.server or (f"site {one.site}" if one.site else "everything")
         reason = f": {one.message}" if one.message else ""
-        yield f"{one.kind}: {subject} until {printing.moment(one.until)} by {one.author}{reason}"
+        yield f"{one.kind}: {subject} until {printing.format_time(one.until)} by {one.author}{reason}"
 
 
-def unnamed(view: base.StatusView) -> str:
+def omitted_servers_line(view: base.StatusView) -> str:
     """Return a line that counts the servers that have problems but did not fit into the status table. Servers at
     offline sites are not counted.
 
     An account that is limited to some sites receives no table of servers. For such an account, the line suggests
     `tiercast status --not-converged` instead.
     """
-    if view.rollout is None and any(site.sync != "converged" and not away(site) for site in view.sites):
+    if view.rollout is None and any(
+        site.sync != "converged" and not is_site_offline(site) for site in view.sites
+    ):
         return "to list the servers that have not converged, with the reasons, run `tiercast status --not-converged`"  # a limited account
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
-    offline_count = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0
+    offline_count = (
+        sum(sum(site.counts.values()) for site in view.sites if is_site_offline(site)) if late else 0
+    )
     explained = len(problem_text.explained_servers(view))
     more = late - offline_count - explained + view.remarked_count - len(server_rows(view))
     return f"{wording.and_more(more)}; see `tiercast status --not-converged`" if more > 0 else ""
@@ -332,9 +344,9 @@ def _format_offline_site(view: base.StatusView, site: base.SiteView) -> str:
     """
     total = sum(site.counts.values())
     lines = [printing.count(total, "server")]
-    offline_servers = [blocking for blocking in _absent(view) if blocking.site == site.site]
+    offline_servers = [blocking for blocking in _offline_servers(view) if blocking.site == site.site]
     if len(offline_servers) == total:
-        lines.append(printing.since(min(blocking.since_s for blocking in offline_servers)))
+        lines.append(printing.format_since(min(blocking.since_s for blocking in offline_servers)))
         reasons = {blocking.reason for blocking in offline_servers}
         lines += reasons if len(reasons) == 1 and not site.owes else ()
     return f"{site.site} ({', '.join(part for part in lines if part)})"

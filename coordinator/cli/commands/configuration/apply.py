@@ -52,7 +52,7 @@ _COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--
 @options.yes
 @options.dry_run
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Make a document the active revision, and wait until all reachable servers run it.
 
@@ -65,30 +65,36 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     """
     console = session.current()
     modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}
-    prepared.chosen(**modes, source=bool(source or draft))
+    prepared.check_options(**modes, source=bool(source or draft))
     rollout = rollout_options.fields(given, runs=not (modes["prepare"] or modes["withdrawn"]))
-    choice = msgspec.convert(given, review.Choice)
+    choice = msgspec.convert(given, review.ChangeOptions)
     if modes["withdrawn"]:
-        review.must_be_able_to_ask(console, choice)
+        review.require_prompt(console, choice)
         return prepared.withdraw(console, choice.form, yes=choice.yes, dry_run=choice.dry_run)
     client = console.client()
-    source = (str(prepared.number(client)),) if modes["prepared"] else source
+    source = (str(prepared.revision_number(client)),) if modes["prepared"] else source
     saved = None if draft else plan_file.read(source)
-    document_source = saved.source if saved else sources.named(source, draft)
-    review.must_be_able_to_ask(console, choice)
+    document_source = saved.source if saved else sources.from_arguments(source, draft)
+    review.require_prompt(console, choice)
     reviewed_plan, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
-    full_plan_command = "" if saved else plan.whole(source or (draft,), rollout.get("application", ""))
+    full_plan_command = (
+        "" if saved else plan.full_plan_command(source or (draft,), rollout.get("application", ""))
+    )
     if saved is not None:
-        reviewed_plan = saved.planned
+        reviewed_plan = saved.to_plan
         plan_file.check(saved, choice.if_revision, prepares=modes["prepare"])
         rollout = rollout if modes["prepare"] else rollout_options.with_saved(rollout, saved.rollout)
-        if not choice.yes and not choice.dry_run and not review.agrees(console, reviewed_plan, choice, verb):
+        if (
+            not choice.yes
+            and not choice.dry_run
+            and not review.confirm_plan(console, reviewed_plan, choice, verb)
+        ):
             return exits.Exit.OK
     elif not choice.yes and not choice.dry_run:
-        reviewed_plan = review.planned_by(
+        reviewed_plan = review.fetch_plan(
             client, document_source, rollout | ({"strand": choice.strand} if choice.strand else {})
         )
-        if not review.agrees(console, reviewed_plan, choice, verb, full_plan_command):
+        if not review.confirm_plan(console, reviewed_plan, choice, verb, full_plan_command):
             return exits.Exit.OK
     request = {
         "source": document_source,
@@ -98,7 +104,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
         "if_base_digest": saved.base_digest if saved else "",
         "message": choice.message,
         "dry_run": choice.dry_run,
-        "allow_removals": choice.removing,
+        "allow_removals": choice.removal_limit,
         **rollout,
     }
     if not modes["prepare"]:
@@ -109,7 +115,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     sender = change.Change(console, client, choice, whole, reviewed_plan)
     if modes["prepare"]:
         return sender.prepare(request, document_source)
-    return sender.carry_out(f"{api_client.CFG}/apply", request, document_source)
+    return sender.execute(f"{api_client.CFG}/apply", request, document_source)
 
 
 @click.command(
@@ -141,7 +147,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
 @options.yes
 @options.dry_run
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Restore the document of an earlier revision, as a new revision.
 
@@ -154,13 +160,13 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     """
     console = session.current()
     rollout = rollout_options.fields(given)
-    choice = msgspec.convert(given, review.Choice)
-    review.must_be_able_to_ask(console, choice)
+    choice = msgspec.convert(given, review.ChangeOptions)
+    review.require_prompt(console, choice)
     client = console.client()
     application = rollout.get("application", "")
     active, before = _find_rollback_target(console, client, to, application)
     full_plan_command = (
-        plan.whole((str(before),), application)
+        plan.full_plan_command((str(before),), application)
         if application
         else f"tiercast diff {active.version.revision} {before} --full"
     )
@@ -170,8 +176,8 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     reviewed_plan = None
     if not choice.yes and not choice.dry_run:
-        reviewed_plan = review.planned_rollback(client, sources.Named(revision=before), rollout)
-        if not review.agrees(console, reviewed_plan, choice, "apply", full_plan_command):
+        reviewed_plan = review.fetch_rollback_plan(client, sources.DocumentRef(revision=before), rollout)
+        if not review.confirm_plan(console, reviewed_plan, choice, "apply", full_plan_command):
             return exits.Exit.OK
     request = {
         "to": before,
@@ -179,12 +185,12 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         "if_generation": 0 if choice.if_revision else active.version.generation,
         "message": choice.message or f"rollback {application and f'of {application} '}to revision {before}",
         "dry_run": choice.dry_run,
-        "allow_removals": choice.removing,
+        "allow_removals": choice.removal_limit,
     }
     request |= in_steps.fields(reviewed_plan, choice.step, choice.strand)
     request |= rollout
-    return change.Rollback(console, client, choice, full_plan_command, reviewed_plan).carry_out(
-        f"{api_client.CFG}/rollback", request, sources.Named(revision=before)
+    return change.Rollback(console, client, choice, full_plan_command, reviewed_plan).execute(
+        f"{api_client.CFG}/rollback", request, sources.DocumentRef(revision=before)
     )
 
 

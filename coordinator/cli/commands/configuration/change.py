@@ -74,7 +74,7 @@ class Change:
         self,
         console: session.Session,
         client: api_client.Client,
-        choice: review.Choice,
+        choice: review.ChangeOptions,
         whole: str,
         planned: base.Planned | None = None,
     ) -> None:
@@ -96,11 +96,11 @@ class Change:
         self._results: list[msgspec.Raw] | None = None
         """If the change has started several releases, the last state of each rollout that has been waited for."""
 
-    def carry_out(
+    def execute(
         self,
         path: str,
         request: dict[str, Any],
-        named: sources.Named,
+        named: sources.DocumentRef,
         done: Callable[[], None] = lambda: None,
     ) -> int:
         """Send a change request, wait for its rollout, and return the command's exit code. `done` is called as soon
@@ -116,11 +116,11 @@ class Change:
         done()
         return self.follow(answer, applied)
 
-    def send(self, path: str, request: dict[str, Any], named: sources.Named) -> api_client.Answer:
+    def send(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> api_client.Answer:
         """Send a request, and repeat it if the response is lost."""
         self._confirm_s = request.get("confirm_s", 0.0)
         self._leaves_waiting = bool(request.get("urgent") or request.get("skip_frozen"))
-        if "to" not in request and rollout_options.keeps_alone(request):
+        if "to" not in request and rollout_options.has_only_keep(request):
             self._check_keep(path, request, named)
         if request.get("urgent") and self.undo == Change.undo:  # a plain rollback would end every window
             self.undo += " --urgent"
@@ -128,7 +128,7 @@ class Change:
             api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
         )
 
-    def _check_keep(self, path: str, request: dict[str, Any], named: sources.Named) -> None:
+    def _check_keep(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> None:
         """Raise `UsageError` if the coordinator would ignore `--keep`. Such a coordinator has no forecasts either."""
         ask = api_client.post(
             path, msgspec.json.encode(request | {"dry_run": True}), self._console.random.token(16)
@@ -148,9 +148,9 @@ class Change:
             if f"warning {warning}" not in f"{page}\n{self._seen}":
                 self._console.message(f"warning: {warning}")
         if page:
-            plan_text.tell(self._console, page, applied.left_out, self._whole_of(applied))
+            plan_text.print_to_stderr(self._console, page, applied.left_out, self._whole_of(applied))
         if self._choice.dry_run:
-            plan_text.offer_instead(self._console, applied.forecast)
+            plan_text.suggest_alternative(self._console, applied.forecast)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
             return self._wait_for_releases(answer, applied)
         confirm_time = durations.written(self._confirm_s)
@@ -208,7 +208,7 @@ class Change:
         if applied.staged or (applied.auto_revert and not self._choice.dry_run):
             return self._wait_for_stages(answer, applied)
         if applied.unchanged:
-            return self._unchanged(answer, applied)
+            return self._report_unchanged(answer, applied)
         if self._choice.dry_run:
             return self._report_without_waiting(answer, "dry run: nothing was changed")
         self._console.message(f"revision {applied.version.revision} is active; rollout {applied.rollout}")
@@ -217,7 +217,7 @@ class Change:
         return self._wait_for_rollout(answer, applied)
 
     def _retry_as_migration(
-        self, path: str, request: dict[str, Any], source: sources.Named, refused: errors.TiercastError
+        self, path: str, request: dict[str, Any], source: sources.DocumentRef, refused: errors.TiercastError
     ) -> api_client.Answer:
         """Resubmit a rejected change as a migration. If no migration can make the change, raise the original error,
         `refused`.
@@ -230,8 +230,8 @@ class Change:
         request = {**request, **in_steps.fields(planned, None, ())}
         return self.send(path, request, source)
 
-    def _plan(self, source: sources.Named, rollout: dict[str, Any]) -> base.Planned:
-        return review.planned_by(self._client, source, rollout)
+    def _plan(self, source: sources.DocumentRef, rollout: dict[str, Any]) -> base.Planned:
+        return review.fetch_plan(self._client, source, rollout)
 
     def _wait_for_migration(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for a migration."""
@@ -245,7 +245,7 @@ class Change:
         line = (
             waited.line(self._console.clock.wall())
             if rollout is None or rollout.view is None
-            else self._closing(rollout.view)
+            else self._closing_line(rollout.view)
         )
         self._print(answer.body, b"null" if rollout is None else rollout.body, line, waited.body)
         return waited.exit
@@ -288,7 +288,7 @@ class Change:
             answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s
         )
 
-    def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
+    def _report_unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Handle an apply that changed nothing, because the active revision already has the submitted document.
         Report the state of that revision, and return the exit code.
         """
@@ -298,7 +298,7 @@ class Change:
             return self._report_without_waiting(answer, line)
         return self._wait_for_rollout(answer, applied, f"{line}; ")
 
-    def prepare(self, request: dict[str, Any], named: sources.Named) -> int:
+    def prepare(self, request: dict[str, Any], named: sources.DocumentRef) -> int:
         """Distribute the revision, and wait until the servers have checked it."""
         ask = api_client.post(
             f"{api_client.CFG}/prepare", msgspec.json.encode(request), self._console.random.token(16)
@@ -306,7 +306,7 @@ class Change:
         answer = self._send_with_retries(ask, named)
         report = answer.as_(apitypes_prepare.Prepared)
         if report.plan_text and (self._choice.dry_run or self._choice.yes):
-            plan_text.tell(self._console, report.plan_text, report.left_out, self._whole)
+            plan_text.print_to_stderr(self._console, report.plan_text, report.left_out, self._whole)
         if report.unchanged and report.version == report.base:
             return self._report_not_prepared(
                 answer, f"unchanged: revision {report.version.revision} already has this document"
@@ -322,11 +322,13 @@ class Change:
 
     def _report_not_prepared(self, answer: api_client.Answer, line: str) -> int:
         """Print the result of `apply --prepare` if the command did not prepare a revision, and return exit code 0."""
-        printing.print_structured(self._console, self._choice.form, prepared.whole(answer.body, b"null"))
+        printing.print_structured(
+            self._console, self._choice.form, prepared.combined_json(answer.body, b"null")
+        )
         self._console.message(line)
         return exits.Exit.OK
 
-    def _send_with_retries(self, ask: api_client.Ask, source: sources.Named) -> api_client.Answer:
+    def _send_with_retries(self, ask: api_client.Ask, source: sources.DocumentRef) -> api_client.Answer:
         if trace := self._console.environment.get(TRACEPARENT, ""):
             ask = msgspec.structs.replace(ask, headers={**ask.headers, trace_context.HEADER: trace})
         end = self._console.clock.monotonic() + AGAIN_S
@@ -346,7 +348,7 @@ class Change:
                     raise
                 if self._console.clock.monotonic() >= end:
                     raise lost from None
-                self._console.progress(polling.retrying(self._client, error))
+                self._console.progress(polling.retry_line(self._client, error))
                 self._console.sleep(AGAIN_PAUSE_S)
 
     def _report_without_waiting(self, answer: api_client.Answer, line: str) -> int:
@@ -372,7 +374,7 @@ class Change:
         )
         waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)
         line = (
-            self._closing(waited.view)
+            self._closing_line(waited.view)
             if waited.view
             else f"timed out before the coordinator reported the state of rollout {applied.rollout}"
         )
@@ -380,7 +382,7 @@ class Change:
         self._conclude(waited, applied.rollout)
         return waited.exit
 
-    def _conclude(self, waited: rollout_wait.Waited, rollout: str) -> None:
+    def _conclude(self, waited: rollout_wait.WaitResult, rollout: str) -> None:
         """Print what to do next, and end with one sentence about the change unless all servers have converged."""
         view, option = waited.view, releases.option(self._applications)
         if (
@@ -394,7 +396,7 @@ class Change:
                 f"the rollout is still running; follow it with `tiercast status {rollout} -w`"
             )
         if view and view.change:
-            self._console.message(releases.sentence(view.change, view.releases))
+            self._console.message(releases.status_sentence(view.change, view.releases))
         elif view and waited.exit is exits.Exit.OK and view.state == "running":  # an older coordinator
             servers = printing.count(view.reachable - view.ready, "server")
             self._console.message(f"{servers} will restart later, as `tiercast status` shows")
@@ -402,9 +404,9 @@ class Change:
     def _is_scheduled(self, view: base.RolloutView) -> bool:
         return self._choice.level is rollout_wait.Level.SCHEDULED and waiting.is_scheduled(view)
 
-    def _closing(self, view: base.RolloutView) -> str:
+    def _closing_line(self, view: base.RolloutView) -> str:
         view = msgspec.structs.replace(view, state="scheduled") if self._is_scheduled(view) else view
-        return rollouts.closing(
+        return rollouts.closing_line(
             view, None if self._began is None else self._console.clock.monotonic() - self._began
         )
 
@@ -427,12 +429,12 @@ class Rollback(Change):
     therefore changes nothing.
     """
 
-    def _plan(self, source: sources.Named, rollout: dict[str, Any]) -> base.Planned:
-        return review.planned_rollback(self._client, source, rollout)
+    def _plan(self, source: sources.DocumentRef, rollout: dict[str, Any]) -> base.Planned:
+        return review.fetch_rollback_plan(self._client, source, rollout)
 
-    def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
+    def _report_unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
         self._console.message(
             "nothing was rolled back; to go further back, choose a revision from `tiercast history` and pass it to --to"
         )
         self.undo = ABORT
-        return super()._unchanged(answer, applied)
+        return super()._report_unchanged(answer, applied)

@@ -19,7 +19,7 @@ from coordinator.host import revision_number, yes_option
     help="Confirm only if revision N is the revision that awaits confirmation.",
 )
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 @yes_option.accepted
 def confirm(revision: int | None, form: str) -> int:
     """Confirm a change that was applied with `apply --confirm`, so that it is not reverted.

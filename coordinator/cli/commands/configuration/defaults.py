@@ -13,7 +13,7 @@ from coordinator.host import compatibility
 ASSUMED = "note: this result uses the defaults of a new system"
 
 
-def offline(console: session.Session, body: bytes = b"") -> running.Running:
+def offline_system(console: session.Session, body: bytes = b"") -> running.Running:
     """Return the system for which a document is compiled without a coordinator."""
     mode = console.requested_mode
     return running.Running(
@@ -21,13 +21,13 @@ def offline(console: session.Session, body: bytes = b"") -> running.Running:
     )
 
 
-def traced(
+def compile_traced(
     console: session.Session, files: Sequence[reading.Source], catalogue: role.Catalogue | None
 ) -> reading.Traced:
     """Compile a document. The system is contacted only if the document uses defaults. If the system does not respond,
     the result has the defaults of a new system, and a note says so.
     """
-    result = reading.traced(files, catalogue, offline(console))
+    result = reading.traced(files, catalogue, offline_system(console))
     if not result.reading.uses_defaults:
         return result
     try:

@@ -32,7 +32,7 @@ ACTIVE = "active"
 @click.option("--full", is_flag=True, help="List all differences instead of shortening long lists.")
 @click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are differences.")
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bool) -> int:
     """Show the differences from A to B by site, server, worker process and role.
 
@@ -48,9 +48,9 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     ask = api_client.Ask(
         method="POST", path=f"{api_client.CFG}/diff", body=body, headers={"Content-Type": api_client.JSON}
     )
-    answer = plan.send_document(client, ask, sources.Named(files=old.files + new.files))
+    answer = plan.send_document(client, ask, sources.DocumentRef(files=old.files + new.files))
     view = answer.as_(views.Differs)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif view.same:
@@ -62,21 +62,23 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     return exits.Exit.CHANGES if detailed_exitcode and not view.same else exits.Exit.OK
 
 
-def _sides(client: api_client.Client, words: Sequence[str]) -> tuple[sources.Named, sources.Named]:
+def _sides(
+    client: api_client.Client, words: Sequence[str]
+) -> tuple[sources.DocumentRef, sources.DocumentRef]:
     """Return the sources of the old and the new document. An empty source stands for the active revision."""
-    active = sources.Named()
+    active = sources.DocumentRef()
     if not words:
-        return sources.Named(revision=_previous_revision(client)), active
+        return sources.DocumentRef(revision=_previous_revision(client)), active
     first, rest = words[0], words[1:]
     if len(words) == 2 and all(map(_is_document, words)):
-        return sources.named(words[:1]), sources.named(rest)
+        return sources.from_arguments(words[:1]), sources.from_arguments(rest)
     if _is_file(first):
-        return active, sources.named(words)
+        return active, sources.from_arguments(words)
     old = _source(first)
     if not rest:
         return old, active
     if _is_file(rest[0]) or len(rest) > 1:
-        return old, sources.named(rest)
+        return old, sources.from_arguments(rest)
     return old, _source(rest[0])
 
 
@@ -91,8 +93,8 @@ def _is_document(word: str) -> bool:
     return reading.read(reading.files([word], lambda: b"")).document is not None
 
 
-def _source(word: str) -> sources.Named:
-    return sources.Named() if word == ACTIVE else sources.named((word,))
+def _source(word: str) -> sources.DocumentRef:
+    return sources.DocumentRef() if word == ACTIVE else sources.from_arguments((word,))
 
 
 def _previous_revision(client: api_client.Client) -> int:

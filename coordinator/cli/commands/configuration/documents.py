@@ -29,16 +29,16 @@ class Verdict(msgspec.Struct, frozen=True):
 
 @click.command()
 @FILES
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def validate(files: tuple[str, ...], form: str) -> int:
     """Report all errors of a document, without contacting a server.
 
     FILES can be one or more files, a folder, or - for standard input.
     """
     console = session.current()
-    result = reading.check(sources.read(files), console.catalogue(), defaults.offline(console))
+    result = reading.check(sources.read(files), console.catalogue(), defaults.offline_system(console))
     body = msgspec.json.encode(Verdict(result.valid, result.findings))
-    structured = printing.structured(form, body)
+    structured = printing.format_structured(form, body)
     console.say(structured if structured is not None else _report(result))
     if result.uses_defaults:
         console.message(f"{defaults.ASSUMED}; `tiercast plan` uses those of your system")
@@ -67,7 +67,7 @@ def _report(result: reading.Reading) -> str:
     is_flag=True,
     help="Convert the document to tiercast/2 without changing its meaning.",
 )
-@printing.output("yaml", "json")
+@printing.output_option("yaml", "json")
 def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
     """Print a document with its keys in the standard order. The command combines several files into one document
     and removes all comments.
@@ -76,14 +76,14 @@ def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
     traced = reading.traced(sources.read(files), console.catalogue() if upgrading else None)
     if not traced.reading.valid or traced.written is None:
         raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
-    document = _upgraded(traced.written) if upgrading and traced.compiled is None else traced.written
-    console.raw(_formatted(document, form))
+    document = _upgrade_schema(traced.written) if upgrading and traced.compiled is None else traced.written
+    console.raw(_format_document(document, form))
     if any("#" in text for text in traced.reading.texts.values()):
         console.message("note: comments are not kept")
     return exits.Exit.OK
 
 
-def _upgraded(document: model.Document) -> model.Document:
+def _upgrade_schema(document: model.Document) -> model.Document:
     """Convert a `tiercast/1` document to `tiercast/2`. Raises `RefusedError` if the conversion would change the
     document's meaning.
     """
@@ -97,7 +97,7 @@ def _upgraded(document: model.Document) -> model.Document:
     return result
 
 
-def _formatted(document: model.Document, form: str) -> str:
+def _format_document(document: model.Document, form: str) -> str:
     return document_text.yaml_text(document) if form == "yaml" else document_text.json_text(document)
 
 
@@ -106,17 +106,17 @@ def _formatted(document: model.Document, form: str) -> str:
 )
 @FILES
 @options.system
-@printing.output("yaml", "json")
+@printing.output_option("yaml", "json")
 def compile_(files: tuple[str, ...], form: str) -> int:
     """Print the flat document that the servers receive, with site templates, variables and defaults expanded.
 
     The command validates the document first. It contacts the system only to look up defaults, and also works without one.
     """
     console = session.current()
-    result = defaults.traced(console, sources.read(files), console.catalogue()).reading
+    result = defaults.compile_traced(console, sources.read(files), console.catalogue()).reading
     if result.document is None or not result.valid:
         raise findings.InvalidError(result.findings, result.texts)
-    console.raw(_formatted(result.document, form))
+    console.raw(_format_document(result.document, form))
     if result.findings:
         console.message(findings.lines(result.findings, result.texts))
     return exits.Exit.OK
@@ -135,7 +135,7 @@ def schema() -> int:
 @FILES
 @options.message
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 @yes_option.accepted
 def upload(files: tuple[str, ...], message: str, form: str) -> int:
     """Save a document as a draft on the coordinator without applying it."""
@@ -146,7 +146,7 @@ def upload(files: tuple[str, ...], message: str, form: str) -> int:
         api_client.post(f"{api_client.CFG}/revisions", body, console.random.token(16))
     )
     uploaded = answer.as_(base.Uploaded)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -154,7 +154,7 @@ def upload(files: tuple[str, ...], message: str, form: str) -> int:
     else:
         console.say(
             f"{uploaded.draft}: {'valid' if uploaded.valid else 'invalid'}, {printing.size(uploaded.size_bytes)}, "
-            f"digest {printing.short(uploaded.digest)}"
+            f"digest {printing.short_digest(uploaded.digest)}"
         )
     _report_upload(console, uploaded, {file.name: file.text for file in texts})
     return exits.Exit.OK if uploaded.valid else exits.Exit.INVALID

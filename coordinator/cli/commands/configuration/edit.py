@@ -15,7 +15,7 @@ from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
 from coordinator.cli.commands.configuration import change, in_steps, review, rollout_options
 from coordinator.cli.output import document_text, findings, printing
-from coordinator.cli.text_editor import Texts
+from coordinator.cli.text_editor import EditedFiles
 from coordinator.client import api_client
 from coordinator.config import model
 
@@ -33,7 +33,7 @@ _MUST_WAIT = "if your editor opens its own window, make it wait until the file i
 @options.message
 @options.yes
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Edit the active document and apply the result.
 
@@ -43,16 +43,16 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     """
     console = session.current()
     rollout = rollout_options.fields(given)
-    choice = msgspec.convert({**given, "if_revision": None, "dry_run": False}, review.Choice)
-    review.must_be_able_to_ask(console, choice)
+    choice = msgspec.convert({**given, "if_revision": None, "dry_run": False}, review.ChangeOptions)
+    review.require_prompt(console, choice)
     client = console.client()
     active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
     assert active.revision is not None, "one is active"
-    texts = Texts(console, _files(active))
+    texts = EditedFiles(console, _files(active))
     try:
         return _edit_until_done(console, client, choice, (active.revision, texts), rollout)
     except (errors.TiercastError, KeyboardInterrupt):
-        if not texts.changed:
+        if not texts.has_changes:
             texts.remove()
         elif texts.folder.exists():
             console.message(f"your text is saved in {texts.folder}")
@@ -72,8 +72,8 @@ def _files(active: base.Shown) -> Sequence[sources.File]:
 def _edit_until_done(
     console: session.Session,
     client: api_client.Client,
-    choice: review.Choice,
-    fetched: tuple[base.RevisionView, Texts],
+    choice: review.ChangeOptions,
+    fetched: tuple[base.RevisionView, EditedFiles],
     rollout: dict[str, Any],
 ) -> int:
     """Open the editor repeatedly until the text is applied or the user gives up, and return the exit code."""
@@ -82,7 +82,7 @@ def _edit_until_done(
     while True:
         before, opened = texts.files, console.clock.monotonic()
         texts.edit(() if rejection is None else rejection.findings)
-        if not texts.changed:
+        if not texts.has_changes:
             texts.remove()
             console.message("nothing was changed")
             if console.clock.monotonic() - opened < IMMEDIATE_EXIT_S:
@@ -90,9 +90,9 @@ def _edit_until_done(
             return exits.Exit.OK
         if rejection is not None and texts.files == before:
             raise rejection
-        source = sources.Named(files=texts.files)
+        source = sources.DocumentRef(files=texts.files)
         try:
-            planned = review.planned_by(client, source, rollout)
+            planned = review.fetch_plan(client, source, rollout)
         except findings.InvalidError as invalid:
             console.message(findings.lines(invalid.findings, invalid.texts))
             rejection = invalid
@@ -108,7 +108,7 @@ def _edit_until_done(
                 f"nothing to apply: your edit does not change the configuration; your text is saved in {texts.folder}"
             )
             return exits.Exit.OK
-        if not choice.yes and not review.agrees(console, planned, choice):
+        if not choice.yes and not review.confirm_plan(console, planned, choice):
             console.message(f"your text is saved in {texts.folder}")
             return exits.Exit.OK
         return _apply_edit(console, client, choice, (active, texts), planned, rollout)
@@ -117,23 +117,23 @@ def _edit_until_done(
 def _apply_edit(
     console: session.Session,
     client: api_client.Client,
-    choice: review.Choice,
-    fetched: tuple[base.RevisionView, Texts],
+    choice: review.ChangeOptions,
+    fetched: tuple[base.RevisionView, EditedFiles],
     planned: base.Planned,
     rollout: dict[str, Any],
 ) -> int:
     active, texts = fetched
-    source = sources.Named(files=texts.files)
+    source = sources.DocumentRef(files=texts.files)
     request = {
         "source": source,
         "if_revision": active.version.revision,
         "if_generation": active.version.generation,
         "if_base_digest": active.digest,
         "message": choice.message,
-        "allow_removals": choice.removing,
+        "allow_removals": choice.removal_limit,
         **rollout,
     }
     if not choice.yes:
         request |= in_steps.fields(planned, choice.step, choice.strand)
     sender = change.Change(console, client, choice, change.SINCE, planned)
-    return sender.carry_out(f"{api_client.CFG}/apply", request, source, texts.remove)
+    return sender.execute(f"{api_client.CFG}/apply", request, source, texts.remove)

@@ -24,7 +24,7 @@ _COMMENT_COLUMN = 52
 @click.argument("role", shell_complete=completion.roles)
 @click.argument("files", nargs=-1, metavar="[FILES]...")
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def explain(role: str, files: tuple[str, ...], form: str) -> int:
     """Show every final value of a role, with the file and line that it comes from.
 
@@ -32,11 +32,11 @@ def explain(role: str, files: tuple[str, ...], form: str) -> int:
     {files} and {address}, are shown as written.
     """
     console = session.current()
-    traced = defaults.traced(console, sources.read(files) if files else _active_files(console), None)
+    traced = defaults.compile_traced(console, sources.read(files) if files else _active_files(console), None)
     if traced.reading.document is None:
         raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
     result = explanation.of_role(traced, role)
-    structured = printing.structured(form, msgspec.json.encode(result))
+    structured = printing.format_structured(form, msgspec.json.encode(result))
     console.say("\n".join(_lines(result)) if structured is None else structured)
     return exits.Exit.OK
 

@@ -23,7 +23,7 @@ def print_history(
         result = [_difference(client, entry) for entry in _with_parents(view.revisions) if entry.parent]
         whole = msgspec.json.decode(answer.body, type=dict[str, msgspec.Raw])
         whole["differences"] = msgspec.Raw(msgspec.json.encode([msgspec.Raw(entry.body) for entry in result]))
-        console.say(printing.structured(form, msgspec.json.encode(whole)) or "")
+        console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "")
         return exits.Exit.OK
     for number, item in enumerate(_with_parents(view.revisions)):
         if number:
@@ -55,7 +55,7 @@ def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.Revis
 def _print_revision(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
     revision, state = view.version.revision, console.coloured(view.state)
     details = ", ".join(
-        part for part in (view.outcome, printing.moment(view.issued), f"by {view.author}") if part
+        part for part in (view.outcome, printing.format_time(view.issued), f"by {view.author}") if part
     )
     message = f": {view.message}" if view.message else ""
     console.say_coloured([f"revision {revision}  {state}, {session.clean(details + message)}"])

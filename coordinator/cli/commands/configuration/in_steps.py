@@ -19,7 +19,7 @@ from coordinator.support import wording
 ALL = -1
 
 
-options = shared_options.together(
+options = shared_options.combine(
     click.option(
         "--step",
         type=click.IntRange(min=1),
@@ -29,7 +29,7 @@ options = shared_options.together(
     ),
     click.option(
         "--strand",
-        callback=shared_options.entries,
+        callback=shared_options.split_entries,
         multiple=True,
         metavar="SERVER",
         help="Do not wait for this offline server. The skipped server may need a new address to reconnect. Can be repeated.",

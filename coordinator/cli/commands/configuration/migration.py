@@ -29,7 +29,7 @@ def migration(context: click.Context) -> int | None:
 @click.option("-w", "--watch", is_flag=True, help="Wait until the migration ends.")
 @options.timeout
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def show(form: str, timeout: float, *, watch: bool) -> int:
     """Show the migration in progress, or the most recent one."""
     console = session.current()
@@ -47,7 +47,7 @@ def show(form: str, timeout: float, *, watch: bool) -> int:
 def _print_view(
     console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView
 ) -> None:
-    structured = printing.structured(form, body)
+    structured = printing.format_structured(form, body)
     console.say(structured or "\n".join(migrations.page(view, console.clock.wall())))
 
 
@@ -56,7 +56,7 @@ def _add_action_command(act: str, text: str) -> click.Command:
 
     @migration.command(act, help=text, epilog=options.examples(f"tiercast migration {act}"))
     @options.system
-    @printing.output("table", "json", "yaml")
+    @printing.output_option("table", "json", "yaml")
     @yes_option.accepted
     def steer(form: str) -> int:
         return send_action(act, form)
@@ -72,7 +72,7 @@ retry = _add_action_command("retry", "Continue a migration after you have fixed 
 @migration.command(epilog=options.examples("tiercast migration cancel"))
 @options.yes
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def cancel(form: str, *, yes: bool) -> int:
     """Undo the migration step by step, and restore the document that it started from."""
     console = session.current()

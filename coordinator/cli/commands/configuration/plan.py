@@ -40,7 +40,7 @@ from coordinator.client import api_client
 @options.application("Take only this application's section from the document.")
 @rollout_options.given
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Show what applying a document would change, and whether the rules allow it.
 
@@ -48,7 +48,7 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     """
     console = session.current()
     rollout = rollout_options.fields(given)
-    wanted = msgspec.convert(given, _Shape)
+    wanted = msgspec.convert(given, _PrintOptions)
     application = rollout.get("application", "")
     if offline:
         if rollout.keys() - {"application"} and not rollout.get("stages_default"):
@@ -57,31 +57,34 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
             raise errors.UsageError(
                 "an offline plan cannot be saved for `tiercast apply`", hint="omit --offline or --out"
             )
-        return _offline(console, source, offline, wanted, application)
-    document_source = sources.named(source)
-    answer = requested(console.client(), document_source, {"full": wanted.full, **rollout})
+        return _plan_offline_files(console, source, offline, wanted, application)
+    document_source = sources.from_arguments(source)
+    answer = request_plan(console.client(), document_source, {"full": wanted.full, **rollout})
     planned = answer.as_(base.Planned)
-    structured = printing.structured(wanted.form, answer.body)
+    structured = printing.format_structured(wanted.form, answer.body)
     if structured is not None:
         console.say(structured)
     else:
         plan_text.print_plan(
-            console, planned.text, planned.left_out, "" if wanted.full else whole(source, application)
+            console,
+            planned.text,
+            planned.left_out,
+            "" if wanted.full else full_plan_command(source, application),
         )
     if planned.findings:
         console.message(findings.lines(planned.findings, document_source.texts))
-    plan_text.offer_instead(console, planned.forecast)
+    plan_text.suggest_alternative(console, planned.forecast)
     if out:
-        plan_file.write(out, plan_file.saved(planned, document_source, rollout_options.to_save(rollout)))
+        plan_file.write(out, plan_file.from_plan(planned, document_source, rollout_options.to_save(rollout)))
     if planned.steps or planned.verdict not in {"unchanged", "refused"}:
-        line = (
-            f"{shlex.join(source)} --if-revision {planned.base.revision}{rollout_options.as_typed(rollout)}"
-        )
+        line = f"{shlex.join(source)} --if-revision {planned.base.revision}{rollout_options.to_command_line(rollout)}"
         console.message(f"apply: tiercast apply {shlex.quote(out) if out else line}")
     return _exit_of(plan_file.verdict(planned), wanted.detailed_exitcode)
 
 
-def requested(client: api_client.Client, named: sources.Named, fields: dict[str, Any]) -> api_client.Answer:
+def request_plan(
+    client: api_client.Client, named: sources.DocumentRef, fields: dict[str, Any]
+) -> api_client.Answer:
     """Request a plan from the coordinator. The default stages are omitted for an older coordinator, which does
     not accept them.
     """
@@ -94,17 +97,17 @@ def requested(client: api_client.Client, named: sources.Named, fields: dict[str,
     except errors.TiercastError as error:
         if not fields.get("stages_default") or api_client.code_of(error) != errors.UsageError.code:
             raise
-    return requested(
+    return request_plan(
         client, named, {key: fields[key] for key in fields.keys() - {"stages", "stages_default"}}
     )
 
 
-def whole(source: tuple[str, ...], application: str = "") -> str:
+def full_plan_command(source: tuple[str, ...], application: str = "") -> str:
     """Return the command that prints the complete plan."""
     return f"tiercast plan {shlex.join((*source, '--app', application) if application else source)} --full"
 
 
-class _Shape(msgspec.Struct, frozen=True, kw_only=True):
+class _PrintOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The options for printing a plan."""
 
     detailed_exitcode: bool
@@ -118,17 +121,25 @@ def _exit_of(verdict: str, detailed: bool) -> int:
     return exits.Exit.CHANGES if detailed and verdict != "unchanged" else exits.Exit.OK
 
 
-def _offline(
-    console: session.Session, source: tuple[str, ...], base: tuple[str, ...], wanted: _Shape, application: str
+def _plan_offline_files(
+    console: session.Session,
+    source: tuple[str, ...],
+    base: tuple[str, ...],
+    wanted: _PrintOptions,
+    application: str,
 ) -> int:
-    again = " ".join((whole(source, application), *(f"--offline {shlex.quote(word)}" for word in base)))
+    again = " ".join(
+        (full_plan_command(source, application), *(f"--offline {shlex.quote(word)}" for word in base))
+    )
     verdict = plan_offline.show(
         console, (base, source), wanted.form, "" if wanted.full else again, application
     )
     return _exit_of(verdict, wanted.detailed_exitcode)
 
 
-def send_document(client: api_client.Client, ask: api_client.Ask, named: sources.Named) -> api_client.Answer:
+def send_document(
+    client: api_client.Client, ask: api_client.Ask, named: sources.DocumentRef
+) -> api_client.Answer:
     """Send a request that contains a document. If the coordinator rejects the document, raise an error that quotes
     the offending source lines.
     """

@@ -35,12 +35,12 @@ def show(
     is printed now. With `application`, only that section is taken from the second document.
     """
     catalogue, (base, source) = shown.catalogue(), documents
-    origin = reading.read(sources.read(tuple(base)), defaults.offline(shown))
+    origin = reading.read(sources.read(tuple(base)), defaults.offline_system(shown))
     old = _document(origin)
     if origin.uses_defaults:
         shown.message(defaults.ASSUMED)
     files = _with_section(origin, source, application) if application else sources.read(tuple(source))
-    target = reading.check(files, catalogue, defaults.offline(shown, model.canonical(old)))
+    target = reading.check(files, catalogue, defaults.offline_system(shown, model.canonical(old)))
     new = identities.carried_over(expansion.expand(old), expansion.expand(_document(target)))
     new = equivalence.kept(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
@@ -54,7 +54,7 @@ def show(
     if migration is not None:
         listed = listed_steps.to_api_steps(migration, full=True)
         data = msgspec.Raw(msgspec.json.encode({**msgspec.json.decode(data), "steps": listed}))
-    structured = printing.structured(form, data)
+    structured = printing.format_structured(form, data)
     if structured is not None:
         shown.say(structured)
         return change_plan.verdict if migration is None else STEPS

@@ -26,7 +26,7 @@ _STATES = {
 }
 
 
-def number(client: api_client.Client) -> int:
+def revision_number(client: api_client.Client) -> int:
     """Return the number of the prepared revision. Raises `ProblemError` if there is none."""
     return client.call(api_client.Ask(path=PREPARED)).as_(apitypes_prepare.PreparedView).version.revision
 
@@ -34,7 +34,7 @@ def number(client: api_client.Client) -> int:
 def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -> int:
     """Withdraw the prepared revision after confirmation."""
     client = console.client()
-    revision = number(client)
+    revision = revision_number(client)
     body = msgspec.json.encode({"revision": revision})
     if dry_run:
         printing.print_structured(console, form, body)
@@ -49,7 +49,7 @@ def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -
     return exits.Exit.OK
 
 
-def whole(prepared: bytes, view: bytes) -> bytes:
+def combined_json(prepared: bytes, view: bytes) -> bytes:
     """Build the JSON output of `apply --prepare` from two API responses: the result of the prepare request, and the
     servers' progress.
     """
@@ -75,14 +75,14 @@ class Waiter:
         in the meantime.
         """
         try:
-            return self._until(level, self._console.clock.monotonic() + timeout_s)
+            return self._wait_until(level, self._console.clock.monotonic() + timeout_s)
         except KeyboardInterrupt:
             self._console.message(
                 "detached; the preparation continues; activate the revision with `tiercast apply --prepared`"
             )
             return exits.Exit.INTERRUPTED
 
-    def _until(self, level: rollout_wait.Level, end: float) -> int:
+    def _wait_until(self, level: rollout_wait.Level, end: float) -> int:
         while True:
             answer = self._poll(end)
             if answer is None:
@@ -96,7 +96,7 @@ class Waiter:
             late = self._console.clock.monotonic() >= end
             if not pending or late or level is rollout_wait.Level.NONE:
                 return self._report_result(answer, view, level, pending=bool(pending))
-            self._poller.report("; ".join([_numbers(view), *_downloads(view)[:1]]))
+            self._poller.report("; ".join([_format_counts(view), *_downloads(view)[:1]]))
             self._console.sleep(POLL_S)
 
     def _poll(self, deadline: float) -> api_client.Answer | None:
@@ -122,7 +122,7 @@ class Waiter:
         )
 
     def _print_result(self, view: bytes, text: str) -> None:
-        structured = printing.structured(self._form, whole(self._prepared.body, view))
+        structured = printing.format_structured(self._form, combined_json(self._prepared.body, view))
         self._console.say(text if structured is None else structured)
 
     def _report_result(
@@ -144,7 +144,7 @@ class Waiter:
         return exits.Exit.OK
 
 
-def _numbers(view: apitypes_prepare.PreparedView) -> str:
+def _format_counts(view: apitypes_prepare.PreparedView) -> str:
     total = sum(view.counts.values())
     others = ", ".join(
         f"{count} {_STATES.get(state, state)}"
@@ -156,7 +156,7 @@ def _numbers(view: apitypes_prepare.PreparedView) -> str:
 
 
 def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
-    yield _numbers(view)
+    yield _format_counts(view)
     bad = [*_relays(view), *_servers(view), *(f"  {line}" for line in _downloads(view))]
     yield from bad[:MAX_LISTED]
     if len(bad) > MAX_LISTED:
@@ -193,7 +193,7 @@ def _servers(view: apitypes_prepare.PreparedView) -> Iterator[str]:
             yield f"  {server.server} ({server.site}): no answer ({server.reason})"
 
 
-def chosen(*, prepare: bool, prepared: bool, withdrawn: bool, source: bool) -> None:
+def check_options(*, prepare: bool, prepared: bool, withdrawn: bool, source: bool) -> None:
     """Raise `UsageError` if more than one of `--prepare`, `--prepared` and `--withdraw` is given, or if files are
     given with an option that takes none.
     """
@@ -206,7 +206,7 @@ def chosen(*, prepare: bool, prepared: bool, withdrawn: bool, source: bool) -> N
         )
 
 
-options = shared_options.together(
+options = shared_options.combine(
     click.option(
         "--prepare",
         is_flag=True,

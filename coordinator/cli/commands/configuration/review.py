@@ -18,7 +18,7 @@ from coordinator.config import identities
 from coordinator.config.changes import removal_guard, renames
 
 
-class Choice(msgspec.Struct, frozen=True, kw_only=True):
+class ChangeOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The command-line options that `apply` and `rollback` share."""
 
     level: rollout_wait.Level
@@ -33,7 +33,7 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
     strand: tuple[str, ...] = ()
 
     @property
-    def removing(self) -> int:
+    def removal_limit(self) -> int:
         """Return the limit on removals, for the request's field `allow_removals`.
 
         If the user gave no number, the limit forbids removing a whole site. In compatibility mode 0.1, there is no
@@ -46,7 +46,7 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         return removal_guard.NO_SITE
 
 
-def must_be_able_to_ask(console: session.Session, choice: Choice) -> None:
+def require_prompt(console: session.Session, choice: ChangeOptions) -> None:
     if not (choice.yes or choice.dry_run or console.terminal):
         raise errors.UsageError(
             "this command changes the system, and there is no terminal to ask for confirmation",
@@ -54,46 +54,50 @@ def must_be_able_to_ask(console: session.Session, choice: Choice) -> None:
         )
 
 
-def planned_by(
-    client: api_client.Client, named: sources.Named, rollout: dict[str, Any] | None = None
+def fetch_plan(
+    client: api_client.Client, named: sources.DocumentRef, rollout: dict[str, Any] | None = None
 ) -> base.Planned:
     """Return the coordinator's plan. If an older coordinator rejects rollout options in a plan request, request
     the plan without them.
     """
     try:
-        return plan.requested(client, named, rollout or {}).as_(base.Planned)
+        return plan.request_plan(client, named, rollout or {}).as_(base.Planned)
     except errors.TiercastError as error:
         if not rollout or "application" in rollout or api_client.unknown_field(error) is None:
             raise
-    return plan.requested(client, named, {}).as_(base.Planned)
+    return plan.request_plan(client, named, {}).as_(base.Planned)
 
 
-def planned_rollback(
-    client: api_client.Client, named: sources.Named, rollout: dict[str, Any]
+def fetch_rollback_plan(
+    client: api_client.Client, named: sources.DocumentRef, rollout: dict[str, Any]
 ) -> base.Planned:
     """Return the coordinator's plan for a rollback, which ignores the stages and the windows of the document."""
     try:
-        return plan.requested(client, named, {**rollout, "rollback": True}).as_(base.Planned)
+        return plan.request_plan(client, named, {**rollout, "rollback": True}).as_(base.Planned)
     except errors.TiercastError as error:
         if "application" in rollout or api_client.unknown_field(error) is None:
             raise
-    return planned_by(client, named, {"at_once": True})  # how an older coordinator rolls back
+    return fetch_plan(client, named, {"at_once": True})  # how an older coordinator rolls back
 
 
-class _Removing(msgspec.Struct, frozen=True):
+class _PlanRemovals(msgspec.Struct, frozen=True):
     """The parts of a plan that list what the change removes and renames. An older coordinator does not report them."""
 
     removals: removal_guard.Removals = removal_guard.Removals()
     renames: tuple[identities.Rename, ...] = ()
 
 
-def agrees(
-    console: session.Session, planned: base.Planned, choice: Choice, verb: str = "apply", whole: str = ""
+def confirm_plan(
+    console: session.Session,
+    planned: base.Planned,
+    choice: ChangeOptions,
+    verb: str = "apply",
+    whole: str = "",
 ) -> bool:
     """Print the plan, and return whether the user confirms it. The user is not asked if nothing changes. Raises
     `RefusedError` if a change rule rejects the change.
     """
-    plan_text.tell(console, planned.text, planned.left_out, whole)
+    plan_text.print_to_stderr(console, planned.text, planned.left_out, whole)
     if planned.findings:
         console.message(findings.lines(planned.findings, {}))
     if planned.verdict == "unchanged" and not (planned.forecast and planned.forecast.early):
@@ -107,16 +111,16 @@ def agrees(
         verb = in_steps.question(planned, choice.step)
     action = f"{verb} on top of revision {planned.base.revision}"
     if bytes(planned.plan) != b"null":  # a saved plan has no data, and the coordinator checks it again
-        effects = msgspec.json.decode(planned.plan, type=_Removing)
-        removal_guard.check(effects.removals, choice.removing)
+        effects = msgspec.json.decode(planned.plan, type=_PlanRemovals)
+        removal_guard.check(effects.removals, choice.removal_limit)
         if effects.renames:
             action += f", and rename {renames.described(effects.renames)}"
-    return confirmed(console, action, planned.forecast)
+    return confirm_action(console, action, planned.forecast)
 
 
-def confirmed(console: session.Session, action: str, predicted: forecast.Forecast | None) -> bool:
+def confirm_action(console: session.Session, action: str, predicted: forecast.Forecast | None) -> bool:
     """Ask whether to carry out an action. If the action starts waiting changes elsewhere, the question says so."""
-    plan_text.offer_instead(console, predicted)
+    plan_text.suggest_alternative(console, predicted)
     early = (
         f", and start {forecast_text.format_early_start(predicted.early)}"
         if predicted and predicted.early

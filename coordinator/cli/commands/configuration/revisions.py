@@ -33,7 +33,7 @@ from coordinator.host import revision_number
 @click.option("--diff", "differences", is_flag=True, help="Show what each revision changed.")
 @options.application("List only the revisions that changed this application.")
 @options.system_or_server
-@printing.output("table", "wide", "json", "yaml", "name")
+@printing.output_option("table", "wide", "json", "yaml", "name")
 def history(  # noqa: PLR0913 one argument for each option
     limit: int,
     before: int | None,
@@ -62,11 +62,11 @@ def history(  # noqa: PLR0913 one argument for each option
         path = f"{api_client.CFG}/revisions?{urllib.parse.urlencode(query)}"
         return client, client.call(api_client.Ask(path=waiting.for_application(path, application)))
 
-    client, answer = options.about_server(console, on, ask)
+    client, answer = options.call_with_server(console, on, ask)
     view = answer.as_(base.HistoryView)
     if differences and form != "name":
         return history_diff.print_history(console, client, answer, form, application)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -77,7 +77,7 @@ def history(  # noqa: PLR0913 one argument for each option
         more = (*(("APPLICATION",) if named else ()), *(("DIGEST", "SIZE") if form == "wide" else ()))
         changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
         head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
-        console.say_coloured(printing.painted(console, printing.table(head, rows), 1))
+        console.say_coloured(printing.colour_column(console, printing.table(head, rows), 1))
         if view.next:
             console.message(f"more: tiercast history{releases.option((application,))} --before {view.next}")
     return exits.Exit.OK
@@ -86,7 +86,7 @@ def history(  # noqa: PLR0913 one argument for each option
 def _drafts(console: session.Session, form: str) -> int:
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/drafts"))
     view = answer.as_(views.DraftsView)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -96,9 +96,9 @@ def _drafts(console: session.Session, form: str) -> int:
             (
                 draft.draft,
                 "valid" if draft.valid else "invalid",
-                printing.moment(draft.saved),
+                printing.format_time(draft.saved),
                 draft.author,
-                draft.digest if form == "wide" else printing.short(draft.digest),
+                draft.digest if form == "wide" else printing.short_digest(draft.digest),
                 printing.size(draft.size_bytes),
                 draft.message,
             )
@@ -113,7 +113,7 @@ def _drafts(console: session.Session, form: str) -> int:
 def _revision_row(one: base.RevisionView, *, wide: bool, named: bool = False) -> tuple[str, ...]:
     more = [", ".join(one.applications)] if named else []
     more += (one.digest, printing.size(one.size_bytes)) if wide else ()
-    issued = printing.moment(one.issued)
+    issued = printing.format_time(one.issued)
     changed = (one.changed,) if one.changed else ()
     outcome = f"continues in r{one.continues_in}" if one.continues_in else one.outcome
     return (str(one.version), one.state, outcome, issued, one.author, *more, one.message, *changed)
@@ -127,7 +127,7 @@ def _revision_row(one: base.RevisionView, *, wide: bool, named: bool = False) ->
     help="Print the uploaded document with its comments; several files are separated by ---.",
 )
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def show(revision: str, form: str, *, document: bool) -> int:
     """Show the details of one revision, or print its document with --document."""
     console = session.current()
@@ -135,7 +135,7 @@ def show(revision: str, form: str, *, document: bool) -> int:
     path = f"{api_client.CFG}/revisions/{word}{'/document' if document else ''}"
     answer = console.client().call(api_client.Ask(path=path))
     view = answer.as_(base.Shown)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
@@ -157,7 +157,7 @@ def _draft(draft: base.DraftView) -> list[str]:
     facts = {
         "digest": draft.digest,
         "size": printing.size(draft.size_bytes),
-        "saved": printing.moment(draft.saved),
+        "saved": printing.format_time(draft.saved),
         "author": draft.author,
         "message": draft.message or "-",
     }
@@ -171,7 +171,7 @@ def _revision(console: session.Session, revision: base.RevisionView) -> list[str
         "digest": revision.digest,
         "size": printing.size(revision.size_bytes),
         "outcome": revision.outcome or "-",
-        "issued": printing.moment(revision.issued),
+        "issued": printing.format_time(revision.issued),
         "author": revision.author,
         "message": revision.message or "-",
     }

@@ -43,7 +43,7 @@ def rollout(context: click.Context) -> None:
 @_APPLICATION
 @_ANY_KIND
 @options.system
-@printing.output("table", "json", "yaml")
+@printing.output_option("table", "json", "yaml")
 def show(form: str, *, any_kind: bool = False, application: str = "") -> int:
     """Show the current rollout with its stages, and the sites of each unfinished release."""
     console = session.current()
@@ -53,12 +53,12 @@ def show(form: str, *, any_kind: bool = False, application: str = "") -> int:
     response = stages_wait.of_any_kind(client)
     if response is None and (any_kind or not console.mode) and _is_migrating(client):
         return int(click.get_current_context().invoke(migration.show, form=form))
-    if response is None or not (any_kind or _covers(console, response)):
+    if response is None or not (any_kind or _is_selected_rollout(console, response)):
         response = client.call(api_client.Ask(path=stages_wait.PATH))
     return _print(console, response, form)
 
 
-def _covers(console: session.Session, current: api_client.Answer) -> bool:
+def _is_selected_rollout(console: session.Session, current: api_client.Answer) -> bool:
     """Return whether the commands refer to the current rollout. In a compatibility mode, they refer to the most
     recent staged rollout instead, unless the current one uses an option that release 0.2.0 lacks.
     """
@@ -88,7 +88,7 @@ def _print(console: session.Session, response: api_client.Answer, form: str) -> 
     if printing.print_structured(console, form, response.body):
         return exits.Exit.OK
     console.say_coloured(stages_text.lines(console, view))
-    if hint := stages_text.following(view):
+    if hint := stages_text.next_steps_hint(view):
         console.message(f"  hint: {hint}")
     return exits.Exit.OK
 
@@ -106,7 +106,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     @options.application("Act only on the releases of this application.")
     @_ANY_KIND
     @options.system
-    @printing.output("table", "json", "yaml")
+    @printing.output_option("table", "json", "yaml")
     @yes_option.accepted
     def steer(
         revision: int | None,
@@ -119,7 +119,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     ) -> int:
         given = {"now": now, "server": on, "application": application}
         request: dict[str, object] = {name: value for name, value in given.items() if value}
-        return _steer(action, {"revision": revision or 0, **request}, form, any_kind=any_kind)
+        return _send_action(action, {"revision": revision or 0, **request}, form, any_kind=any_kind)
 
     if action == "resume":
         steer = click.option(
@@ -139,7 +139,9 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     return click.command(action, help=text, epilog=examples)(steer)
 
 
-def _steer(action: apitypes_stages.Action, request: dict[str, object], form: str, *, any_kind: bool) -> int:
+def _send_action(
+    action: apitypes_stages.Action, request: dict[str, object], form: str, *, any_kind: bool
+) -> int:
     """Send an action for the current rollout, or for the release that `request` selects, and print the result."""
     console = session.current()
     client = console.client()
@@ -147,7 +149,7 @@ def _steer(action: apitypes_stages.Action, request: dict[str, object], form: str
     if "application" in request:
         request["any_kind"] = True
     elif (current := stages_wait.of_any_kind(client)) is not None:
-        request |= {"any_kind": True} if any_kind or _covers(console, current) else {}
+        request |= {"any_kind": True} if any_kind or _is_selected_rollout(console, current) else {}
     elif (
         (any_kind or not console.mode)
         and action != "skip"
@@ -227,7 +229,7 @@ rollout.add_command(confirm.confirm)
 )
 @_APPLICATION
 @options.system
-@printing.output("table", "json", "yaml", "name")
+@printing.output_option("table", "json", "yaml", "name")
 def show_status(which: str, form: str, *, exit_code: bool, watch: bool, application: str = "") -> int:
     """Show the rollout in progress, how many servers run a revision, and the sites that lag behind.
 
@@ -240,7 +242,7 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool, applicat
     )
     if response is not None and form == "table":
         _print(console, response, form)
-    code = status.of_rollout(
+    code = status.print_rollout(
         console, client, status.rollout_of(client, application, which), (form, watch, exit_code)
     )
     if response is not None and watch and exit_code:
@@ -251,7 +253,7 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool, applicat
     is_stepping = (
         view.migration is not None or len(view.stages) > 1 or view.waiting_for not in {"", "confirmation"}
     )
-    return exits.worst({code, exits.of_steps(view.state)}) if is_stepping else code
+    return exits.worst({code, exits.of_staged_state(view.state)}) if is_stepping else code
 
 
 def _in_progress(client: api_client.Client, application: str) -> api_client.Answer | None:
@@ -271,7 +273,7 @@ def _in_progress(client: api_client.Client, application: str) -> api_client.Answ
 )
 @WHICH
 @options.system
-@printing.output("table", "json", "yaml", "otlp")
+@printing.output_option("table", "json", "yaml", "otlp")
 def trace(which: str, form: str) -> int:
     """Show how long each part of a rollout took, and which server was the slowest.
 
@@ -282,7 +284,7 @@ def trace(which: str, form: str) -> int:
     path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(which, safe='')}/trace"
     answer = console.client().call(api_client.Ask(path=path))
     view = answer.as_(traces.TraceView)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if form == "otlp":
         console.say(trace_text.otlp(view))
     elif structured is not None:

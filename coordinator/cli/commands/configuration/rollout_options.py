@@ -51,11 +51,11 @@ def option(field: str, help_text: str = "") -> Callable[[Any], Any]:
 
 
 replace = option("replace")
-_shared = options.together(
+_shared = options.combine(
     *(option(field) for field in _FLAGS if field not in {"urgent", "at_once", "replace"})
 )
 # fmt: off
-given = options.together(
+given = options.combine(
     option("urgent"),
     option("at_once"),
     click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
@@ -63,7 +63,7 @@ given = options.together(
     _shared,
     replace,
 )
-for_rollback = options.together(
+for_rollback = options.combine(
     option("urgent"),
     option("at_once", "Roll back now, everywhere, and restart replicas together."),
     click.option("--stages", default="", metavar="1,10%,rest",
@@ -120,7 +120,7 @@ def _check(request: dict[str, Any], *, runs: bool) -> None:
         raise errors.UsageError("--window and --now cannot be combined")
 
 
-def keeps_alone(request: dict[str, Any]) -> bool:
+def has_only_keep(request: dict[str, Any]) -> bool:
     """Return whether a request sets `keep` without an option that coordinators before version 0.5.0 need for it."""
     return "keep" in request and request.keys().isdisjoint({"stages", "by", "window", "urgent"})
 
@@ -152,13 +152,13 @@ def with_saved(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]
     request = to_save(request) if saved.keys() & {"stages", "at_once", "urgent"} else request
     if different := {name: value for name, value in request.items() if saved.get(name, value) != value}:
         raise errors.UsageError(
-            f"the rollout options in the plan file conflict with{as_typed(different)}", hint=hint
+            f"the rollout options in the plan file conflict with{to_command_line(different)}", hint=hint
         )
     _check(saved | request, runs=True)
     return saved | request
 
 
-def as_typed(request: dict[str, Any]) -> str:
+def to_command_line(request: dict[str, Any]) -> str:
     """Convert the rollout fields of a request back into command-line options, so that a hint can show the user a
     complete command.
     """

@@ -58,9 +58,9 @@ for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_, kv_outbox.send, 
     help="Read the keys as they were at this store revision.",
 )
 @click.option("--keys-only", is_flag=True, help="Print only the keys, without their values.")
-@kv_published.local
+@kv_published.local_options
 @options.system
-@printing.output("plain", "table", "value", "name", "json", "yaml")
+@printing.output_option("plain", "table", "value", "name", "json", "yaml")
 def get(  # noqa: PLR0913 one for each option
     key: str,
     limit: int | None,
@@ -102,13 +102,15 @@ def get(  # noqa: PLR0913 one for each option
             yield page, body
 
     if form in _STRUCTURED:
-        kv_listing.structured(console, noted(), form)
+        kv_listing.print_structured(console, noted(), form)
     elif form == "name" or keys_only:
-        kv_listing.names(console, noted())
+        kv_listing.print_names(console, noted())
     elif form == "value" or (form == "plain" and not prefix):
-        kv_listing.values(console, noted(), alone=form == "value" and not prefix and not console.compatible)
+        kv_listing.print_values(
+            console, noted(), alone=form == "value" and not prefix and not console.compatible
+        )
     else:
-        kv_listing.table(console, noted())
+        kv_listing.print_table(console, noted())
     kv_outbox.note_ages(console, list(reporters.values()))
     if not any(sizes) and not prefix:
         console.message(f"no such key: {wording.one_line(key)}")
@@ -133,10 +135,10 @@ def get(  # noqa: PLR0913 one for each option
     metavar="N",
     help="Write only if the key's `mod_revision` is N, as shown by `kv get -o json`.",
 )
-@kv_published.local_write
-@kv_published.wait
+@kv_published.local_write_options
+@kv_published.wait_options
 @options.system
-@printing.output("plain", *_STRUCTURED)
+@printing.output_option("plain", *_STRUCTURED)
 @yes_option.accepted
 def put(  # noqa: PLR0913 one for each option
     key: str,
@@ -185,7 +187,7 @@ def put(  # noqa: PLR0913 one for each option
     done = answer.as_(apitypes_kv.Done)
     if wait_s is not None:
         return kv_published.await_delivery(console, key, done, wait_s, form)
-    console.say(printing.structured(form, answer.body) or f"revision {done.revision}")
+    console.say(printing.format_structured(form, answer.body) or f"revision {done.revision}")
     return exits.Exit.OK
 
 
@@ -215,11 +217,11 @@ def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api
 @kv.command("del")
 @click.argument("key", default="")
 @_PREFIX
-@kv_published.local_write
-@kv_published.wait
+@kv_published.local_write_options
+@kv_published.wait_options
 @options.yes
 @options.system
-@printing.output("plain", *_STRUCTURED)
+@printing.output_option("plain", *_STRUCTURED)
 def delete(key: str, form: str, *, prefix: bool, socket: str | None, wait_s: float | None, yes: bool) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted.
 
@@ -244,7 +246,7 @@ def delete(key: str, form: str, *, prefix: bool, socket: str | None, wait_s: flo
     answer = kv_requests.post(console, "delete", {"key": key, "prefix": prefix})
     done = answer.as_(apitypes_kv.Done)
     count = sum(item.deleted for item in done.responses)
-    console.say(printing.structured(form, answer.body) or str(count))
+    console.say(printing.format_structured(form, answer.body) or str(count))
     return exits.Exit.OK
 
 
@@ -252,7 +254,7 @@ def delete(key: str, form: str, *, prefix: bool, socket: str | None, wait_s: flo
 @click.argument("source", metavar="FILE", default="-", type=click.Path())
 @click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if the `failure` branch ran.")
 @options.system
-@printing.output("plain", *_STRUCTURED)
+@printing.output_option("plain", *_STRUCTURED)
 @yes_option.accepted
 def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
     """Run several key operations atomically, depending on conditions.
@@ -282,7 +284,7 @@ def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
         ) from None
     answer = kv_requests.post(console, "txn", content)
     done = answer.as_(apitypes_kv.Done)
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     console.say(structured or "\n".join(_branch(done)))
     return exits.Exit.CHANGES if detailed_exitcode and not done.succeeded else exits.Exit.OK
 
@@ -308,9 +310,9 @@ def _branch(done: apitypes_kv.Done) -> Iterator[str]:
 @click.argument("key", default="")
 @_PREFIX
 @click.option("--rev", type=click.IntRange(min=0), default=0, help="Start the watch at this store revision.")
-@kv_published.local
+@kv_published.local_options
 @options.system
-@printing.output("plain", "json")
+@printing.output_option("plain", "json")
 def watch(key: str, rev: int, form: str, *, prefix: bool, socket: str | None) -> int:
     """Print every change of a key, or run COMMAND for each change.
 
@@ -391,7 +393,7 @@ def _change(event: apitypes_kv.Event) -> str:
 
 @kv.command()
 @options.system
-@printing.output("plain", *_STRUCTURED)
+@printing.output_option("plain", *_STRUCTURED)
 def usage(form: str) -> int:
     """Show how much of the storage quota the keys use."""
     console = session.current()
@@ -401,7 +403,7 @@ def usage(form: str) -> int:
         f"{used.keys} of {used.quota_keys} keys, {printing.size(used.size_bytes)} of "
         f"{printing.size(used.quota_bytes)}, revision {used.revision}"
     )
-    console.say(printing.structured(form, answer.body) or summary)
+    console.say(printing.format_structured(form, answer.body) or summary)
     return exits.Exit.OK
 
 
@@ -416,7 +418,7 @@ def lease() -> None:
 @lease.command()
 @click.argument("ttl", type=options.Duration())
 @options.system
-@printing.output("plain", *_STRUCTURED)
+@printing.output_option("plain", *_STRUCTURED)
 @yes_option.accepted
 def grant(ttl: float, form: str) -> int:
     """Create a lease and print its ID.
@@ -426,7 +428,7 @@ def grant(ttl: float, form: str) -> int:
     """
     console = session.current()
     answer = kv_requests.post(console, "leases", {"ttl_s": ttl})
-    console.say(printing.structured(form, answer.body) or str(answer.as_(apitypes_kv.Lease).lease))
+    console.say(printing.format_structured(form, answer.body) or str(answer.as_(apitypes_kv.Lease).lease))
     return exits.Exit.OK
 
 
@@ -465,13 +467,13 @@ def revoke(number: int) -> int:
 
 @lease.command("list")
 @options.system
-@printing.output("table", "name", *_STRUCTURED)
+@printing.output_option("table", "name", *_STRUCTURED)
 def list_leases(form: str) -> int:
     """List all leases with their remaining time."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{key_requests.KV}/leases"))
     leases = answer.as_(apitypes_kv.Leases).leases
-    structured = printing.structured(form, answer.body)
+    structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":

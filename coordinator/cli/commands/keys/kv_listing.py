@@ -16,19 +16,19 @@ Pages = Iterable[tuple[kv.Ranged, bytes]]
 """The pages of a read, each with its raw response body."""
 
 
-def names(console: session.Session, pages: Pages) -> None:
+def print_names(console: session.Session, pages: Pages) -> None:
     for page, _body in pages:
         if page.items:
             console.say("\n".join(wording.one_line(item.name) for item in page.items))
 
 
-def values(console: session.Session, pages: Pages, *, alone: bool) -> None:
+def print_values(console: session.Session, pages: Pages, *, alone: bool) -> None:
     for page, _body in pages:
         for item in page.items:
             console.data(item.data, alone=alone)
 
 
-def table(console: session.Session, pages: Pages) -> None:
+def print_table(console: session.Session, pages: Pages) -> None:
     rows = [_row(item) for page, _body in pages for item in page.items]
     console.say_coloured(printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), rows))
 
@@ -40,7 +40,7 @@ def _row(item: kv.Item) -> tuple[str, ...]:
     return wording.one_line(item.name), cut, str(item.mod_revision), str(item.version), str(item.lease or "")
 
 
-def structured(console: session.Session, pages: Pages, form: str) -> None:
+def print_structured(console: session.Session, pages: Pages, form: str) -> None:
     """Print all pages as one JSON or YAML object. The last item is held back, because its ending depends on what follows."""
     head: dict[str, Any] = {}
     tail: dict[str, Any] = {}
@@ -67,7 +67,9 @@ def _part(
     form: str, head: dict[str, Any], items: list[object], tail: dict[str, Any] | None, *, is_open: bool
 ) -> str:
     """Format some items. If `is_open`, the list has already begun. Without a `tail`, it continues."""
-    text = printing.structured(form, msgspec.json.encode({**head, "items": items, **(tail or {})})) or ""
+    text = (
+        printing.format_structured(form, msgspec.json.encode({**head, "items": items, **(tail or {})})) or ""
+    )
     if is_open:
         text = text.partition("[\n" if form == "json" else "\n")[2]
     if tail is None and form == "json":

@@ -47,7 +47,7 @@ class Lease:
         self.number, self.until = granted.lease, begun + ttl_s
 
     @property
-    def renewed(self) -> float:
+    def renewed_at(self) -> float:
         """The time at which the lease was granted or last renewed."""
         return self.until - self.ttl_s
 
@@ -177,7 +177,7 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
     while True:
         lease = _Lease(console, key, ttl)
         try:
-            with kv_programs.ending_by_signals():
+            with kv_programs.exit_on_signals():
                 _wait(console, key, lease, deadline_s)
             variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
             return run(console, lease, f"the lock {key}", variables).code
@@ -247,20 +247,20 @@ def _renew_until_exit(
             until = lease.until
             deadline.set(until - now, lease.ttl_s / RENEWALS)
         try:
-            return command.wait(max(lease.renewed + lease.ttl_s / RENEWALS - now, kv_requests.AGAIN_S))
+            return command.wait(max(lease.renewed_at + lease.ttl_s / RENEWALS - now, kv_requests.AGAIN_S))
         except subprocess.TimeoutExpired:
             if not deadline.passed:
                 lease.renew()
 
 
-class Ran(NamedTuple):
+class CommandResult(NamedTuple):
     """The exit code of the user's command, and the signals that this process received while the command ran."""
 
     code: int
     signals: list[int]
 
 
-def run(  # noqa: PLR0913 those of `user_command.started`
+def run(  # noqa: PLR0913 those of `user_command.start`
     console: session.Session,
     lease: Lease,
     held: str,
@@ -269,15 +269,15 @@ def run(  # noqa: PLR0913 those of `user_command.started`
     *,
     is_tied: bool = False,
     mark: int = 0,
-) -> Ran:
+) -> CommandResult:
     """Run the user's command while the lease lasts. Raises `ConflictError` if the command had to be stopped. `held`
-    names what the lease protects. For `is_tied` and `mark`, see `user_command.started`.
+    names what the lease protects. For `is_tied` and `mark`, see `user_command.start`.
     """
     with (
-        user_command.started(
+        user_command.start(
             kv_programs.program(), {**console.environment, **variables}, stdin, is_tied=is_tied, mark=mark
         ) as command,
-        kv_programs.passing_signals(command, terminal=console.terminal) as signals,
+        kv_programs.forward_signals(command, terminal=console.terminal) as signals,
     ):
         command.leaves_background = bool(console.mode)
         deadline, lost = _Deadline(command), ""
@@ -294,4 +294,4 @@ def run(  # noqa: PLR0913 those of `user_command.started`
             f"{held} was lost: {lost or 'no coordinator renewed its lease in time'}",
             hint="the command has been stopped; run it again if its work is incomplete",
         )
-    return Ran(kv_programs.exit_code(code), signals)
+    return CommandResult(kv_programs.exit_code(code), signals)

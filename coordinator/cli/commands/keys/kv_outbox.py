@@ -39,7 +39,7 @@ def _confirm(written: kv.LocalWrite, kind: str, wait_s: float | None, form: str)
         console.message("an entry with this ID was already stored, so nothing was appended")
     plain = {"send": written.id, "delete": str(written.deleted)}.get(kind)
     state = "committed by the coordinator" if written.committed else "stored on this server"
-    console.say(printing.structured(form, msgspec.json.encode(written)) or plain or state)
+    console.say(printing.format_structured(form, msgspec.json.encode(written)) or plain or state)
     if wait_s is None or written.committed:
         return exits.Exit.OK
     console.message(
@@ -75,9 +75,9 @@ def note_ages(console: session.Session, reporters: Sequence[kv.Reporter]) -> Non
     type=options.Duration(),
     help="Wait this long for the server agent, even if it is stopped. By default, only a restarting agent is waited for.",
 )
-@kv_published.local_write
-@kv_published.wait
-@printing.output("plain", "json", "yaml")
+@kv_published.local_write_options
+@kv_published.wait_options
+@printing.output_option("plain", "json", "yaml")
 @yes_option.accepted
 def send(  # noqa: PLR0913 the options of the command
     prefix: str,
@@ -142,7 +142,7 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
     )
     lease = kv_lock.Lease(console, ttl)
     try:
-        with kv_programs.ending_by_signals(), watchdog.guarding() as mark:
+        with kv_programs.exit_on_signals(), watchdog.guard() as mark:
             while not consumer.has_ended:
                 taken, lease = _next(console, consumer, lease, follow=follow)
                 if taken.item is None:
@@ -196,7 +196,7 @@ def _next(
     interval_s = lease.ttl_s / kv_lock.RENEWALS
     try:
         taken = consumer.next(lease.number, interval_s)
-        if console.clock.monotonic() > lease.renewed + interval_s:
+        if console.clock.monotonic() > lease.renewed_at + interval_s:
             lease.renew()
         return (taken if console.clock.monotonic() < lease.until - interval_s else kv.Taken()), lease
     except errors.TiercastError as error:
@@ -212,7 +212,7 @@ def _next(
 
 def _process(
     console: session.Session, item: kv.Item, entry_id: str, lease: kv_lock.Lease, mark: int
-) -> kv_lock.Ran:
+) -> kv_lock.CommandResult:
     variables = {"TIERCAST_ENTRY_ID": entry_id, "TIERCAST_KEY": os.fsdecode(key_requests.key_bytes(item))}
     with tempfile.TemporaryFile() as value:  # writing to a pipe could block the renewal of the lease
         value.write(item.data)

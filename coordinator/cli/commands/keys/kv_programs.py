@@ -60,7 +60,7 @@ def program() -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def passing_signals(command: user_command.UserCommand, *, terminal: bool) -> Iterator[list[int]]:
+def forward_signals(command: user_command.UserCommand, *, terminal: bool) -> Iterator[list[int]]:
     """Forward SIGTERM, SIGHUP and SIGINT to the user's command during the `with` block. Yields a list to which each
     received signal is appended.
 
@@ -82,7 +82,7 @@ def passing_signals(command: user_command.UserCommand, *, terminal: bool) -> Ite
 
 
 @contextlib.contextmanager
-def ending_by_signals() -> Iterator[None]:
+def exit_on_signals() -> Iterator[None]:
     """Raise `SystemExit` on SIGTERM and SIGHUP, so that cleanup code runs."""
 
     def end(number: int, _frame: FrameType | None) -> None:
@@ -125,8 +125,8 @@ def run_for(
     }
     data = msgspec.json.encode(event) + b"\n" if structured else event.item.data
     with (
-        user_command.started(words, {**console.environment, **variables}, subprocess.PIPE) as command,
-        passing_signals(command, terminal=console.terminal) as received,
+        user_command.start(words, {**console.environment, **variables}, subprocess.PIPE) as command,
+        forward_signals(command, terminal=console.terminal) as received,
     ):
         command.process.communicate(data)  # the command may leave its input unread
         if received:

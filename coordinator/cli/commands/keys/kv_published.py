@@ -19,7 +19,7 @@ WAIT_S = 60.0
 NAMED = 20  # servers in one message
 
 
-def local(command: Callable[..., int]) -> Callable[..., int]:
+def local_options(command: Callable[..., int]) -> Callable[..., int]:
     """Add the options `--local` and `--dir` to a command. The command receives the path of the server agent's
     socket as `socket`, or None if neither option is given.
     """
@@ -30,8 +30,8 @@ def local(command: Callable[..., int]) -> Callable[..., int]:
     )
 
 
-def local_write(command: Callable[..., int]) -> Callable[..., int]:
-    """Like `local`, for a command that writes."""
+def local_write_options(command: Callable[..., int]) -> Callable[..., int]:
+    """Like `local_options`, for a command that writes."""
     return _with_socket(
         command, "Write to the local server, which delivers the change to the coordinator.", "Write to"
     )
@@ -59,7 +59,7 @@ def _with_socket(command: Callable[..., int], help_text: str, verb: str) -> Call
     return wrapped
 
 
-def wait(command: Callable[..., int]) -> Callable[..., int]:
+def wait_options(command: Callable[..., int]) -> Callable[..., int]:
     """Add the options `--wait` and `--timeout` to a command. The command receives the number of seconds to wait as
     `wait_s`, or None without `--wait`.
     """
@@ -125,7 +125,7 @@ def events(
             known = {key_requests.key_bytes(event.item): event.item for event in changes.events}
             continue
         state = {"generation": changes.generation, "revision": changes.revision, "age_s": changes.age_s}
-        for event in _missed(known, changes) if changes.reset else changes.events:
+        for event in _missed_events(known, changes) if changes.reset else changes.events:
             if event.type == "delete":
                 known.pop(key_requests.key_bytes(event.item), None)
             else:
@@ -133,7 +133,7 @@ def events(
             yield event, msgspec.structs.asdict(event) | state
 
 
-def _missed(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[kv.Event]:
+def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[kv.Event]:
     """Return the key changes that a local watch missed while the server agent was restarting. `known` holds the
     keys from before the restart, and `reset` lists all current keys.
     """
@@ -173,5 +173,5 @@ def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: fl
         lines.append(
             f"not confirmed after {durations.written(wait_s)}: {wording.listing(state.waiting, NAMED)}"
         )
-    console.say(printing.structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
+    console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
     return exits.Exit.TIMED_OUT if state.waiting else exits.Exit.OK

@@ -99,7 +99,7 @@ class UserCommand:
 
 
 @contextlib.contextmanager
-def started(
+def start(
     words: Sequence[str],
     environment: Mapping[str, str],
     stdin: int | None = None,
@@ -107,7 +107,7 @@ def started(
     is_tied: bool = False,
     mark: int = 0,
 ) -> Iterator[UserCommand]:
-    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from `watchdog.guarding`,
+    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from `watchdog.guard`,
     and extends that to its descendants. Raises `UsageError` if the command
     cannot be started.
     """

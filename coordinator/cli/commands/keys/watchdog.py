@@ -17,7 +17,7 @@ _RLIMIT_LOCKS = 10  # see getrlimit(2); the module `resource` has no name for it
 
 
 @contextlib.contextmanager
-def guarding() -> Iterator[int]:
+def guard() -> Iterator[int]:
     """Yield a value for `mark`. If this process dies within the block, all processes with that mark are killed."""
     value = 2**62 + int.from_bytes(os.urandom(7))
     with subprocess.Popen(  # noqa: S603 this file

@@ -142,7 +142,7 @@ class Copy:
                     )
                 self._console.message(f"{self._source} has changed, so the copy starts again")
             elif view.state in progress.INTERRUPTED:
-                self._progress.check_patience(view.server, self._size)
+                self._progress.check_timeout(view.server, self._size)
                 self._console.sleep(progress.RETRY_S)
             else:
                 raise progress.failure(view, f"copy {self._source} from")
@@ -174,7 +174,7 @@ class Copy:
                 if view.connected and view.size and view.state not in progress.INTERRUPTED:
                     self._progress.advance(self._size, view.size)
                 elif not view.connected:
-                    self._progress.check_patience(view.server, self._size)
+                    self._progress.check_timeout(view.server, self._size)
         finally:
             if view.state == exec_messages.RUNNING:
                 with contextlib.suppress(errors.TiercastError):

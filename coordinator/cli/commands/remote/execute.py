@@ -43,7 +43,7 @@ from coordinator.support import wording
               help="Stop the command on a server after this time [default: 5m, or 8h with -t, --raw, or -i on one server].")  # fmt: skip
 @click.option("--dry-run", is_flag=True, help="List the selected servers without running the command.")
 @options.system
-@printing.output("table", "json")
+@printing.output_option("table", "json")
 @fleet.selectors
 @yes_option.accepted
 def execute(  # noqa: PLR0913 one parameter per option
@@ -89,13 +89,13 @@ def execute(  # noqa: PLR0913 one parameter per option
     run = runs.Run(console, api, request, targets)
     if request.stdin:
         run.input = (
-            inputs.Pump(api, console.stdin.fileno()) if is_stream else inputs.Shared(api, console.stdin)
+            inputs.Pump(api, console.stdin.fileno()) if is_stream else inputs.SharedInput(api, console.stdin)
         )
     elif not tty and inputs.is_redirected(console.stdin):
         console.message("warning: the command gets no standard input; add -i to forward it")
     with contextlib.ExitStack() as reporting:
         reporting.callback(results.report, console, list(run.results.values()), form, is_plain=is_plain)
-        with _stopping(run, reporting), contextlib.ExitStack() as stack:
+        with _stop_on_failure(run, reporting), contextlib.ExitStack() as stack:
             show = _attach(stack, console, api, targets, tty=tty) if is_plain else None
             at_once = at_once or (1 if stop_on_failure else limits.EXEC_AT_ONCE)
             run.perform(at_once, show, stop_on_failure=stop_on_failure)
@@ -110,7 +110,7 @@ def _too_many(targets: Sequence[remote.Target], option: str) -> errors.UsageErro
 
 
 @contextlib.contextmanager
-def _stopping(run: runs.Run, reporting: contextlib.ExitStack) -> Iterator[None]:
+def _stop_on_failure(run: runs.Run, reporting: contextlib.ExitStack) -> Iterator[None]:
     """Stop the command if this process is interrupted or fails. If the output's reader has gone away, also cancel the
     report.
     """
@@ -138,11 +138,11 @@ def _attach(
 ) -> results.Sink:
     """Prepare this process for the output of a single server, and return the function that prints that output."""
     if tty:
-        stack.enter_context(terminal.attached(console, api.id, targets[0].server))
+        stack.enter_context(terminal.attach(console, api.id, targets[0].server))
     with contextlib.suppress(OSError):  # a stream without a descriptor never blocks
         if not stat.S_ISREG(os.fstat(console.binary.fileno()).st_mode):
-            stack.enter_context(api.kept_alive())
-    return results.Lines(console) if console.is_watched and not tty else console.unfiltered
+            stack.enter_context(api.keep_alive())
+    return results.LinePrinter(console) if console.is_watched and not tty else console.unfiltered
 
 
 def _check_options(
@@ -167,7 +167,7 @@ def _list_targets(console: session.Session, answer: api_client.Answer, form: str
     targets = answer.as_(remote.Targets).servers
     rows = [(one.server, one.site, one.user or "forbidden", "yes" if one.online else "no") for one in targets]
     console.say(
-        printing.structured(form, answer.body)
+        printing.format_structured(form, answer.body)
         or "\n".join(printing.table(("SERVER", "SITE", "USER", "ONLINE"), rows))
     )
     return exits.Exit.OK

@@ -39,14 +39,14 @@ def _is_readable(descriptor: int, within_ms: int) -> bool:
     return bool(select.select([descriptor], [], [], within_ms / 1000)[0])
 
 
-class Shared:
+class SharedInput:
     """Input for several servers. It is read completely first, so that no command starts if it is too large."""
 
     def __init__(self, api: sessions.Sessions, stdin: BinaryIO) -> None:
         try:
             self._data = stdin.read(limits.EXEC_SHARED_INPUT_BYTES + 1)
         except OSError as error:
-            raise _unreadable(error) from None
+            raise _read_error(error) from None
         if len(self._data) > limits.EXEC_SHARED_INPUT_BYTES:
             raise errors.TooLargeError(
                 f"the input is too large for several servers (limit {units.written_size(limits.EXEC_SHARED_INPUT_BYTES)})",
@@ -90,7 +90,7 @@ class Pump:
         """Start the thread once the session is running. Raises the error that has stopped the thread."""
         if self._error is not None:
             is_local = isinstance(self._error, OSError) and not isinstance(self._error, ConnectionError)
-            raise _unreadable(self._error) if is_local else self._error
+            raise _read_error(self._error) if is_local else self._error
         if self._thread is None and running:
             self._thread = threading.Thread(target=self._run, args=(*running,), daemon=True)
             self._thread.start()
@@ -148,5 +148,5 @@ class Pump:
             self._has_ended, wait_ms = not data, REFILL_MS if len(self._pending) >= select.PIPE_BUF else 0
 
 
-def _unreadable(error: Exception) -> errors.TiercastError:
+def _read_error(error: Exception) -> errors.TiercastError:
     return errors.TiercastError(f"cannot read the input: {redaction.reason(error)}")

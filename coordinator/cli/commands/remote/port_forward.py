@@ -120,7 +120,7 @@ class Forwarder:
 
     def serve(self, listeners: dict[socket.socket, int]) -> None:
         """Accept connections until the permission is withdrawn, and then raise that error."""
-        with self._api.kept_alive():
+        with self._api.keep_alive():
             while self._denial is None:
                 for listener in select.select(
                     listeners if len(self._open) < CONNECTIONS else (), [], [], POLL_S
@@ -129,7 +129,7 @@ class Forwarder:
                         connection, _ = listener.accept()
                         self._open.add(connection)
                         arguments = connection, listeners[listener], next(self._numbers)
-                        threading.Thread(target=self._attend, args=arguments, daemon=True).start()
+                        threading.Thread(target=self._handle_connection, args=arguments, daemon=True).start()
         raise self._denial
 
     def stop(self) -> None:
@@ -138,12 +138,12 @@ class Forwarder:
         for connection in tuple(self._open):
             _reset_on_close(connection)
 
-    def _attend(self, connection: socket.socket, port: int, number: int) -> None:
+    def _handle_connection(self, connection: socket.socket, port: int, number: int) -> None:
         api = self._api.sibling()
         pump, problem = inputs.Pump(api, connection.fileno()), ""
         try:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            view = self._carry(
+            view = self._relay(
                 api,
                 connection,
                 pump,
@@ -167,7 +167,7 @@ class Forwarder:
             self._console.message(f"a connection to {self._server}:{port} failed: {problem}")
         self._close(connection, pump, is_reset=bool(problem))
 
-    def _carry(
+    def _relay(
         self, api: sessions.Sessions, connection: socket.socket, pump: inputs.Pump, request: remote.Connect
     ) -> remote.Session:
         """Move data until the session has ended. Return its last state, whose size is what did not arrive."""

@@ -43,7 +43,7 @@ class Progress:
             amount = f"{units.written_size(done_bytes)} of {units.written_size(size_bytes)} ({100 * done_bytes // size_bytes}%)"
             self._show(f"{amount}, {rate}" if rate else amount)
 
-    def check_patience(self, server: str, done_bytes: int) -> None:
+    def check_timeout(self, server: str, done_bytes: int) -> None:
         """Raise `UnreachableError` if the server was never reached, or has been unreachable for too long."""
         if self._last_contact_at is None:
             raise errors.UnreachableError(f"{server} is offline", hint="try again when the server is online")

@@ -85,7 +85,7 @@ class Result(msgspec.Struct):
         return "[output truncated to the first {} of {}]".format(*sizes) if self.is_truncated else ""
 
 
-class Lines:
+class LinePrinter:
     """Prints output line by line as it arrives. An empty value prints the unfinished last line."""
 
     def __init__(self, console: session.Session) -> None:

@@ -87,7 +87,7 @@ class Sessions:
         return accepted
 
     @contextlib.contextmanager
-    def kept_alive(self) -> Iterator[None]:
+    def keep_alive(self) -> Iterator[None]:
         """Show the coordinator that the caller is still there, while the caller may be waiting for its own reader."""
         done = threading.Event()
 

@@ -40,7 +40,7 @@ def describe(console: session.Session) -> exec_messages.Terminal:
 
 
 @contextlib.contextmanager
-def attached(console: session.Session, session_id: str, server: str) -> Iterator[None]:
+def attach(console: session.Session, session_id: str, server: str) -> Iterator[None]:
     """Forward standard input for the duration of the `with` block. A terminal is in raw mode during that time."""
     descriptor, done = console.stdin.fileno(), threading.Event()
     saved = termios.tcgetattr(descriptor) if os.isatty(descriptor) else None

@@ -60,14 +60,14 @@ class Upload:
         """Complete the upload, and return the last state of its session."""
         while (view := self._attempt()).state != exec_messages.SUCCEEDED:
             if view.state == exec_messages.CHANGED:
-                raise self._changed()
+                raise self._file_changed_error()
             if view.state not in progress.INTERRUPTED or view.detail == exec_messages.TAKEN_OVER:
                 raise progress.failure(view, f"copy to {self._request.role}:{self._request.path} on")
-            self._progress.check_patience(view.server, self._done_bytes)
+            self._progress.check_timeout(view.server, self._done_bytes)
             self._console.sleep(progress.RETRY_S)
         return view
 
-    def _changed(self) -> errors.TiercastError:
+    def _file_changed_error(self) -> errors.TiercastError:
         return errors.ConflictError(
             f"{self._request.name} has changed during the copy, so the destination was not replaced",
             hint="copy it when nothing writes to it",
@@ -98,7 +98,7 @@ class Upload:
                         continue
                 (view,) = api.read({view.server: 0}, wait_s=sessions.WAIT_S if is_closed else 0.0)
                 if not view.connected:
-                    self._progress.check_patience(view.server, offset)
+                    self._progress.check_timeout(view.server, offset)
         finally:
             if view.state == exec_messages.RUNNING:
                 with contextlib.suppress(errors.TiercastError):
@@ -111,7 +111,7 @@ class Upload:
         self._file.seek(offset)
         wanted_bytes = min(api.part_bytes, size_bytes - offset)
         if len(data := self._file.read(wanted_bytes)) < wanted_bytes:
-            raise self._changed()
+            raise self._file_changed_error()
         accepted = api.send([server], offset, data, last=offset + len(data) == size_bytes).get(server)
         if accepted is None:
             return offset, False

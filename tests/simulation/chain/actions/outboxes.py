@@ -85,18 +85,18 @@ def book_receipts(world, consumers, mishap):
 @contextlib.contextmanager
 def _as_command(process):
     """Have `kv take` call a function for each entry, because a simulated command cannot start a program."""
-    real = kv_outbox._process, watchdog.guarding
-    kv_outbox._process, watchdog.guarding = process, contextlib.nullcontext
+    real = kv_outbox._process, watchdog.guard
+    kv_outbox._process, watchdog.guard = process, contextlib.nullcontext
     try:
         yield
     finally:
-        kv_outbox._process, watchdog.guarding = real
+        kv_outbox._process, watchdog.guard = real
 
 
 def _consume(world, mishap, unlucky, _console, item, entry_id, *_others):
     entry = next((one for one in world.records.entries if one.id == entry_id), None)
     if entry is None:  # its `kv send` was interrupted
-        return kv_lock.Ran(0, [])
+        return kv_lock.CommandResult(0, [])
     outboxes.check_store(world.records, [msgspec.to_builtins(item)])
     booking = outboxes.begin_booking(world.records, entry, KERNEL.current, KERNEL.now)
     unlucky[:] = unlucky or [entry]
@@ -106,7 +106,7 @@ def _consume(world, mishap, unlucky, _console, item, entry_id, *_others):
         KERNEL.after(BOOKING_S / 2, functools.partial(KERNEL.end, KERNEL.current))
     KERNEL.sleep(BOOKING_S)
     booking.ended_at = KERNEL.now
-    return kv_lock.Ran(0 if booking.has_succeeded else REJECTED, [])
+    return kv_lock.CommandResult(0 if booking.has_succeeded else REJECTED, [])
 
 
 @registry.action(needs=_has_keys, when=_has_entries, options=registry.options)

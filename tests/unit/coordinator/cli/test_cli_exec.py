@@ -50,7 +50,7 @@ def test_equal_results_are_grouped_and_no_output_has_an_escape_sequence():
         "n2, n3 (2 servers): succeeded", "  up", "n1: failed", "  \ufffd]0;title\ufffd\ufffd2J", "  n9: succeeded",
         "offline: n4", "1 failed, 2 succeeded, 1 offline",
     ]  # fmt: skip
-    results.Lines(console(out))(hostile + b"\n")
+    results.LinePrinter(console(out))(hostile + b"\n")
     results.report(console(out), rows, "json", is_plain=False)
     assert not {"\x1b", "\x07", "\x9b", "\r"} & set(out.getvalue())
 
@@ -146,13 +146,13 @@ def test_shared_input_reaches_servers_of_different_speeds_and_has_a_limit(monkey
         return {one: remote.Accepted(len(received[one]), last and received[one] == data) for one in servers}
 
     api = types.SimpleNamespace(send=send, part_bytes=40)
-    shared = inputs.Shared(api, io.BytesIO(data))
+    shared = inputs.SharedInput(api, io.BytesIO(data))
     while shared.advance(speeds):
         pass
     assert received == {"n1": data, "n2": data}
     monkeypatch.setattr(limits, "EXEC_SHARED_INPUT_BYTES", 249)
     with pytest.raises(errors.TooLargeError):
-        inputs.Shared(api, io.BytesIO(data))
+        inputs.SharedInput(api, io.BytesIO(data))
 
 
 def test_ports_are_written_as_in_kubectl():

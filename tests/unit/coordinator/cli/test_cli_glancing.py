@@ -61,7 +61,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
     assert list(status_summary.notes(view, every=False)) == [
         "offline: s1 (1 server, for 30.0 s, not enrolled)"
     ]
-    assert status_summary.unnamed(view) == ""
+    assert status_summary.omitted_servers_line(view) == ""
 
 
 def test_sites_that_are_away_stay_one_line_however_many_they_are() -> None:
@@ -99,9 +99,9 @@ def test_every_server_is_listed_or_counted(counts: list[dict[str, int]]) -> None
     view = status_view(counts, tuple(here[:50]), tuple(gone[:50]))
     shown = len(status_summary.server_rows(view))
     assert shown <= status_summary.NAMED
-    more = status_summary.unnamed(view)
+    more = status_summary.omitted_servers_line(view)
     left_out = int(more.split()[1]) if more else 0
-    away = sum(sum(site.counts.values()) for site in view.sites if status_summary.away(site))
+    away = sum(sum(site.counts.values()) for site in view.sites if status_summary.is_site_offline(site))
     assert view.rollout is not None
     assert view.rollout.ready + shown + left_out + away == view.rollout.asked
 
@@ -111,7 +111,7 @@ def test_whoever_runs_what_it_should_under_an_identity_that_is_off_is_named_too(
     view = msgspec.structs.replace(status_view([{"converged": 3}]), remarked=(odd,) * 12, remarked_count=15)
     rows = status_summary.server_rows(view)
     assert rows == [("c3", "converged", "s0", "", "certificate expired")] * status_summary.NAMED
-    assert status_summary.unnamed(view) == "and 5 more; see `tiercast status --not-converged`"
+    assert status_summary.omitted_servers_line(view) == "and 5 more; see `tiercast status --not-converged`"
 
 
 def test_a_rollout_that_has_reached_no_server_says_what_it_waits_for() -> None:
@@ -126,8 +126,10 @@ def test_the_headline_counts_canaries_and_is_not_converged_while_two_revisions_r
     view = status_view([{"converged": 2}])
     view = msgspec.structs.replace(view, rollout=msgspec.structs.replace(view.rollout, state="converged"))
     following = base.NextRevision(names.Version(1, 43), "paused", "converged", 1, 1, 2, "")
-    assert status_summary.overall(view) == ("converged", "2/2 servers ready")
-    assert status_summary.overall(msgspec.structs.replace(view, staged=43, next_revision=following)) == (
+    assert status_summary.overall_state(view) == ("converged", "2/2 servers ready")
+    assert status_summary.overall_state(
+        msgspec.structs.replace(view, staged=43, next_revision=following)
+    ) == (
         "rollout paused",
         "3/4 servers ready, 1 offline; 2 servers assigned revision 43",
     )

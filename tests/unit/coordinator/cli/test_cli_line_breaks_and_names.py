@@ -24,21 +24,21 @@ def test_a_long_line_breaks_between_words_and_never_in_a_command():
     line = (
         "  hint: \x1b[31mfailed\x1b[0m " + "word " * 9 + "run `tiercast describe b001-shop` to see the cause"
     )
-    lines = session.uncoloured(line_breaks.fitted(line, 70)).splitlines()
+    lines = session.strip_colours(line_breaks.wrap(line, 70)).splitlines()
     assert lines[1] == "    `tiercast describe b001-shop` to see the cause"
-    assert " ".join(lines).split() == session.uncoloured(line).split()
+    assert " ".join(lines).split() == session.strip_colours(line).split()
 
 
 @pytest.mark.parametrize("line", ["  12 | " + "a b " * 30, "tiercast server join " + "a b " * 30, "x" * 100])
 def test_source_lines_commands_and_long_words_stay_whole(line):
-    assert line_breaks.fitted(line, 40) == line
+    assert line_breaks.wrap(line, 40) == line
 
 
 @pytest.mark.parametrize("command", ["describe n2", "describe web1", "events", "status"])
 def test_only_a_terminal_gets_broken_lines(cli, command):
     piped = cli.run(*command.split()).out
     cli.environment["COLUMNS"] = "50"
-    fitted = session.uncoloured(cli.run(*command.split(), colour=True).out)
+    fitted = session.strip_colours(cli.run(*command.split(), colour=True).out)
     assert max(map(len, piped.splitlines())) > 50
     assert max(len(line) for line in fitted.splitlines() if "`" not in line) <= 50
 

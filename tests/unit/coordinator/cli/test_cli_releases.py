@@ -42,4 +42,4 @@ def release(revision, message="", state="running", **sites):
     ],
 )
 def test_the_sentence_describes_this_change_and_then_the_other_releases(change, others, expected):
-    assert releases.sentence(change, others) == expected
+    assert releases.status_sentence(change, others) == expected

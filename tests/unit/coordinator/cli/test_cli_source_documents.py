@@ -49,7 +49,7 @@ def test_explain_names_the_line_of_each_value(run):
 def test_a_plan_colours_starts_stops_and_restarts(run, tmp_path):
     (tmp_path / "new.yaml").write_text(TEXT.replace("shop2", "shop3").replace('"7"', '"8"'))
     lines = run("plan", "new.yaml", "--offline", "system.yaml", colour=True).out.splitlines()
-    assert max(len(session.uncoloured(line)) for line in lines) <= 80
+    assert max(len(session.strip_colours(line)) for line in lines) <= 80
     assert {line.split()[0] for line in lines[:-1] if not line.startswith(" ")} == {
         "\x1b[31mstop",
         "\x1b[32mstart",

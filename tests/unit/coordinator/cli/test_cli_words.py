@@ -226,7 +226,7 @@ def test_no_text_of_a_parameter_changes_its_meaning_when_written(params: dict[st
 
 def test_role_types_that_cannot_be_loaded_are_reported_and_left_out() -> None:
     received: list[str] = []
-    known = session._installed(received.append)
+    known = session._installed_catalogue(received.append)
     names = {entry.name for entry in importlib.metadata.entry_points(group="nodeagent.roles")}
     broken = {name for name in names if any(f"{name!r}" in line for line in received)}
     assert set(known) == names - broken
@@ -235,8 +235,8 @@ def test_role_types_that_cannot_be_loaded_are_reported_and_left_out() -> None:
 def test_a_declared_command_that_cannot_be_loaded_is_reported() -> None:
     broken = importlib.metadata.EntryPoint("server", "nowhere.at.all:server", main.ENTRY_POINTS)
     with pytest.raises(errors.UsageError, match="cannot be loaded"):
-        main.contributed("server", [broken])
-    assert main.contributed("other", [broken]) is None
+        main.load_plugin("server", [broken])
+    assert main.load_plugin("other", [broken]) is None
 
 
 def test_every_command_of_the_list_is_there(folder: pathlib.Path) -> None:
@@ -267,7 +267,7 @@ def test_a_table_keeps_its_columns_whatever_stands_in_the_cells() -> None:
 
 def test_findings_are_counted() -> None:
     assert findings.summary(()) == "invalid: 0 errors, 0 warnings"
-    assert sources.Named(revision=4).texts == {}
+    assert sources.DocumentRef(revision=4).texts == {}
 
 
 @pytest.fixture

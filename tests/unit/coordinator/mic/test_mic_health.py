@@ -67,7 +67,7 @@ async def test_a_branch_that_waits_for_its_window_is_healthy_and_ready():
     assert ("a", "healthy", "scheduled", "online", "2 of 2", "") in status_summary.site_rows(
         view, every=False
     )
-    assert status_summary.overall(view) == (
+    assert status_summary.overall_state(view) == (
         "scheduled",
         "7/8 servers ready, 1 not installed; 6 servers with a scheduled change",
     )
@@ -85,7 +85,7 @@ async def test_a_failure_shows_while_a_release_waits_and_only_on_the_failed_role
     chain.agents["a1"].failing_roles = ("shopa1",)
     await chain.run(2)
     view = await status_of(chain, site="a", details=True)
-    assert [condition_text.of(one) for one in (view.sites[0], *view.sites[0].servers)] == [
+    assert [condition_text.from_view(one) for one in (view.sites[0], *view.sites[0].servers)] == [
         ("failed", "scheduled", "online"),
         ("failed", "scheduled", "online"),
         ("healthy", "scheduled", "online"),
@@ -105,7 +105,7 @@ async def test_a_branch_that_is_not_installed_is_not_offline():
     await chain.fail_over()
     sites = {site.site: condition_text.cells(site) for site in (await status_of(chain)).sites}
     assert (sites["b"], sites["p00"]) == (("was healthy", "scheduled", "offline"), ("", "", "not installed"))
-    closing = rollouts.closing((await status_of(chain)).rollout)
+    closing = rollouts.closing_line((await status_of(chain)).rollout)
     assert ("2 offline, 1 not installed)" in closing, "b2 (b" in closing, "p00" in closing) == (
         True,
         True,

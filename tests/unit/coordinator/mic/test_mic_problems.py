@@ -66,7 +66,7 @@ async def test_a_waiting_release_and_planned_branches_are_no_problem_and_a_crash
     console = types.SimpleNamespace(clock=chain.world.clock, coloured=str)
     assert problem_text.table(console, view, every=False)[1].split()[:2] == ["critical", "a"]
     assert "a1" not in [row[0] for row in status_summary.server_rows(view)]
-    assert status_summary.unnamed(view) == ""
+    assert status_summary.omitted_servers_line(view) == ""
     assert [labels[0] for labels in await metric(chain, "problem")] == [problem.id]
     assert await listed(chain, site="b") == {}
     chain.agents["a1"].failing_roles = ()

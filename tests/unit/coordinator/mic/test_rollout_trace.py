@@ -206,11 +206,11 @@ async def test_a_rollout_that_is_reached_says_how_long_that_took_and_not_since_w
         assert (code, view["state"], view["reached_after_ms"]) == ("", "reached", 2000.0)
         assert view["elapsed_s"] == 86_402.0
         shown = msgspec.convert(view, base.RolloutView)
-        assert ", 2000 ms (1/2 servers ready, 1 not installed)" in rollouts.closing(shown)
+        assert ", 2000 ms (1/2 servers ready, 1 not installed)" in rollouts.closing_line(shown)
         superseded = msgspec.structs.replace(shown, state="superseded")
-        assert ", 2000 ms (" in rollouts.closing(superseded)
+        assert ", 2000 ms (" in rollouts.closing_line(superseded)
         again = msgspec.structs.replace(shown, state="running", outcome="")
-        assert ", 86402000 ms (" in rollouts.closing(again)
+        assert ", 86402000 ms (" in rollouts.closing_line(again)
 
 
 @pytest.mark.anyio
