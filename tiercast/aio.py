@@ -204,7 +204,7 @@ class Client:
         try:
             handle = functools.partial(_handle, process, thread)
             return await entries.consume(
-                self._api, prefix, handle, ttl, taking.Manner(follow, batch, keep_going)
+                self._api, prefix, handle, ttl, taking.ConsumerOptions(follow, batch, keep_going)
             )
         finally:
             thread.shutdown(wait=False)

@@ -32,7 +32,7 @@ class Client:
         overrides = {selection.CA: os.fspath(ca), selection.TOKEN: token}
         environment = {**os.environ, **{name: value for name, value in overrides.items() if value}}
         addresses = servers if isinstance(servers, str) else ",".join(servers)
-        self._system, self._retry_s = selection.system(environment, context, addresses), retry
+        self._system, self._retry_s = selection.select_context(environment, context, addresses), retry
         self._api = transport.Transport(transport.connect(self._system), retry)
 
     def close(self) -> None:

@@ -95,14 +95,16 @@ def take(  # noqa: PLR0913 the options of `Client.take`
         finish()
 
     try:
-        return runtimes.run(consume(api, prefix, handle, ttl_s, taking.Manner(follow, batch, keep_going)))
+        return runtimes.run(
+            consume(api, prefix, handle, ttl_s, taking.ConsumerOptions(follow, batch, keep_going))
+        )
     except _StopIterationError as error:
         original = error.original
     raise original
 
 
 async def consume(
-    api: transport.Transport, prefix: str, handle: Handle, ttl_s: float, manner: taking.Manner
+    api: transport.Transport, prefix: str, handle: Handle, ttl_s: float, manner: taking.ConsumerOptions
 ) -> int:
     """Take entries through the runtime of `api`, and return their number."""
     transactions.check_key(prefix)
@@ -143,7 +145,7 @@ async def _process(
     items: Sequence[kv.Item],
     lease: leases.Lease,
     handle: Handle,
-    manner: taking.Manner,
+    manner: taking.ConsumerOptions,
 ) -> tuple[int, Exception | None]:
     """Process entries until one fails or the claim is lost. Return the number of finished entries, and the failure."""
     for count, item in enumerate(items):

@@ -245,7 +245,7 @@ class Lock:
     async def _join(self, api: transport.Transport) -> None:
         await self.leave(api.runtime)
         lease = await Lease.grant(api, self._ttl_s)
-        self.key = f"{key_requests.queue_of(self._name)}{lease.id:x}"
+        self.key = f"{key_requests.lock_queue_prefix(self._name)}{lease.id:x}"
         try:
             request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
             self.revision = (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done).revision

@@ -93,7 +93,7 @@ async def wait_published(
 
 
 async def leader(api: transport.Transport, election: str) -> kv.Item | None:
-    candidates = await get_prefix(api, key_requests.queue_of(election))
+    candidates = await get_prefix(api, key_requests.lock_queue_prefix(election))
     return min(candidates, key=lambda item: item.create_revision, default=None)
 
 

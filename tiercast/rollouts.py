@@ -32,9 +32,11 @@ def wait(
     deadline = poller.clock.monotonic() + max(timeout_s, _LEAST_S)
     try:
         if applied.migration:
-            addresses = waiting.Addresses(lambda: system, connect, on_move)
+            addresses = waiting.AddressCallbacks(lambda: system, connect, on_move)
             return _of_migration(
-                poller, waiting.Migration(poller, addresses, applied.migration, applied.version), deadline
+                poller,
+                waiting.MigrationWatcher(poller, addresses, applied.migration, applied.version),
+                deadline,
             )
         outcomes = [_of_release(poller, one, deadline) for one in applied.parts or (applied,)]
         return max(outcomes, key=lambda one: _SEVERITIES.get(one.state, len(_SEVERITIES)))
@@ -84,7 +86,9 @@ def _of_stages(poller: polling.Poller, applied: base.Applied, deadline: float) -
     return outcome.Outcome("running" if view.state == "done" else view.state, view.reason)
 
 
-def _of_migration(poller: polling.Poller, migration: waiting.Migration, deadline: float) -> outcome.Outcome:
+def _of_migration(
+    poller: polling.Poller, migration: waiting.MigrationWatcher, deadline: float
+) -> outcome.Outcome:
     reason = migration_text.NOT_REPORTED
     for latest in migration.views(deadline):
         reason = migration_text.line(latest, poller.clock.wall())

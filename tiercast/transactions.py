@@ -63,14 +63,14 @@ def check_value_size(value: object) -> None:
 
 def _encode(data: object, description: str) -> str:
     if isinstance(data, bytes | bytearray | memoryview):
-        return key_requests.coded(bytes(data))
+        return key_requests.to_base64(bytes(data))
     if not isinstance(data, str):
         raise errors.UsageError(
             f"{description} must be a str or bytes, not {type(data).__name__}",
             hint="convert the object first, for example with str() or json.dumps()",
         )
     try:
-        return key_requests.coded(data.encode())
+        return key_requests.to_base64(data.encode())
     except UnicodeEncodeError as error:
         raise errors.UsageError(
             f"{description} is not valid Unicode text at position {error.start}", hint="pass bytes instead"

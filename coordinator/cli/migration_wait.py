@@ -49,8 +49,8 @@ class Waiter:
         """
         self._console = console
         self._poller = polling.Poller(console, client)
-        addresses = waiting.Addresses(console.system, console.client, console.learn)
-        self._migration = waiting.Migration(self._poller, addresses, wanted, first)
+        addresses = waiting.AddressCallbacks(console.system, console.client, console.learn)
+        self._migration = waiting.MigrationWatcher(self._poller, addresses, wanted, first)
 
     def wait(self, level: rollout_wait.Level, timeout_s: float) -> WaitResult:
         """Wait until the migration has finished, has been paused or stopped, or needs confirmation, but for at most

@@ -278,7 +278,7 @@ class Session:
         """Return the address, CA and token to use. Options take precedence over environment variables, and
         variables take precedence over the context.
         """
-        return selection.system(self.environment, self.context, self.server)
+        return selection.select_context(self.environment, self.context, self.server)
 
 
 class _NotifyingClient:

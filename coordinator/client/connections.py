@@ -56,7 +56,7 @@ class Connection:
             try:
                 await self._open(runtime, timeout_s, silent_s, self.proxy)
             except OSError as error:
-                self._proxy_failure = reason(error)
+                self._proxy_failure = failure_reason(error)
             else:
                 return
         await self._open(runtime, timeout_s, silent_s, None)
@@ -78,12 +78,14 @@ class Connection:
                 plain, server_hostname=self.server[0], do_handshake_on_connect=False
             )
         try:
-            await self._complete(runtime, self._socket.do_handshake, timeout_s)
+            await self._run_tls_operation(runtime, self._socket.do_handshake, timeout_s)
         except BaseException:
             self.close()
             raise
 
-    async def _complete(self, runtime: runtimes.Runtime, operation: Callable[[], _T], timeout_s: float) -> _T:
+    async def _run_tls_operation(
+        self, runtime: runtimes.Runtime, operation: Callable[[], _T], timeout_s: float
+    ) -> _T:
         deadline = time.monotonic() + timeout_s
         while True:
             try:
@@ -96,13 +98,15 @@ class Connection:
         """Send a request, and wait until the server starts to respond."""
         remaining = memoryview(request)
         while remaining:
-            sent = await self._complete(runtime, functools.partial(self._socket.send, remaining), timeout_s)
+            sent = await self._run_tls_operation(
+                runtime, functools.partial(self._socket.send, remaining), timeout_s
+            )
             remaining = remaining[sent:]
         await runtime.wait(self._socket, timeout_s)
 
     async def receive(self, runtime: runtimes.Runtime, timeout_s: float) -> bytes:
         """Return the next bytes, or no bytes at the end of the connection."""
-        return await self._complete(runtime, lambda: self._socket.recv(_RECEIVE_BYTES), timeout_s)
+        return await self._run_tls_operation(runtime, lambda: self._socket.recv(_RECEIVE_BYTES), timeout_s)
 
     def is_quiet(self) -> bool:
         """Return whether the server has neither closed this idle connection nor sent anything on it."""
@@ -118,10 +122,10 @@ class Connection:
     def explain(self, error: Exception) -> str:
         """Return why the connection failed, including any failure of the proxy."""
         if self.proxy is None:
-            return reason(error)
+            return failure_reason(error)
         if not self._proxy_failure:
-            return f"{reason(error)} (through {self.proxy.label})"
-        return f"{self.proxy.label} failed: {self._proxy_failure}; a direct connection also failed: {reason(error)}"
+            return f"{failure_reason(error)} (through {self.proxy.label})"
+        return f"{self.proxy.label} failed: {self._proxy_failure}; a direct connection also failed: {failure_reason(error)}"
 
 
 class Pool:
@@ -133,7 +137,7 @@ class Pool:
         self._idle: dict[Server, collections.deque[Connection]] = {}
         weakref.finalize(self, _close_all, self._idle)
 
-    def take(self, server: Server) -> Connection | None:
+    def acquire(self, server: Server) -> Connection | None:
         """Return the most recently used connection to a server that still appears to work."""
         if self._pid != os.getpid():
             self.close()
@@ -146,7 +150,7 @@ class Pool:
                 connection.close()
         return None
 
-    def give_back(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         idle = self._idle.setdefault(connection.server, collections.deque())
         if len(idle) < IDLE_CONNECTIONS:
             connection.idle_since = time.monotonic()
@@ -207,7 +211,7 @@ def _detect_silence(connected: socket.socket, silent_s: int) -> None:
             connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-def reason(error: Exception) -> str:
+def failure_reason(error: Exception) -> str:
     """Return the cause of a failed connection as a message for the user."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message

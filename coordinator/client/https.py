@@ -53,9 +53,9 @@ class HttpsClient:
         self._pool = connections.Pool(idle_s)
         self._clock, self._sleep = clock, sleep
         self._environment = environment
-        self._servers = [address(server) for server in context.servers]
+        self._servers = [parse_address(server) for server in context.servers]
         self._token = _validate_token(context.token)
-        self._tls = _pinned(context.ca)
+        self._tls = _pinned_context(context.ca)
         self.place = context.servers[0]
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
@@ -73,16 +73,16 @@ class HttpsClient:
         attempts = self._new_attempts(ask)
         while connection := await self._next_connection(runtime, ask, attempts):
             try:
-                answer = await self._answer(runtime, connection, ask)
+                answer = await self._read_response(runtime, connection, ask)
             except api_client.ProblemError as problem:
                 if problem.problem.code not in _ELSEWHERE:
                     raise
                 fallbacks.append(problem)
             except OSError as error:
-                self._avoid(connection)
+                self._deprioritise(connection)
                 if ask.method != "GET":
                     raise _unknown_outcome(connection.url, error) from error
-                attempts.failed(connection, error)
+                attempts.record_failure(connection, error)
             else:
                 if not answer.as_of:
                     return answer
@@ -115,7 +115,7 @@ class HttpsClient:
         """Close the idle connections. A later request opens a new one."""
         self._pool.close()
 
-    def _avoid(self, connection: connections.Connection) -> None:
+    def _deprioritise(self, connection: connections.Connection) -> None:
         """Move a server that failed to the end of the list, so that later requests do not wait for it. The idle
         connections may have failed for the same reason, and are closed.
         """
@@ -126,21 +126,23 @@ class HttpsClient:
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
         servers = self._servers
         first = ask.skip % len(servers)
-        return _Attempts(servers[first:] + servers[:first], retry.Patience(self._clock, self._sleep, for_s))
+        return _Attempts(
+            servers[first:] + servers[:first], retry.RetryBudget(self._clock, self._sleep, for_s)
+        )
 
     async def _next_connection(
         self, runtime: runtimes.Runtime, ask: api_client.Ask, attempts: "_Attempts"
     ) -> connections.Connection | None:
         """Return an open connection to the next reachable server, or None if no server is left."""
         while server := attempts.next_server():
-            connection = self._pool.take(server)
+            connection = self._pool.acquire(server)
             if connection is None:
                 connection = connections.Connection(server, self._tls, self._environment)
                 try:
-                    await _open(runtime, connection, min(CONNECT_S, ask.timeout_s), self._silent_s)
+                    await _open_connection(runtime, connection, min(CONNECT_S, ask.timeout_s), self._silent_s)
                 except OSError as error:
                     self._servers = sorted(self._servers, key=server.__eq__)
-                    attempts.failed(connection, error)
+                    attempts.record_failure(connection, error)
                     continue
             attempts.has_connected = True
             return connection
@@ -153,7 +155,7 @@ class HttpsClient:
             headers["Authorization"] = f"Bearer {self._token}"
         return http_messages.request(ask.method, ask.path, headers, ask.body)
 
-    async def _answer(
+    async def _read_response(
         self, runtime: runtimes.Runtime, connection: connections.Connection, ask: api_client.Ask
     ) -> api_client.Answer:
         response = http_messages.Response()
@@ -165,7 +167,7 @@ class HttpsClient:
         finally:
             # Closing the connection of an interrupted request also ends a long poll at the server.
             if response.keeps_connection:
-                self._pool.give_back(connection)
+                self._pool.release(connection)
             else:
                 connection.close()
         headers = response.headers
@@ -180,7 +182,7 @@ class HttpsClient:
         address, or an empty string if it is missing or invalid.
         """
         try:
-            new_address = address(moved) if moved else None
+            new_address = parse_address(moved) if moved else None
         except errors.UsageError:
             return ""
         if new_address is None:
@@ -228,7 +230,7 @@ _ELSEWHERE = frozenset({"no_coordinator", "unreachable"})
 class _Attempts:
     """Chooses the next server for one request, and collects the reason why each server failed to respond."""
 
-    def __init__(self, servers: list[connections.Server], patience: retry.Patience) -> None:
+    def __init__(self, servers: list[connections.Server], patience: retry.RetryBudget) -> None:
         self.patience = patience
         self.has_connected = False
         self._untried = servers
@@ -237,11 +239,16 @@ class _Attempts:
         self._unknown_host = self._proxied = False
 
     def next_server(self) -> connections.Server | None:
-        if not self._untried and self._restarting and not self.has_connected and self.patience.again():
+        if (
+            not self._untried
+            and self._restarting
+            and not self.has_connected
+            and self.patience.wait_for_retry()
+        ):
             self._untried, self._restarting = self._restarting, []
         return self._untried.pop(0) if self._untried else None
 
-    def failed(self, connection: connections.Connection, error: OSError) -> None:
+    def record_failure(self, connection: connections.Connection, error: OSError) -> None:
         """Record why a connection failed. If the same server fails again, the newer reason replaces the older one."""
         self._reasons[connection.url] = connection.explain(error)
         self._proxied |= connection.proxy is not None
@@ -264,10 +271,10 @@ class _Attempts:
                 "check that the server is running; it needs a few seconds to start. "
                 "If its address has changed, run `tiercast context servers URL...`"
             )
-        return errors.UnreachableError(f"no answer from {text}{self.patience.duration()}", hint=hint)
+        return errors.UnreachableError(f"no answer from {text}{self.patience.duration_suffix()}", hint=hint)
 
 
-async def _open(
+async def _open_connection(
     runtime: runtimes.Runtime, connection: connections.Connection, timeout_s: float, silent_s: int = 0
 ) -> None:
     try:
@@ -291,7 +298,7 @@ def _hint(error: ssl.SSLCertVerificationError) -> str:
     return "the certificate is not signed by the context's CA; check whether the address belongs to another system, or whether the system was initialised again"
 
 
-def _pinned(ca: str) -> ssl.SSLContext:
+def _pinned_context(ca: str) -> ssl.SSLContext:
     """Return a TLS context that trusts only the CA certificate `ca`. This function duplicates
     `trust.tls.pinned_client_context`, so that the command line does not have to import the `cryptography` package.
     """
@@ -316,17 +323,17 @@ def _pinned(ca: str) -> ssl.SSLContext:
     return context
 
 
-def shows(servers: Sequence[str], ca: str) -> str:
+def find_verified_server(servers: Sequence[str], ca: str) -> str:
     """Return the URL of the first reachable server, after verifying that `ca` has signed the server's certificate.
     No HTTP request is sent.
 
     Raises `IdentityError` if the certificate cannot be verified, and `UnreachableError` if no server responds.
     """
-    tls, failures = _pinned(ca), []
-    for server in map(address, servers):
+    tls, failures = _pinned_context(ca), []
+    for server in map(parse_address, servers):
         connection = connections.Connection(server, tls, os.environ)
         try:
-            runtimes.run(_open(runtimes.BLOCKING, connection, CONNECT_S))
+            runtimes.run(_open_connection(runtimes.BLOCKING, connection, CONNECT_S))
         except OSError as error:
             failures.append(f"{connection.url}: {connection.explain(error)}")
         else:
@@ -338,7 +345,7 @@ def shows(servers: Sequence[str], ca: str) -> str:
     )
 
 
-def address(server: str) -> tuple[str, int]:
+def parse_address(server: str) -> tuple[str, int]:
     """Return the host and port of a system's URL. Raises `UsageError` if the URL is invalid."""
     scheme, hosts, rest = endpoints.split_url(server if "://" in server else f"https://{server}")
     endpoint = endpoints.parse(hosts, limits.PORT_WS)
@@ -352,6 +359,6 @@ def address(server: str) -> tuple[str, int]:
 
 def _unknown_outcome(where: str, error: Exception) -> errors.UnknownOutcomeError:
     return errors.UnknownOutcomeError(
-        f"{where} received the request but did not respond ({connections.reason(error)}); the change may or may not have been made",
+        f"{where} received the request but did not respond ({connections.failure_reason(error)}); the change may or may not have been made",
         hint="check `tiercast history` before you repeat the command",
     )

@@ -20,7 +20,7 @@ Send = Callable[[api_client.Ask], Awaitable[api_client.Answer]]
 """Sends a request through any runtime. Each coroutine that takes this function has a blocking form for the command line."""
 
 
-def _blocking(client: api_client.Client) -> Send:
+def _blocking_sender(client: api_client.Client) -> Send:
     async def send(ask: api_client.Ask) -> api_client.Answer:
         return client.call(ask)
 
@@ -93,7 +93,7 @@ def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
         return {**wanted, "after": after.decode()}
     except UnicodeDecodeError:
         prefix = str(wanted["key"]).encode()
-        return {**wanted, "key": coded(prefix), "after": coded(after), "encoding": "base64"}
+        return {**wanted, "key": to_base64(prefix), "after": to_base64(after), "encoding": "base64"}
 
 
 async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool) -> kv.Watched:
@@ -105,7 +105,7 @@ async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool) -> 
 
 
 def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
-    return runtimes.run(poll_changes(_blocking(client), key, revision, prefix=prefix))
+    return runtimes.run(poll_changes(_blocking_sender(client), key, revision, prefix=prefix))
 
 
 async def wait_for_delivery(
@@ -123,13 +123,13 @@ async def wait_for_delivery(
             return state
 
 
-def delivery(
+def await_delivery(
     client: api_client.Client, key: str, revision: int, timeout_s: float, now: Callable[[], float]
 ) -> kv.Delivery:
-    return runtimes.run(wait_for_delivery(_blocking(client), key, revision, timeout_s, now))
+    return runtimes.run(wait_for_delivery(_blocking_sender(client), key, revision, timeout_s, now))
 
 
-def queue_of(lock: str) -> str:
+def lock_queue_prefix(lock: str) -> str:
     """Return the key prefix of a lock's queue. Each client that wants the lock writes a leased key with this
     prefix, and the client with the oldest key holds the lock.
     """
@@ -140,12 +140,12 @@ async def read_queue(send: Send, lock: str, revision: int) -> tuple[list[kv.Item
     """Return the keys that are ahead of the caller in a lock's queue, and the store revision at which they were
     read. `revision` is the revision at which the caller joined the queue.
     """
-    queue = await read_all(send, {"key": queue_of(lock), "prefix": True, "keys_only": True})
+    queue = await read_all(send, {"key": lock_queue_prefix(lock), "prefix": True, "keys_only": True})
     return [item for item in queue.items if item.create_revision < revision], queue.revision
 
 
-def ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
-    return runtimes.run(read_queue(_blocking(client), lock, revision))
+def waiters_ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
+    return runtimes.run(read_queue(_blocking_sender(client), lock, revision))
 
 
 async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s: float) -> None:
@@ -158,7 +158,7 @@ async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s
 
 
 def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
-    runtimes.run(wait_for_turn(_blocking(client), queued, revision, wait_s))
+    runtimes.run(wait_for_turn(_blocking_sender(client), queued, revision, wait_s))
 
 
 def text_of(data: bytes) -> str | None:
@@ -172,7 +172,7 @@ def text_of(data: bytes) -> str | None:
     return text if len(msgspec.json.encode(text)) <= 2 * len(data) + 2 else None
 
 
-def coded(data: bytes) -> str:
+def to_base64(data: bytes) -> str:
     """Encode a key or value for a request with `encoding: base64`."""
     return base64.b64encode(data).decode()
 

@@ -28,7 +28,7 @@ def path(environment: Mapping[str, str], directory: str | None) -> str:
     return str(layout.keys_socket) if is_other_user else layout.socket("view")
 
 
-def _converted(error: exceptions.TiercastError) -> errors.TiercastError:
+def _convert_error(error: exceptions.TiercastError) -> errors.TiercastError:
     kind: type[errors.TiercastError] = getattr(errors, type(error).__name__)
     return kind(error.message, hint=error.hint)
 
@@ -39,18 +39,18 @@ def converting_errors() -> Iterator[None]:
     try:
         yield
     except exceptions.TiercastError as error:
-        raise _converted(error) from error.__cause__
+        raise _convert_error(error) from error.__cause__
 
 
-def checked(line: bytes) -> bytes:
+def check_response(line: bytes) -> bytes:
     """Return one line of a response unchanged. Raises `TiercastError` if it reports an error or is incomplete."""
     with converting_errors():
         return agent.checked(line)
 
 
-def unreachable(place: str, error: OSError) -> errors.TiercastError:
+def unreachable_error(place: str, error: OSError) -> errors.TiercastError:
     """Convert a failure to connect to the server agent's socket into an error with a hint for the user."""
-    return _converted(agent.unreachable(place, error))
+    return _convert_error(agent.unreachable(place, error))
 
 
 def ask(place: str, request: Mapping[str, object]) -> bytes:

@@ -41,22 +41,22 @@ def _state(view: migration.MigrationView, wall_s: float) -> str:
     if view.problem:
         return f"blocked: {view.problem}"
     if view.waits_for:
-        return f"waiting for {waited(view.waits_for, view.left_out, wall_s)}"
+        return f"waiting for {format_waiting(view.waits_for, view.left_out, wall_s)}"
     return f"waiting until {view.waits[0]}" if view.waits else view.reason or "in progress"
 
 
-def waited(rows: Sequence[base.Blocking], left_out: int, wall_s: float) -> str:
+def format_waiting(rows: Sequence[base.Blocking], left_out: int, wall_s: float) -> str:
     """List servers by state, as in `w1, w2 (offline since Tuesday), n1 (applying)`."""
     groups: dict[str, list[str]] = {}
     for row in rows[: wording.NAMES_LISTED]:
         is_offline = row.sync in OFFLINE and row.since_s > 0.0
-        state = f"offline {since(row.since_s, wall_s)}" if is_offline else row.reason or row.sync
+        state = f"offline {format_since(row.since_s, wall_s)}" if is_offline else row.reason or row.sync
         groups.setdefault(state, []).append(row.server)
     listed = ", ".join(f"{', '.join(servers)} ({state})" for state, servers in groups.items())
     return f"{listed} {wording.and_more(len(rows) - wording.NAMES_LISTED + left_out)}".rstrip()
 
 
-def since(span_s: float, wall_s: float) -> str:
+def format_since(span_s: float, wall_s: float) -> str:
     """Return `for 3 h 10 m`, `since Tuesday` or `since 2026-11-02`, depending on the length of the span."""
     if span_s < _DAY_S:
         return f"for {durations.written(span_s)}"

@@ -15,7 +15,7 @@ PASSING = (ConnectionRefusedError, ConnectionResetError, ssl.SSLEOFError)
 """Errors of a server that is stopping or starting: connection refused, or closed during the TLS handshake."""
 
 
-class Patience:
+class RetryBudget:
     """Limits how long the connection attempts for one request may continue. `for_s` is the limit in seconds, and is
     0 if the caller does its own retries.
     """
@@ -27,7 +27,7 @@ class Patience:
         self._begun = clock.monotonic()
         self.tries = 1
 
-    def again(self) -> bool:
+    def wait_for_retry(self) -> bool:
         """Pause before the next attempt and return True, or return False if the time is up."""
         if self._clock.monotonic() - self._begun + limits.CONNECT_AGAIN_S > self._for_s:
             return False
@@ -35,7 +35,7 @@ class Patience:
         self.tries += 1
         return True
 
-    def duration(self) -> str:
+    def duration_suffix(self) -> str:
         """Return a suffix for the error message that says how long the connection was attempted. If there was only
         one attempt, return an empty string.
         """

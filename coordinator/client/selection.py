@@ -10,7 +10,7 @@ from coordinator.support import redaction
 SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
 
 
-def system(environment: Mapping[str, str], name: str = "", server: str = "") -> contexts.Context:
+def select_context(environment: Mapping[str, str], name: str = "", server: str = "") -> contexts.Context:
     """Return the addresses, CA and token to use. Raises `UsageError` if no system is configured, or if its
     context or CA certificate is missing.
 
@@ -19,7 +19,7 @@ def system(environment: Mapping[str, str], name: str = "", server: str = "") -> 
     """
     server = server or settings.variable(environment, SERVER)
     is_complete = server and CA in environment and not name
-    context = contexts.Context("") if is_complete else _stored(environment, name, server)
+    context = contexts.Context("") if is_complete else _stored_context(environment, name, server)
     ca = settings.variable(environment, CA)
     return contexts.Context(
         tuple(server.split(",")) if "," in server else server or context.server,
@@ -28,7 +28,7 @@ def system(environment: Mapping[str, str], name: str = "", server: str = "") -> 
     )
 
 
-def _stored(environment: Mapping[str, str], name: str, server: str) -> contexts.Context:
+def _stored_context(environment: Mapping[str, str], name: str, server: str) -> contexts.Context:
     place = contexts.path(environment)
     known = contexts.read(place)
     name = name or known.current

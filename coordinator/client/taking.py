@@ -14,7 +14,7 @@ PATIENCE_S = 2.0  # for entries that a server has sent and no longer counts, but
 RETRY_FIRST_S, RETRY_LIMIT_S = 1.0, 60.0  # for an entry that has failed
 
 
-class Manner(NamedTuple):
+class ConsumerOptions(NamedTuple):
     """The options of a consumer."""
 
     follow: bool = False
@@ -22,7 +22,7 @@ class Manner(NamedTuple):
     keep_going: bool = False
 
 
-class _Failed(NamedTuple):
+class _RetryState(NamedTuple):
     attempts: int
     retry_at: float
 
@@ -54,7 +54,7 @@ class Consumer:
         self._processed: list[str] = []
         self._unreported = "", ""
         """The key and the cause of a failure that the coordinator does not know yet."""
-        self._failed: dict[str, _Failed] = {}
+        self._failed: dict[str, _RetryState] = {}
         self.done = ""
         """The key of the last entry that was processed and has not been removed yet."""
         self.has_ended = False
@@ -73,12 +73,12 @@ class Consumer:
         """Have the next request report a failure. The entry's outbox is skipped: for a while if the consumer follows,
         and otherwise permanently.
         """
-        now, attempts = self._now(), self._failed.get(key, _Failed(0, 0.0)).attempts
+        now, attempts = self._now(), self._failed.get(key, _RetryState(0, 0.0)).attempts
         delay_s = backoff.delay_s(attempts, RETRY_FIRST_S, RETRY_LIMIT_S) if self._follow else float("inf")
         recent = {
             one: failed for one, failed in self._failed.items() if failed.retry_at > now - RETRY_LIMIT_S
         }
-        self._failed = recent | {key: _Failed(attempts + 1, now + delay_s)}
+        self._failed = recent | {key: _RetryState(attempts + 1, now + delay_s)}
         self._unreported = key, cause[: limits.DETAIL_CHARACTERS]
 
     def last_request(self, lease: int) -> api_client.Ask | None:

@@ -150,7 +150,7 @@ def has_passed_stages(view: stages.StagesView) -> bool:
     return view.state == "done" or bool(view.rollout and (view.outcome or view.waiting_for == "confirmation"))
 
 
-class Addresses(msgspec.Struct, frozen=True):
+class AddressCallbacks(msgspec.Struct, frozen=True):
     """The callbacks with which a caller follows the API to a new address."""
 
     system: Callable[[], contexts.Context]
@@ -159,11 +159,11 @@ class Addresses(msgspec.Struct, frozen=True):
     """Receives each new address that has responded."""
 
 
-class Migration:
+class MigrationWatcher:
     """Follows one migration."""
 
     def __init__(
-        self, poller: polling.Poller, addresses: Addresses, wanted: str, first: names.Version
+        self, poller: polling.Poller, addresses: AddressCallbacks, wanted: str, first: names.Version
     ) -> None:
         """Follow the migration with the ID `wanted`, or the latest migration if `wanted` is empty. `first` is the
         first revision that the migration created.

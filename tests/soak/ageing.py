@@ -54,7 +54,7 @@ class System:
     def __init__(self, world, seed):
         self.world, self.revisions, self._noise = world, 0, random.Random(seed)
         servers.start_first_server(world, HEAD_OFFICE)
-        self._api = transport.connect(selection.system({contexts.VARIABLE: str(world.context_file)}))
+        self._api = transport.connect(selection.select_context({contexts.VARIABLE: str(world.context_file)}))
         for place in (BRANCH, OFFLINE):
             servers.join(world, HEAD_OFFICE, place)
             world.start(place.name)

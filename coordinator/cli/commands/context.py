@@ -107,7 +107,7 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
     console = session.current()
     chosen, _held = _select_context(console, name)
     for server in servers:
-        https.address(server)
+        https.parse_address(server)
     _change(console, chosen, server=servers)
     console.message(f"context {chosen} now connects to {', '.join(servers)}")
     return exits.Exit.OK
@@ -139,7 +139,7 @@ def set_ca(file: BinaryIO, name: str) -> int:
             f"the CA in {file.name} cannot be read: {error.message}", hint=error.hint
         ) from None
     try:
-        where = https.shows(known.servers, ca)
+        where = https.find_verified_server(known.servers, ca)
     except errors.IdentityError as error:
         raise errors.IdentityError(
             error.message,

@@ -202,4 +202,4 @@ def _is_selected_by_address(console: session.Session) -> bool:
 def _host(context: contexts.Context) -> str:
     from coordinator.client import https  # noqa: PLC0415 loaded by then: the system has answered
 
-    return https.address(context.servers[0])[0]
+    return https.parse_address(context.servers[0])[0]

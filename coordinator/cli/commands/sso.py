@@ -120,7 +120,7 @@ def _certificates(file: str) -> str:
 
 
 def _addresses(console: session.Session) -> list[str]:
-    endpoints = map(https.address, console.system().servers)
+    endpoints = map(https.parse_address, console.system().servers)
     return [
         f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}" for host, port in endpoints
     ]

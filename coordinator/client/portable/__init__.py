@@ -127,7 +127,7 @@ class Local:
         that is restarting or, with `retry`, that many seconds even for a stopped one. Raises `NoSpaceError` if the outbox is full.
         """
         sending = agent.Sending(runtimes.BLOCKING, self.path, wait, retry)
-        return _written(runtimes.run(sending.send(_key(prefix), value, id)))
+        return _parse_write(runtimes.run(sending.send(_key(prefix), value, id)))
 
     def send_many(
         self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float | None = None
@@ -142,7 +142,7 @@ class Local:
 
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> LocalWrite:
         request = agent.write_request(kind, _key(key), value, wait_s)
-        return _written(runtimes.run(agent.write(runtimes.BLOCKING, self.path, request, wait_s)))
+        return _parse_write(runtimes.run(agent.write(runtimes.BLOCKING, self.path, request, wait_s)))
 
     def view(self, *, document: bool = False) -> dict[str, Any]:
         """Return the configuration that this server has accepted, with the whole document if `document` is set."""
@@ -175,7 +175,7 @@ def _item(item: dict[str, Any]) -> Item:
     return Item(key, decode(item.get("value", "")), *(item.get(name, 0) for name in Item._fields[2:]))
 
 
-def _written(line: bytes) -> LocalWrite:
+def _parse_write(line: bytes) -> LocalWrite:
     return _confirmation(json.loads(line))
 
 

@@ -162,10 +162,10 @@ def write_request(kind: str, key: str, value: str | bytes, wait_s: float) -> dic
     """Build the request that writes a reported key or an outbox entry, and that waits up to `wait_s` seconds for the
     coordinator to commit it.
     """
-    return {"write": kind, "key": key, "value": _coded(value), "encoding": "base64", "wait_s": wait_s}
+    return {"write": kind, "key": key, "value": _to_base64(value), "encoding": "base64", "wait_s": wait_s}
 
 
-def _coded(value: str | bytes) -> str:
+def _to_base64(value: str | bytes) -> str:
     if not isinstance(value, (str, bytes, bytearray, memoryview)):
         raise exceptions.UsageError(
             f"a value must be a str or bytes, not {type(value).__name__}",
@@ -218,7 +218,7 @@ def _batches(entries: Mapping[str, str | bytes]) -> list[dict[str, str]]:
     size_bytes = 0
     for sender_id, value in entries.items():
         _check_id(sender_id)
-        coded = _coded(value)
+        coded = _to_base64(value)
         if not batches or len(batches[-1]) == _BATCH_ENTRIES or size_bytes + len(coded) > _BATCH_BYTES:
             batches.append({})
             size_bytes = 0

@@ -174,12 +174,12 @@ def _start(layout: settings.Layout, path: pathlib.Path, context: str) -> None:
         _print_next_steps(layout, is_running=False)
         raise
     client = https.HttpsClient(contexts.read(path).contexts[context])
-    patience = retry.Patience(clock.SystemClock(), time.sleep, READY_S)
+    patience = retry.RetryBudget(clock.SystemClock(), time.sleep, READY_S)
     while True:
         try:
             client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active"))
         except errors.TiercastError:
-            if not patience.again():
+            if not patience.wait_for_retry():
                 raise
         else:
             return

@@ -176,7 +176,7 @@ def put(  # noqa: PLR0913 one for each option
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
     request = {"key": key, "value": key_requests.text_of(data), "lease": lease}
     if request["value"] is None:
-        coded = [key_requests.coded(part) for part in (key.encode(), data)]
+        coded = [key_requests.to_base64(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
     if wait_s is not None:
         kv_published.check(console, key)

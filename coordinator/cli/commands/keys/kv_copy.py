@@ -59,7 +59,7 @@ def export(prefix: str) -> int:
     revision. Keys that are attached to a lease are skipped, because they expire with the lease.
     """
     console = session.current()
-    wanted = {"key": key_requests.coded(prefix.encode()), "prefix": True, "encoding": "base64"}
+    wanted = {"key": key_requests.to_base64(prefix.encode()), "prefix": True, "encoding": "base64"}
     count = leased = 0
     for page, _body in key_requests.pages(console.client(), wanted):
         for item in page.items:
@@ -123,7 +123,7 @@ def _line(key: bytes, value: bytes) -> Line:
     try:
         return Line(key.decode(), value.decode())
     except UnicodeDecodeError:
-        return Line(key_requests.coded(key), key_requests.coded(value), "base64")
+        return Line(key_requests.to_base64(key), key_requests.to_base64(value), "base64")
 
 
 def _read(source: BinaryIO) -> list[Pair]:
@@ -239,13 +239,13 @@ def _compare_with_store(console: session.Session, pairs: Sequence[Pair]) -> tupl
     fresh: list[Pair] = []
     changed: list[Pair] = []
     for batch in _batches(pairs):
-        gets = [{"op": "get", "key": key_requests.coded(one.key)} for one in batch]
+        gets = [{"op": "get", "key": key_requests.to_base64(one.key)} for one in batch]
         answer = _txn(console, {"success": gets})
         for pair, response in zip(batch, answer.responses, strict=True):
             item = next(iter(response.items), None)
             if item is None and response.more:  # a response is limited to 4 MiB
                 request = key_requests.get(
-                    "keys", {"key": key_requests.coded(pair.key), "encoding": "base64"}
+                    "keys", {"key": key_requests.to_base64(pair.key), "encoding": "base64"}
                 )
                 item = next(iter(console.client().call(request).as_(apitypes_kv.Ranged).items), None)
             if item is None:
@@ -262,10 +262,14 @@ def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None
     """
     request = {
         "compare": [
-            {"key": key_requests.coded(pair.key), "target": "mod", "number": pair.found} for pair in batch
+            {"key": key_requests.to_base64(pair.key), "target": "mod", "number": pair.found} for pair in batch
         ],
         "success": [
-            {"op": "put", "key": key_requests.coded(pair.key), "value": key_requests.coded(pair.value)}
+            {
+                "op": "put",
+                "key": key_requests.to_base64(pair.key),
+                "value": key_requests.to_base64(pair.value),
+            }
             for pair in batch
         ],
     }

@@ -88,7 +88,7 @@ class _Lease(Lease):
 
     def __init__(self, console: session.Session, key: str, ttl_s: float) -> None:
         super().__init__(console, ttl_s)
-        self.key = f"{key_requests.queue_of(key)}{self.number:x}"
+        self.key = f"{key_requests.lock_queue_prefix(key)}{self.number:x}"
         put = {"op": "put", "key": self.key, "lease": self.number}
         try:
             done = kv_requests.post(console, "txn", {"success": [put]})
@@ -194,7 +194,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
     announced: str | None = None
     while True:
         try:
-            before, revision = key_requests.ahead(console.client(), key, lease.revision)
+            before, revision = key_requests.waiters_ahead(console.client(), key, lease.revision)
             if not before:
                 lease.renew()
                 return

@@ -150,7 +150,7 @@ def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[
 
 def check(console: session.Session, key: str) -> None:
     """Raise an error if the key is not published. `kv put --wait` calls this function before it writes the key."""
-    key_requests.delivery(console.client(), key, 1, 0.0, console.clock.monotonic)
+    key_requests.await_delivery(console.client(), key, 1, 0.0, console.clock.monotonic)
 
 
 def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: float, form: str) -> int:
@@ -158,7 +158,9 @@ def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: fl
     if form == "plain":
         console.say(f"revision {done.revision}")
     try:
-        state = key_requests.delivery(console.client(), key, done.revision, wait_s, console.clock.monotonic)
+        state = key_requests.await_delivery(
+            console.client(), key, done.revision, wait_s, console.clock.monotonic
+        )
     except errors.TiercastError:
         console.message(
             f"the key was written at revision {done.revision}, but its delivery to the servers could not be checked"

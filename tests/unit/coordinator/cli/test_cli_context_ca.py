@@ -63,13 +63,13 @@ def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
 def test_the_system_shows_a_certificate_of_its_newest_ca_to_old_and_new_contexts_alike(shop: Shop) -> None:
     foreign = authority.create_authority(CLUSTER, WALL)
     for ca in (shop.old, shop.new):
-        assert https.shows([shop.url], ca.ca_pem.decode()) == shop.url
+        assert https.find_verified_server([shop.url], ca.ca_pem.decode()) == shop.url
     with pytest.raises(errors.IdentityError, match="not be verified for this context"):
-        https.shows([shop.url], foreign.ca_pem.decode())
+        https.find_verified_server([shop.url], foreign.ca_pem.decode())
     with pytest.raises(errors.UnreachableError, match="no answer from"):
-        https.shows(["https://127.0.0.1:1"], shop.new.ca_pem.decode())
+        https.find_verified_server(["https://127.0.0.1:1"], shop.new.ca_pem.decode())
     with pytest.raises(errors.UsageError, match="cannot be read"):
-        https.shows([shop.url], "nothing")
+        https.find_verified_server([shop.url], "nothing")
 
 
 def test_a_context_takes_another_ca_only_once_its_system_has_shown_it(

@@ -78,7 +78,7 @@ def test_a_name_in_place_of_an_address_gets_a_hint(monkeypatch: pytest.MonkeyPat
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "create_connection", unknown)
-    monkeypatch.setattr(https, "_pinned", lambda _ca: None)
+    monkeypatch.setattr(https, "_pinned_context", lambda _ca: None)
     with pytest.raises(errors.UnreachableError) as raised:
         https.HttpsClient(contexts.Context("c1", "ca")).call(api_client.Ask(path="/"))
     assert raised.value.hint.startswith(

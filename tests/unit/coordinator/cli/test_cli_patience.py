@@ -12,27 +12,27 @@ from tests.support import terminal
 
 def test_it_tries_again_soon_and_for_a_bounded_time() -> None:
     clock = terminal.Clock()
-    tried = retry.Patience(clock, clock.sleep, limits.CONNECT_PATIENCE_S)
-    while tried.again():
+    tried = retry.RetryBudget(clock, clock.sleep, limits.CONNECT_PATIENCE_S)
+    while tried.wait_for_retry():
         pass
     assert set(clock.slept) == {limits.CONNECT_AGAIN_S}
     assert limits.CONNECT_PATIENCE_S - limits.CONNECT_AGAIN_S <= clock.now <= limits.CONNECT_PATIENCE_S
-    assert tried.duration() == ", tried for 5.0 s"
+    assert tried.duration_suffix() == ", tried for 5.0 s"
 
 
 def test_the_time_that_a_try_takes_counts() -> None:
     clock = terminal.Clock()
-    tried = retry.Patience(clock, clock.sleep, 1.0)
-    assert tried.again()
+    tried = retry.RetryBudget(clock, clock.sleep, 1.0)
+    assert tried.wait_for_retry()
     clock.now += 0.8  # a machine under load refuses slowly too
-    assert not tried.again()
+    assert not tried.wait_for_retry()
 
 
 def test_who_has_none_tries_once_and_tells_of_no_time() -> None:
     clock = terminal.Clock()
-    tried = retry.Patience(clock, clock.sleep, 0.0)
-    assert not tried.again()
-    assert (clock.slept, tried.duration()) == ([], "")
+    tried = retry.RetryBudget(clock, clock.sleep, 0.0)
+    assert not tried.wait_for_retry()
+    assert (clock.slept, tried.duration_suffix()) == ([], "")
 
 
 @pytest.mark.parametrize(

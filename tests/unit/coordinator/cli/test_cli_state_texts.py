@@ -27,6 +27,6 @@ def test_the_progress_of_a_stage_does_not_wait_for_a_server_that_it_counts_as_re
 
 @pytest.mark.parametrize("kind", [ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLError])
 def test_a_broken_tls_connection_is_explained_without_the_source_location_in_the_library(kind):
-    reason = connections.reason(kind(8, "EOF occurred in violation of protocol (_ssl.c:2427)"))
+    reason = connections.failure_reason(kind(8, "EOF occurred in violation of protocol (_ssl.c:2427)"))
     assert "connection" in reason
     assert "_ssl" not in reason

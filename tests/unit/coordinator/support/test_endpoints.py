@@ -49,8 +49,8 @@ def test_what_is_no_address_is_wrong_usage_wherever_it_is_typed(text: str) -> No
     if text.strip() != text:
         return
     for read, typed in (
-        (https.address, f"https://{text}"),
-        (https.address, text),
+        (https.parse_address, f"https://{text}"),
+        (https.parse_address, text),
         (access.parse_address, f"etcd://10.0.0.1,{text}/x"),
         (join_client.parse_address, text),
     ):
@@ -61,8 +61,8 @@ def test_what_is_no_address_is_wrong_usage_wherever_it_is_typed(text: str) -> No
 @given(st.text(alphabet=":/[]@.%?#, ah01\u0661\u2100\uff0f", max_size=20))
 def test_no_text_breaks_a_reader(text: str) -> None:
     for read, typed in (
-        (https.address, text),
-        (https.address, f"https://{text}"),
+        (https.parse_address, text),
+        (https.parse_address, f"https://{text}"),
         (access.parse_address, f"etcd://{text}"),
         (join_client.parse_address, text),
     ):
@@ -73,15 +73,15 @@ def test_no_text_breaks_a_reader(text: str) -> None:
 
 
 def test_the_address_of_a_system_is_an_address_of_https() -> None:
-    assert https.address("HTTPS://C1.example:8443/") == ("c1.example", 8443)
-    assert https.address("c1") == ("c1", 8443)
-    assert https.address("https://[fd00::11]") == ("fd00::11", 8443)
+    assert https.parse_address("HTTPS://C1.example:8443/") == ("c1.example", 8443)
+    assert https.parse_address("c1") == ("c1", 8443)
+    assert https.parse_address("https://[fd00::11]") == ("fd00::11", 8443)
     for wrong in ("http://c1", "https://c1/path", "https://u:p@c1", "https://c1?x", "https://", "ftp://c1"):
         with pytest.raises(errors.UsageError):
-            https.address(wrong)
+            https.parse_address(wrong)
 
 
-@pytest.mark.parametrize("read", [https.address, access.parse_address])
+@pytest.mark.parametrize("read", [https.parse_address, access.parse_address])
 def test_a_password_in_a_url_is_refused_and_not_shown(read: Callable[[str], object]) -> None:
     for scheme in ("https", "etcd", "http"):
         for secret in ("s3cret", "s3/cret", "s3@cret"):
