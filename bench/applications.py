@@ -127,7 +127,7 @@ class _System:
         """Apply the next version of the first program, and wait until the branch runs it."""
         self._version += 1
         content = document(*self._size, self._network, self._version, is_declared=self._is_declared)
-        (self._world.root / "chain.yaml").write_text(yaml_output.formatted(content), encoding="utf-8")
+        (self._world.root / "chain.yaml").write_text(yaml_output.dump(content), encoding="utf-8")
         self._run("apply", "chain.yaml", "--yes")
 
     def measure_change(self) -> None:

@@ -112,7 +112,7 @@ IN_DOCUMENTS: Final = (
     *parameters(6, "process", "identity", "group_identity", readers=_SERVED),
     *parameters(6, "job", "identity", "group_identity", readers=_SERVED),
 
-    # Rollouts. No server receives the keys of protocol 4: `rollout_settings.portable` moves them into labels.
+    # Rollouts. No server receives the keys of protocol 4: `rollout_settings.to_portable` moves them into labels.
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),
     *keys(4, "Site.timezone", "Site.bandwidth"),
     *keys(4, "Rollout.by", "Rollout.keep_per", "Rollout.window", "Rollout.auto_revert"),
@@ -123,7 +123,7 @@ IN_DOCUMENTS: Final = (
     # Secrets and artifacts
     *parameters(4, "process", "secrets", readers=_SERVED | Reader.RELAY),
     *parameters(4, "job", "secrets", readers=_SERVED | Reader.RELAY),
-    # No server receives `generate`, because `secret_references.pinned` removes it.
+    # No server receives `generate`, because `secret_references.pin_versions` removes it.
     *parameters(5, "process", "secrets.*.generate", readers=Reader.COORDINATOR),
     *parameters(5, "job", "secrets.*.generate", readers=Reader.COORDINATOR),
     *parameters(4, "process", "artifacts", readers=_SERVED),

@@ -142,33 +142,143 @@ BY_MODULE: dict[str, str] = {
     "coordinator.client.retry": "Patience=RetryBudget RetryBudget.again=wait_for_retry RetryBudget.duration=duration_suffix",
     "coordinator.client.selection": "system=select_context",
     "coordinator.client.waiting": "Addresses=AddressCallbacks Migration=MigrationWatcher",
-    "coordinator.config.admin_access": "AdminEndpoint.place=address_and_port Way=AdminEndpoint places=listen_addresses ways=endpoints",
-    "coordinator.config.changes.diff": "Spot=Placement Spots=Placements",
+    "coordinator.config.active_references": "Holder=ActiveInstance followed=referenced_sets following=resolve subjects=referenced_identities",
+    "coordinator.config.addresses": "kept=preserve_spelling",
+    "coordinator.config.admin_access": (
+        "AdminEndpoint.place=address_and_port Lost=Lockout Way=AdminEndpoint linked=prefer_connected "
+        "lost=find_lockout places=listen_addresses ways=endpoints"
+    ),
+    "coordinator.config.artifact_references": "abbreviated=abbreviate of=from_params pinned=pin_digests",
+    "coordinator.config.changes.change_summary": "Summary.of=for_server",
+    "coordinator.config.changes.data_sets": "unguarded=unguarded_warnings",
+    "coordinator.config.changes.diff": (
+        "Spot=Placement Spots=Placements applied=apply_difference changed=changed_values "
+        "running=running_roles"
+    ),
     "coordinator.config.changes.excerpt": "Told=Rendered",
-    "coordinator.config.changes.groups": "spot=placement_of",
-    "coordinator.config.changes.text_changes": "Shared.told=compute_diff",
-    "coordinator.config.changes.transition": "AbsentServer.told=description",
-    "coordinator.config.changes.undone": "places=find_paths told=format_path",
-    "coordinator.config.compiler.late_values": "with_place=fill_placement",
-    "coordinator.config.compiler.sandbox": "words=referenced_names",
+    "coordinator.config.changes.groups": "Group.sites=site_count essence=grouping_key spot=placement_of",
+    "coordinator.config.changes.renames": "merged=merge_renames",
+    "coordinator.config.changes.text_changes": "Shared=SharedTextChange SharedTextChange.told=compute_diff found=find_all",
+    "coordinator.config.changes.text_merge": "merged=merge",
+    "coordinator.config.changes.text_rendering": "Room=LineBudget visible=escape_invisible",
+    "coordinator.config.changes.transition": "AbsentServer.told=description Live=LiveDocument Warned=RuleWarning",
+    "coordinator.config.changes.undone": "Change.narrowed=narrow Found=UndonePaths holding=reset_paths places=find_paths told=format_path",
+    "coordinator.config.compiler.defaults": "completed=apply",
+    "coordinator.config.compiler.file_templates": "rendered=render_file",
+    "coordinator.config.compiler.flatten": "compiled=compile_source",
+    "coordinator.config.compiler.late_values": "found=find_placeholders lowered=to_lower url_encoded=url_encode with_place=fill_placement",
+    "coordinator.config.compiler.layout": "Layout.dissolve=break_cycles named=format_name of=build",
+    "coordinator.config.compiler.origins": "Origins.dissolve=clear Origins.of=source_path",
+    "coordinator.config.compiler.parameters": "assigned=with_value contains=matching_depth layered=overlay",
+    "coordinator.config.compiler.placeholders": "known=known_names",
+    "coordinator.config.compiler.running": "Running=RunningSystem System.known=known_document",
+    "coordinator.config.compiler.sandbox": (
+        "ExceededError=LimitExceededError compiled=compile_template rendered=render words=referenced_names"
+    ),
+    "coordinator.config.compiler.site_memo": "Memo.reusable=reusable_results Work=SiteResult",
+    "coordinator.config.compiler.template_dialect": "Checking=CheckInserter through=apply_filter",
+    "coordinator.config.compiler.template_filters": "compared=check_comparison method=check_method operands=check_operands tested=check_condition",
+    "coordinator.config.compiler.template_spacing": "adjusted=adjust",
+    "coordinator.config.compiler.template_values": (
+        "Spelled=SpelledNumber converted=to_text printed=to_output rounded=round_half_up "
+        "spelled=with_spelling"
+    ),
     "coordinator.config.compiler.template_warnings": "Doubt=TemplateWarning",
-    "coordinator.config.document_pair": "replaced_in_place=is_replaced_in_place",
-    "coordinator.config.migration.admin_endpoints": "Ways=AdminEndpoints place=entry_address",
-    "coordinator.config.migration.free_ports": "gates=preconditions",
-    "coordinator.config.migration.kinds": "Gate=Precondition",
-    "coordinator.config.migration.merge": "DisagreementError.places=paths",
+    "coordinator.config.compiler.type_names": "resolved=resolve",
+    "coordinator.config.compiler.upgrade": "printable=make_printable upgraded=to_source",
+    "coordinator.config.compiler.values": "Account=SiteUsage Shared=SharedState too_large=too_large_error",
+    "coordinator.config.document_index": "Section.mentioning=containing Section.named=by_names Section.tagged=with_tags",
+    "coordinator.config.document_keys": "newer=unknown_keys",
+    "coordinator.config.document_pair": (
+        "Entry=RequestOrigin Through=EntryRole master_moved=has_master_moved moved=moved_roles "
+        "replaced_in_place=is_replaced_in_place stateful=is_stateful stood_by=moves_to_standby"
+    ),
+    "coordinator.config.equivalence": "kept=preserve_notation",
+    "coordinator.config.exec_policy": "Need=Requirements",
+    "coordinator.config.expansion": "listens=listen_addresses merged=merge_params replaced=replace_aliases",
+    "coordinator.config.findings": "Findings.near=suggest Pointed=WordFinding dotted=format_path invalid=has_errors near=suggest",
+    "coordinator.config.identities": "carried_over=carry_over",
+    "coordinator.config.migration.admin_endpoints": "Ways=AdminEndpoints fact=fact_key place=entry_address",
+    "coordinator.config.migration.edits": "emptied=evacuate_server placed=place_server role_at=place_role unplaced=unplace_server",
+    "coordinator.config.migration.free_ports": "fact=fact_key gates=preconditions needed=needed_ports",
+    "coordinator.config.migration.kinds": (
+        "Gate=Precondition Observed=ObservedState ObservedState.about=restrict_to "
+        "ObservedState.holders=outdated_servers Precondition.is_open=is_met Turn=PlanInput "
+        "running=require_ready settled=require_settled"
+    ),
+    "coordinator.config.migration.merge": "DisagreementError.places=paths Merged=MergeResult merged=merge_with_conflicts",
     "coordinator.config.migration.mic": "places=member_addresses told=format_members",
-    "coordinator.config.migration.offline": "way=plan_migration",
+    "coordinator.config.migration.offline": "refused=update_refusals way=plan_migration",
+    "coordinator.config.migration.outdated": "contexts=context_commands",
+    "coordinator.config.migration.reduction": "Reduction.reduced=reduce Reduction.restored=restore of=build",
+    "coordinator.config.migration.rendering": "back=undo_text waits=precondition_texts",
+    "coordinator.config.migration.stateful": "fact=state_key failure=failure_key reason=reason_key",
     "coordinator.config.migration.steps": "Way=MigrationPlan standing=permanent_obstacles way=plan_migration",
-    "coordinator.config.reading.document": "Traced.place=position",
-    "coordinator.config.reading.document_stream": "Lost.places=paths",
-    "coordinator.config.reading.merge": "Part.place=position Part.word=word_position",
-    "coordinator.config.reading.positions": "Place=Position",
-    "coordinator.config.reading.repair": "Mended=RepairResult",
-    "coordinator.config.reading.syntax_errors": "Told=ParseError",
-    "coordinator.config.standby": "Contest=StandbyGroup contest_of=group_of contests=groups recorded_contests=recorded_groups",
+    "coordinator.config.model": (
+        "derived=cached_on_argument described=describe differing=changed_names normalised=normalise "
+        "replaced=replaced_names"
+    ),
+    "coordinator.config.networks": "across=for_change dialling=dialling_servers shadowing=shadowing_sites",
+    "coordinator.config.notation": "a_list=flow_list flow=flow_item items=split_items shown=format_value",
+    "coordinator.config.old_addresses": "Left=StaleAddress left=find_stale",
+    "coordinator.config.public_addresses": "Public=PublicAddress of=of_server",
+    "coordinator.config.published_keys": "Matcher.of=matching_prefixes common=intersection",
+    "coordinator.config.reading.document": "Traced=TracedReading TracedReading.place=position traced=read_traced",
+    "coordinator.config.reading.document_stream": (
+        "Lost=RejectedPaths RejectedPaths.places=paths Text.again=fresh_copy Text.take=copy_findings "
+        "Text.wrong=report_error"
+    ),
+    "coordinator.config.reading.empty_parts": "filled=fill",
+    "coordinator.config.reading.json_text": "marked=parse_with_marks",
+    "coordinator.config.reading.merge": "Part.place=position Part.word=word_position Part.written=spelling joined=join",
+    "coordinator.config.reading.positions": "Place=Position following=next_position",
+    "coordinator.config.reading.repair": "Mended=RepairResult fitted=convert",
+    "coordinator.config.reading.scalars": "floating=parse_float integer=parse_int",
+    "coordinator.config.reading.syntax_errors": "Told=ParseError explained=explain",
+    "coordinator.config.receivers": "of=of_document",
+    "coordinator.config.references": "filled=fill found=in_text of=in_params",
+    "coordinator.config.release_labels": "of=of_document",
+    "coordinator.config.replica_sets": "changing=changing_roles postponing=postponing_roles to_keep=min_available",
+    "coordinator.config.rollout_settings": "of=of_document portable=to_portable zone_named=find_zone",
+    "coordinator.config.rules.following_jobs": "placed_with_instances=check_placement",
+    "coordinator.config.rules.key_prefixes": "distinct=check_distinct",
+    "coordinator.config.rules.naming": (
+        "bounds=check_limits ids=check_ids master_domain=check_master_domain names_of_things=check_names "
+        "schema=check_schema structure=check_structure unused=warn_unused"
+    ),
+    "coordinator.config.rules.parameters": (
+        "aliases=check_aliases nested_references=warn_nested_references nothing=warn_nulls "
+        "overrides=check_overrides params=check_params token_ids=check_token_ids types=check_types"
+    ),
+    "coordinator.config.rules.placement": (
+        "addresses=check_addresses dcs=check_dcs domains=check_domains ics=check_ics "
+        "interfaces=check_interfaces mics=check_mics one_master=check_one_master orders=check_orders "
+        "requirements=check_requirements"
+    ),
+    "coordinator.config.rules.private_sites": "reachable=check_reachable",
+    "coordinator.config.rules.role_references": "resolve=warn_unresolved",
+    "coordinator.config.rules.rollouts": "settings=check_settings time_zones=check_time_zones",
+    "coordinator.config.rules.rule_input": "enabled=enabled_roles located=locate of=build of_type=count_of_type",
+    "coordinator.config.rules.server_addresses": "automatic=check_automatic public=check_public",
+    "coordinator.config.rules.site_bandwidth": "valid=check",
+    "coordinator.config.rules.site_heartbeats": "valid=check",
+    "coordinator.config.rules.standbys": "second_servers=check_standby_servers",
+    "coordinator.config.rules.start_order": "possible=check",
+    "coordinator.config.rules.versions": "Installed=InstalledVersions Users.of=from_roles lacking=outdated_servers listed=format_servers",
+    "coordinator.config.secret_references": "abbreviated=abbreviate are_taken=uses_secrets pinned=pin_versions",
+    "coordinator.config.shape": "steps=parse_path",
+    "coordinator.config.shape_hints": "a_map=map_hint",
+    "coordinator.config.standby": (
+        "Contest=StandbyGroup StandbyGroup.grouped=is_role_group contest_of=group_of contests=groups "
+        "following=with_previous_instances recorded_contests=recorded_groups remaining=remaining_group"
+    ),
+    "coordinator.config.taken_addresses": "exchanged=cyclic_waiters",
     "coordinator.config.topology": "Place=ServerPlacement place=placement_of places=site_by_server",
-    "coordinator.config.unknown_parts": "Doubt=UnknownParts",
+    "coordinator.config.unknown_parts": (
+        "Doubt=UnknownParts UnknownParts.fields=has_unknown_field UnknownParts.names_of=has_unknown_names "
+        "of=find"
+    ),
+    "coordinator.config.upward_keys": "Matcher.of=matching_prefix of=of_document shown=format_key",
     "coordinator.domains.accounts": "Rank.word=label",
     "coordinator.domains.login_limits": "place=source_key_of",
     "coordinator.features": "newer=newer_features",

@@ -64,7 +64,7 @@ def findings_of(kind: role.RoleType, params: Mapping[str, Any]) -> tuple[str, ..
     assert not role.fault(kind), role.fault(kind)
     results = validation.validate(document(kind, params), {**role_types.load(), kind.name: kind})
     return tuple(
-        f"{findings.dotted(finding.path[2:])}: {finding.message}"
+        f"{findings.format_path(finding.path[2:])}: {finding.message}"
         for finding in results
         if finding.path[:2] == ("roles", ROLE)
     )

@@ -53,6 +53,6 @@ def example(name: str | None) -> None:
     if file is None:
         raise errors.UsageError(
             f"unknown example {name[:80]!r}; the examples are {', '.join(files)}",
-            hint=findings.near(name[:80], list(files), "tiercast example"),
+            hint=findings.suggest(name[:80], list(files), "tiercast example"),
         )
     click.echo(file.read_text(encoding="utf-8"), nl=False)

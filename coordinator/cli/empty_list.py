@@ -32,5 +32,5 @@ def explain_type(console: session.Session, client: api_client.Client, kind: str)
     view = client.call(api_client.Ask(path=f"{api_client.CFG}/roles?limit=1")).as_(views.RolesView)
     for name in name_lists.split(kind):
         if name not in view.counts:
-            hint = findings.near(name, view.counts, f"the types in use are {', '.join(view.counts)}")
+            hint = findings.suggest(name, view.counts, f"the types in use are {', '.join(view.counts)}")
             console.message(f"there is no role of the type {name}\n  hint: {hint}")

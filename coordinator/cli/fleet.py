@@ -223,7 +223,7 @@ def no_match_error(
     )
     return errors.NotFoundError(
         f"no {noun}{scope} matches {wording.listing(map(repr, words))}",
-        hint=findings.near(words[0].strip("*?"), known, otherwise),
+        hint=findings.suggest(words[0].strip("*?"), known, otherwise),
     )
 
 
@@ -238,7 +238,7 @@ def unknown_names(client: api_client.Client, selector: selection.Selector) -> It
     ):
         for pattern in name_lists.split(patterns):
             if not any(selection.matches(name, pattern) for name in known):
-                hint = findings.near(pattern, sorted(known), f"run `tiercast {kind}s` to list the {kind}s")
+                hint = findings.suggest(pattern, sorted(known), f"run `tiercast {kind}s` to list the {kind}s")
                 yield errors.NotFoundError(f"there is no {kind} {pattern}", hint=hint)
 
 

@@ -15,7 +15,7 @@ from coordinator import names
 from coordinator.config import expansion, model, public_addresses, references, standby
 
 
-class Holder(standby.Instance, frozen=True):
+class ActiveInstance(standby.Instance, frozen=True):
     """The active instance of a set, with the facts that a server's own revision may lack."""
 
     address: str = ""
@@ -28,33 +28,33 @@ Active = Mapping[str, standby.Instance]
 NOT_KNOWN: Active = types.MappingProxyType({})
 
 
-def followed(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
+def referenced_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
     """Return the identities of the standby sets that a program refers to with `{address:ROLE}` or `{port:ROLE}`. These
     references resolve to the set's active instance.
     """
     return frozenset(standby.identity_of(one) for _reference, one in _targets(expanded, placed) if one.lease)
 
 
-def subjects(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
+def referenced_identities(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
     """Return the identities of the sets that a program refers to, and of the stateful programs that it refers to,
     because those may belong to a set in another revision.
     """
     targets = (one for _reference, one in _targets(expanded, placed))
     stateful = {one.identity for one in targets if one.params.get("stateful") or "standby" in one.params}
-    return followed(expanded, placed) | stateful
+    return referenced_sets(expanded, placed) | stateful
 
 
 def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozenset[str]]:
-    """Return the `subjects` of the programs of each server. Servers without any are omitted."""
+    """Return the `referenced_identities` of the programs of each server. Servers without any are omitted."""
     result: dict[names.ServerName, frozenset[str]] = {}
     for placed in (*expansion.programs(expanded), *expanded.seconds):
-        if placed.references and (found := subjects(expanded, placed)):
+        if placed.references and (found := referenced_identities(expanded, placed)):
             assert placed.server is not None
             result[placed.server] = result.get(placed.server, frozenset()) | found
     return result
 
 
-def following(
+def resolve(
     expanded: expansion.Expanded, placed: expansion.PlacedRole, active: Active
 ) -> expansion.PlacedRole:
     """Return the role with its references resolved to the instances that are active now."""
@@ -62,7 +62,9 @@ def following(
     for reference, target in _targets(expanded, placed) if active else ():
         holder = active.get(standby.identity_of(target)) if target.lease else None
         holder = holder or next((one for one in _holders(active) if target.identity in one.roles), None)
-        if holder is not None and not (isinstance(holder, Holder) and placed.identity in holder.roles):
+        if holder is not None and not (
+            isinstance(holder, ActiveInstance) and placed.identity in holder.roles
+        ):
             values[reference] = _value(expanded, holder, reference, (placed, target)) or values[reference]
     return placed if values == placed.references else msgspec.structs.replace(placed, references=values)
 
@@ -72,7 +74,7 @@ def instances(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Seq
     return _instances_by_set(expanded.document).get(standby.name_of(placed), ()) if placed.lease else ()
 
 
-@model.derived
+@model.cached_on_argument
 def _instances_by_set(document: model.Document) -> Mapping[str, Sequence[expansion.PlacedRole]]:
     expanded, result = expansion.expand(document), dict[str, list[expansion.PlacedRole]]()
     for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
@@ -114,7 +116,7 @@ def clients_of_changed_instances(
         and _endpoint(old, placed) != _endpoint(new, after)
     }
     programs = expansion.programs(old) if sets else ()
-    return (one for one in programs if one.references and not sets.isdisjoint(followed(old, one)))
+    return (one for one in programs if one.references and not sets.isdisjoint(referenced_sets(old, one)))
 
 
 def _instance(placed: expansion.PlacedRole) -> standby.Instance:
@@ -130,8 +132,8 @@ def addresses(active: Active) -> dict[str, str]:
     return {f"address:{role}": one.address for one in _holders(active) for role in one.roles if one.address}
 
 
-def _holders(active: Active) -> Iterator[Holder]:
-    return (one for one in active.values() if isinstance(one, Holder))
+def _holders(active: Active) -> Iterator[ActiveInstance]:
+    return (one for one in active.values() if isinstance(one, ActiveInstance))
 
 
 def _targets(
@@ -159,7 +161,7 @@ def _value(
     is_address = reference.startswith("address:")
     if (instance := standby.role_of(expanded, holder)) is None:
         is_direct = origin.site == target.site or _public_host(expanded, target) is None
-        return holder.address if isinstance(holder, Holder) and is_address and is_direct else ""
+        return holder.address if isinstance(holder, ActiveInstance) and is_address and is_direct else ""
     if not is_address:
         return str(references.port(instance.type, instance.params) or "")
     if not instance.lease:
@@ -169,5 +171,5 @@ def _value(
 
 
 def _public_host(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> str | None:
-    public = public_addresses.of(expanded.document.servers.get(placed.server or names.ServerName("")))
+    public = public_addresses.of_server(expanded.document.servers.get(placed.server or names.ServerName("")))
     return public.host if public else None

@@ -1,7 +1,7 @@
 """Keeps the existing notation of an address if a new document only spells the address differently.
 
 For example, `fd00::2` and `FD00:0::2` are the same address. Worker processes are named after the text of the
-address, so a new notation would restart them. `kept(old, new)` differs from `new` only in the notation of
+address, so a new notation would restart them. `preserve_spelling(old, new)` differs from `new` only in the notation of
 addresses. The module is pure.
 """
 
@@ -13,7 +13,7 @@ from coordinator import names
 from coordinator.config import expansion, model
 
 
-def kept(old: model.Document, new: model.Document) -> model.Document:
+def preserve_spelling(old: model.Document, new: model.Document) -> model.Document:
     """Return `new`, with each unchanged server address written as it is in `old`."""
     changed = {}
     for name, server in new.servers.items():

@@ -36,7 +36,7 @@ class AdminEndpoint(msgspec.Struct, frozen=True):
         return f"https://{host}:{self.port}"
 
 
-class Lost(msgspec.Struct, frozen=True):
+class Lockout(msgspec.Struct, frozen=True):
     """The reason why a change would lock administrators out, and the manual steps that avoid the lockout. The list
     of steps is empty if a migration solves the problem.
     """
@@ -54,7 +54,7 @@ def endpoints(expanded: expansion.Expanded) -> tuple[AdminEndpoint, ...]:
     for placed in topology.instances(expanded, core_params.WS):
         if placed.server is None or not (placed.site == master or placed.params.get("admin") is True):
             continue
-        former = expansion.listens(expanded.document.servers[placed.server], placed.interface)[1:]
+        former = expansion.listen_addresses(expanded.document.servers[placed.server], placed.interface)[1:]
         result.append(AdminEndpoint(placed.name, placed.server, placed.address, port(placed), former))
     return tuple(result)
 
@@ -72,7 +72,9 @@ def port(placed: expansion.PlacedRole) -> int:
     return configured_port if isinstance(configured_port, int) else limits.PORT_WS
 
 
-def linked(some: tuple[AdminEndpoint, ...], away: frozenset[names.ServerName]) -> tuple[AdminEndpoint, ...]:
+def prefer_connected(
+    some: tuple[AdminEndpoint, ...], away: frozenset[names.ServerName]
+) -> tuple[AdminEndpoint, ...]:
     """Return the admin endpoints on connected servers. If none of the endpoints is on a connected server, return
     all of them. `away` lists the offline servers.
     """
@@ -86,7 +88,7 @@ def listen_addresses(some: Iterable[AdminEndpoint]) -> frozenset[tuple[str, int]
     )
 
 
-def lost(between: document_pair.Pair) -> Lost | None:
+def find_lockout(between: document_pair.Pair) -> Lockout | None:
     """Check whether a change would lock administrators out of the API (rule D12). Return the reason, or None if a
     working admin endpoint remains.
     """
@@ -98,7 +100,7 @@ def lost(between: document_pair.Pair) -> Lost | None:
         if entry.through is None
         else tuple(endpoint for endpoint in old if _forwarded_request(endpoint, entry.through))
     )
-    working = linked(old, between.away - {endpoint.server for endpoint in through})
+    working = prefer_connected(old, between.away - {endpoint.server for endpoint in through})
     after = listen_addresses(new)
     if not new:
         return _no_endpoint_left(old)
@@ -111,13 +113,13 @@ def lost(between: document_pair.Pair) -> Lost | None:
     return None
 
 
-def _forwarded_request(endpoint: AdminEndpoint, through: document_pair.Through) -> bool:
+def _forwarded_request(endpoint: AdminEndpoint, through: document_pair.EntryRole) -> bool:
     return (endpoint.server, endpoint.role) == (through.server, through.role)
 
 
-def _no_endpoint_left(old: tuple[AdminEndpoint, ...]) -> Lost:
-    return Lost(
-        f"no web server would serve the administration API (currently {_listed(old)}), so administrators could not connect",
+def _no_endpoint_left(old: tuple[AdminEndpoint, ...]) -> Lockout:
+    return Lockout(
+        f"no web server would serve the administration API (currently {_format_endpoints(old)}), so administrators could not connect",
         (
             "keep an enabled role of type ws on the master site, or one with `admin: true` on another site",
             "or override D12 with a reason; you can then undo the change only on the active coordinator's machine, with `tiercast server rollback --local`",
@@ -125,18 +127,18 @@ def _no_endpoint_left(old: tuple[AdminEndpoint, ...]) -> Lost:
     )
 
 
-def _all_endpoints_replaced(answering: tuple[AdminEndpoint, ...], new: tuple[AdminEndpoint, ...]) -> Lost:
-    return Lost(
-        f"every working admin endpoint would be removed ({_listed(answering)}) before a new endpoint has been tested ({_listed(new)})"
+def _all_endpoints_replaced(answering: tuple[AdminEndpoint, ...], new: tuple[AdminEndpoint, ...]) -> Lockout:
+    return Lockout(
+        f"every working admin endpoint would be removed ({_format_endpoints(answering)}) before a new endpoint has been tested ({_format_endpoints(new)})"
     )
 
 
-def _own_endpoint_removed(through: AdminEndpoint, staying: tuple[AdminEndpoint, ...]) -> Lost:
-    return Lost(
-        f"this request came through {_listed((through,))}, which would be removed, so the command could not follow the rollout",
+def _own_endpoint_removed(through: AdminEndpoint, staying: tuple[AdminEndpoint, ...]) -> Lockout:
+    return Lockout(
+        f"this request came through {_format_endpoints((through,))}, which would be removed, so the command could not follow the rollout",
         (f"send the request through an endpoint that remains: --server {staying[0].url}",),
     )
 
 
-def _listed(endpoints: Iterable[AdminEndpoint]) -> str:
+def _format_endpoints(endpoints: Iterable[AdminEndpoint]) -> str:
     return wording.listing((f"{endpoint.role} at {endpoint.url}" for endpoint in endpoints), NAMED)

@@ -24,7 +24,7 @@ _OWNERS: Mapping[str, Callable[..., str]] = {
 }
 
 
-def composed(
+def compose(
     base: model.Document, other: model.Document, wanted: Collection[str], *, with_shared: bool = False
 ) -> model.Document:
     """Return `base` with the parts of the `wanted` applications from `other`. With `with_shared`, the shared sections
@@ -44,13 +44,13 @@ def composed(
     for roles, lists in ((kept, old), (taken, new)):
         roles.difference_update(*(lists[server] for server in lists.keys() - placed.keys()))
     structure = {
-        site: {one: _listed(old.get(one, ()), new.get(one, ()), kept, taken) for one in servers}
+        site: {one: _merge_role_lists(old.get(one, ()), new.get(one, ()), kept, taken) for one in servers}
         for site, servers in frame.structure.items()
     }
     document = msgspec.structs.replace(
         frame,
         **sections,
-        roles=_combined(base.roles, other.roles, kept, taken),
+        roles=_merge_entries(base.roles, other.roles, kept, taken),
         structure=_shared_with(structure, base.structure, other.structure),
     )
     for one in (base, other):
@@ -60,12 +60,12 @@ def composed(
     return msgspec.structs.replace(document, schema=model.SOURCE_SCHEMA if is_second else model.SCHEMA)
 
 
-def differing(one: model.Document, other: model.Document) -> frozenset[str]:
+def changed_applications(one: model.Document, other: model.Document) -> frozenset[str]:
     """Return the applications whose parts differ. A role or template that changes its application counts for both."""
     result = {
         owner(document, name)
         for section, owner in _OWNERS.items()
-        for name in model.differing(getattr(one, section), getattr(other, section))
+        for name in model.changed_names(getattr(one, section), getattr(other, section))
         for document in (one, other)
         if name in getattr(document, section)
     }
@@ -73,31 +73,34 @@ def differing(one: model.Document, other: model.Document) -> frozenset[str]:
         for name in one.templates.keys() & other.templates.keys():
             owners = {applications.of_template(one, name), applications.of_template(other, name)}
             result |= owners if len(owners) > 1 else set()
-    for site in model.differing(one.structure, other.structure):
+    for site in model.changed_names(one.structure, other.structure):
         old, new = one.structure.get(site, {}), other.structure.get(site, {})
-        for server in model.differing(old, new):
-            result |= model.differing(
-                _grouped(one, old.get(server, ())), _grouped(other, new.get(server, ()))
+        for server in model.changed_names(old, new):
+            result |= model.changed_names(
+                _group_roles(one, old.get(server, ())), _group_roles(other, new.get(server, ()))
             )
     return frozenset(result)
 
 
-def shares_differ(one: model.Document, other: model.Document) -> bool:
+def shared_parts_differ(one: model.Document, other: model.Document) -> bool:
     """Return whether anything differs that belongs to no application. That includes the site of each server, and the
     order in which a server lists the roles of different applications.
     """
     if any(getattr(one, name) != getattr(other, name) for name in _SHARED):
         return True
-    for site in model.differing(one.structure, other.structure):
+    for site in model.changed_names(one.structure, other.structure):
         old, new = one.structure.get(site), other.structure.get(site)
         if old is None or new is None or old.keys() != new.keys():
             return True
-        if any(_grouped(one, old[name]) == _grouped(other, new[name]) for name in model.differing(old, new)):
+        if any(
+            _group_roles(one, old[name]) == _group_roles(other, new[name])
+            for name in model.changed_names(old, new)
+        ):
             return True
     return False
 
 
-def _grouped(document: model.Document, roles: _Listed) -> Mapping[str, Sequence[names.RoleName]]:
+def _group_roles(document: model.Document, roles: _Listed) -> Mapping[str, Sequence[names.RoleName]]:
     result: dict[str, list[names.RoleName]] = {}
     for name in roles:
         result.setdefault(applications.of_role(document, name), []).append(name)
@@ -113,14 +116,14 @@ def _entries(
 ) -> Mapping[str, object]:
     old, new, owner = getattr(base, section), getattr(other, section), _OWNERS[section]
     taken = {name for name in new if owner(other, name) in wanted}
-    return _combined(old, new, {name for name in old if owner(base, name) not in wanted} - taken, taken)
+    return _merge_entries(old, new, {name for name in old if owner(base, name) not in wanted} - taken, taken)
 
 
-def _combined(
+def _merge_entries(
     old: Mapping[_Name, _Entry], new: Mapping[_Name, _Entry], kept: set[_Name], taken: set[_Name]
 ) -> Mapping[_Name, _Entry]:
     result = {name: (new if name in taken else old)[name] for name in sorted(kept | taken)}
-    return next((one for one in (old, new) if not model.replaced(one, result)), result)
+    return next((one for one in (old, new) if not model.replaced_names(one, result)), result)
 
 
 def _shared_with(result: Mapping[_Name, _Entry], *others: Mapping[_Name, _Entry]) -> Mapping[_Name, _Entry]:
@@ -134,7 +137,9 @@ def _shared_with(result: Mapping[_Name, _Entry], *others: Mapping[_Name, _Entry]
     }
 
 
-def _listed(old: _Listed, new: _Listed, kept: set[names.RoleName], taken: set[names.RoleName]) -> _Listed:
+def _merge_role_lists(
+    old: _Listed, new: _Listed, kept: set[names.RoleName], taken: set[names.RoleName]
+) -> _Listed:
     """Merge two lists of a server's roles, so that the roles from each list stay in their order."""
     staying, coming = [name for name in old if name in kept], [name for name in new if name in taken]
     if old == new and len(staying) + len(coming) == len(old):

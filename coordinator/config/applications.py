@@ -19,7 +19,7 @@ def of_document(document: model.Document) -> tuple[str, ...]:
     return tuple(sorted({DEFAULT, *document.applications})) if document.applications else ()
 
 
-@model.derived
+@model.cached_on_argument
 def by_template(document: model.Document) -> Mapping[str | None, str]:
     """Return the application of each template that has one."""
     return {template: name for name, one in document.applications.items() for template in one.templates}
@@ -36,7 +36,7 @@ def of_role(document: model.Document, role: names.RoleName) -> str:
     return DEFAULT if written is None else by_template(document).get(written.like, DEFAULT)
 
 
-def restricted(
+def restrict_roles(
     expanded: expansion.Expanded, is_kept: Callable[[expansion.PlacedRole], bool]
 ) -> expansion.Expanded:
     """Return a view of a document in which the servers run only some of their roles. The other roles can still be looked
@@ -62,7 +62,7 @@ def owner(document: model.Document, active: model.Document, placed: expansion.Pl
     return _by_identity(active).get(placed.identity) or of_role(document, placed.name)
 
 
-@model.derived
+@model.cached_on_argument
 def _by_identity(document: model.Document) -> Mapping[names.RoleName, str]:
     roles = expansion.expand(document).roles
     return {placed.identity: of_role(document, name) for name, placed in roles.items()}

@@ -56,7 +56,7 @@ def parse(text: object) -> Reference | None:
     return Reference(name, digest) if is_name(name) and (not pinned or _DIGEST.fullmatch(digest)) else None
 
 
-def abbreviated(text: str) -> str:
+def abbreviate(text: str) -> str:
     """Shorten the digest in a reference for a plan, as in `shop/2@3f7a09c41d2e`. Return any other text unchanged."""
     reference = parse(text) if text.endswith(PINNED, 0, -64) else None
     return text if reference is None else f"{reference.name}@{reference.digest[:12]}"
@@ -77,7 +77,7 @@ def check(declared: Mapping[str, str]) -> None:
             raise ValueError(f"invalid artifact name {text[:80]!r}: {NAME_FORM}")
 
 
-def of(kind: str, params: Params) -> tuple[Reference, ...]:
+def from_params(kind: str, params: Params) -> tuple[Reference, ...]:
     """Return the sorted artifact references in the parameters of a role."""
     declared = params.get(PARAMETER) if kind in TYPES else None
     if declared is None or not isinstance(declared, Mapping):  # the first test is much faster
@@ -90,7 +90,7 @@ def on_server(expanded: expansion.Expanded, server: names.ServerName) -> ByRole:
     return {
         placed.name: references
         for placed in expanded.by_server.get(server, ())
-        if placed.enabled and (references := of(placed.type, placed.params))
+        if placed.enabled and (references := from_params(placed.type, placed.params))
     }
 
 
@@ -100,12 +100,12 @@ def in_use(expanded: expansion.Expanded) -> Iterator[tuple[expansion.PlacedRole,
     for kind in TYPES:
         for placed in expanded.by_type.get(names.RoleTypeName(kind), ()):
             if id(placed.params) not in known:
-                known[id(placed.params)] = of(kind, placed.params)
+                known[id(placed.params)] = from_params(kind, placed.params)
             for reference in known[id(placed.params)]:
                 yield placed, reference
 
 
-@model.derived
+@model.cached_on_argument
 def first_users(document: model.Document) -> Mapping[Reference, names.RoleName]:
     """Return each artifact reference that `in_use` yields, with the first role that has it."""
     result: dict[Reference, names.RoleName] = {}
@@ -130,12 +130,12 @@ def digests(declared: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def pinned(document: model.Document, known: Mapping[str, str]) -> model.Document:
+def pin_digests(document: model.Document, known: Mapping[str, str]) -> model.Document:
     """Return the document with a digest appended to its artifact references. `known` maps artifact names to
     digests, and references to other names stay unchanged.
     """
     templates = {
-        name: msgspec.structs.replace(template, params=_pinned(template.type, template.params, known))
+        name: msgspec.structs.replace(template, params=_pin_params(template.type, template.params, known))
         for name, template in document.templates.items()
     }
     roles, done = dict(document.roles), dict[int, model.Role]()  # equal roles are one object
@@ -146,13 +146,13 @@ def pinned(document: model.Document, known: Mapping[str, str]) -> model.Document
             template = templates.get(role.like or "")
             kind = role.type or ("" if template is None else template.type)
             roles[name] = done[id(role)] = msgspec.structs.replace(
-                role, params=_pinned(kind, role.params, known)
+                role, params=_pin_params(kind, role.params, known)
             )
     return msgspec.structs.replace(document, templates=templates, roles=roles)
 
 
-def _pinned(kind: str, params: Params, known: Mapping[str, str]) -> Params:
-    if not of(kind, params):
+def _pin_params(kind: str, params: Params, known: Mapping[str, str]) -> Params:
+    if not from_params(kind, params):
         return params
     declared = {
         key: str(Reference(text, known.get(text, ""))) if isinstance(text, str) else text

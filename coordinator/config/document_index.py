@@ -108,7 +108,7 @@ class Section(Generic[_Name, _Entry]):
         self._kind = kind
         self.blocks = blocks
 
-    def named(self, wanted: Iterable[_Name]) -> dict[_Name, _Entry]:
+    def by_names(self, wanted: Iterable[_Name]) -> dict[_Name, _Entry]:
         """Return the entries with these names. Unknown names are skipped."""
         result: dict[_Name, _Entry] = {}
         block: _Block | None = None
@@ -121,12 +121,12 @@ class Section(Generic[_Name, _Entry]):
                 result[name] = self._kind.one(raws[name])
         return result
 
-    def tagged(self, tags: set[str]) -> Iterator[tuple[_Name, _Entry]]:
+    def with_tags(self, tags: set[str]) -> Iterator[tuple[_Name, _Entry]]:
         """Yield the entries that have one of the tags, sorted by name."""
         entries = self._entries(block for block in self.blocks if not tags.isdisjoint(block.tags))
         return (item for item in entries if not tags.isdisjoint(self._kind.tags(item[1])))
 
-    def mentioning(self, words: Collection[str]) -> Iterator[tuple[_Name, _Entry]]:
+    def containing(self, words: Collection[str]) -> Iterator[tuple[_Name, _Entry]]:
         """Yield at least the entries that contain one of the words as a whole string, sorted by name."""
         if len(words) > _SEARCHES:
             return self._entries(self.blocks)

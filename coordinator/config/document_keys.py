@@ -16,7 +16,7 @@ from coordinator.support import units
 _OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 
 
-def newer(document: model.Document, protocol: int) -> tuple[str, ...]:
+def unknown_keys(document: model.Document, protocol: int) -> tuple[str, ...]:
     """Return the keys in the document that a server with this protocol version does not know. Each key is listed
     once, in a form such as `servers.notes`.
     """

@@ -15,19 +15,19 @@ from coordinator.config import core_params, expansion, topology
 Places = Mapping[names.ServerName, names.SiteName]
 
 
-class Through(msgspec.Struct, frozen=True):
+class EntryRole(msgspec.Struct, frozen=True):
     """The web role through which a request reached the coordinator."""
 
     server: names.ServerName
     role: names.RoleName
 
 
-class Entry(msgspec.Struct, frozen=True):
+class RequestOrigin(msgspec.Struct, frozen=True):
     """Describes how a change request reached the coordinator. Rule D12 uses this information to keep a change from
     locking out the administrator who makes it.
     """
 
-    through: Through | None = None
+    through: EntryRole | None = None
     """The web role that forwarded the request, or None if it is not known."""
     local: bool = False
     """Whether the request came from the coordinator's own machine, which needs no web server."""
@@ -51,7 +51,7 @@ class Pair(msgspec.Struct, frozen=True):
     attached: Mapping[names.RoleName, tuple[str, ...]]
     inhabited: Mapping[str, str]
     """A description of the accounts and data in each domain."""
-    entry: Entry | None = None
+    entry: RequestOrigin | None = None
     """How the change request reached the coordinator. The field is None if `old` is not the active document,
     because requests arrive only through the endpoints of the active document.
     """
@@ -89,7 +89,7 @@ def renamed_sites(
     return result
 
 
-def moved(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
+def moved_roles(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
     """Yield the old and the new definition of each role that moves to another server."""
     return moved_between(pair.old, pair.new)
 
@@ -108,7 +108,7 @@ def moved_between(
             yield roles[name], after.roles[name]
 
 
-def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
+def is_stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
     """Return whether a role leaves data behind when it is removed. Return True if the answer is unknown."""
     if placed.type in core_params.STATEFUL:
         return True
@@ -131,7 +131,7 @@ def is_replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
     return any(placed.type == new.type and placed.running for placed in existing_roles)
 
 
-def stood_by(old: expansion.PlacedRole, new: expansion.PlacedRole) -> bool:
+def moves_to_standby(old: expansion.PlacedRole, new: expansion.PlacedRole) -> bool:
     """Return whether a role is moving to the server on which its standby runs. In that case, the coordinator
     activates the standby after the old instance has stopped.
     """
@@ -150,7 +150,7 @@ def master_site(expanded: expansion.Expanded) -> names.SiteName | None:
     return next((name for name in sorted(sites) if sites[name].type != "communication"), None)
 
 
-def master_moved(pair: Pair) -> bool:
+def has_master_moved(pair: Pair) -> bool:
     """Return whether another site becomes the master site. Renaming the master site does not count."""
     old, new = master_site(pair.old), master_site(pair.new)
     return old is not None and new is not None and pair.renamed.get(old, old) != new

@@ -23,14 +23,14 @@ def is_source(texts: Iterable[str]) -> bool:
     )
 
 
-def kept(old: model.Document, new: model.Document, texts: Iterable[str]) -> model.Document:
+def preserve_notation(old: model.Document, new: model.Document, texts: Iterable[str]) -> model.Document:
     """Return the document to store when `new` replaces `old`. Differences in notation are dropped, so that they do
     not count as a change.
 
     `texts` are the source files of `new`. If they use `tiercast/2` and describe the same system as `old`, the
     result is `old`. If they use `tiercast/1`, only differences in the notation of addresses are dropped.
     """
-    new = addresses.kept(old, new)
+    new = addresses.preserve_spelling(old, new)
     return old if new != old and is_source(texts) and same_system(old, new) else new
 
 
@@ -42,7 +42,7 @@ def same_system(old: model.Document, new: model.Document) -> bool:
         return False
     if old.roles.keys() != new.roles.keys() or topology.site_by_server(old) != topology.site_by_server(new):
         return False
-    redefined = model.differing(old.roles, new.roles) if old.applications else ()
+    redefined = model.changed_names(old.roles, new.roles) if old.applications else ()
     if any(applications.of_role(old, name) != applications.of_role(new, name) for name in redefined):
         return False
     return expansion.expand(old).roles == expansion.expand(new, earlier=old).roles and _servers(

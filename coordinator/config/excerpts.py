@@ -26,17 +26,17 @@ _Structure = dict[names.SiteName, dict[names.ServerName, tuple[names.RoleName, .
 
 def sites_of(index: document_index.Index, server: names.ServerName) -> frozenset[names.SiteName]:
     """Return the site on which the document places a server, or no site."""
-    return frozenset(site for site, servers in index.structure.mentioning((server,)) if server in servers)
+    return frozenset(site for site, servers in index.structure.containing((server,)) if server in servers)
 
 
 def of_sites(index: document_index.Index, sites: Collection[names.SiteName]) -> expansion.Expanded:
     """Return the expanded excerpt for the servers of these sites."""
-    own = index.structure.named(sites)
+    own = index.structure.by_names(sites)
     own_servers = {server for servers in own.values() for server in servers}
     own_roles = {name for servers in own.values() for placed in servers.values() for name in placed}
     tags = {document_index.COORDINATOR, document_index.ALIASED_STANDBY}
     tags.update(map(document_index.standby_tag, own_servers))
-    roles = index.roles.named(own_roles) | _tagged_roles(index, tags)
+    roles = index.roles.by_names(own_roles) | _tagged_roles(index, tags)
     structure: _Structure = {site: dict(servers) for site, servers in own.items()}
     for site, server in itertools.islice(_reachable_servers(index, sites), topology.PARENTS):
         structure.setdefault(site, {})[server] = ()
@@ -46,10 +46,12 @@ def of_sites(index: document_index.Index, sites: Collection[names.SiteName]) -> 
         _place(index, structure, roles, {*(roles.keys() - known_roles), *new_servers})
         known_roles, known_servers = known_roles | roles.keys(), known_servers | new_servers
         expanded = expansion.expand(_document(index, sites, structure, roles))
-        referred = _referred(placed for server in own_servers for placed in expanded.by_server[server])
+        referred = _referenced_names(
+            placed for server in own_servers for placed in expanded.by_server[server]
+        )
         new_tags = set(map(document_index.group_tag, _standby_groups(expanded.roles.values()))) - tags
         tags |= new_tags
-        roles = index.roles.named(referred - known_roles) | _tagged_roles(index, new_tags) | roles
+        roles = index.roles.by_names(referred - known_roles) | _tagged_roles(index, new_tags) | roles
         new_servers = set(_standby_servers(expanded.roles.values())) - known_servers
         if not new_servers and roles.keys() <= known_roles:
             return expanded
@@ -60,7 +62,7 @@ def of_worker(expanded: expansion.Expanded, node: topology.Node) -> model.Docume
     all instances of the standby sets of these roles. `expanded` is the excerpt of the site.
     """
     document = expanded.document
-    wanted = {placed.name for placed in node.roles} | _referred(node.roles)
+    wanted = {placed.name for placed in node.roles} | _referenced_names(node.roles)
     for job in node.roles:
         if job.type in references.JOBS and "follows" in job.params and job.server is not None:
             wanted.update(
@@ -94,15 +96,15 @@ def _tagged_roles(index: document_index.Index, tags: set[str]) -> dict[names.Rol
     """Return the roles that have one of the tags, directly or through a template that they do not override."""
     if not tags:
         return {}
-    templates = dict(index.templates.tagged(tags))
+    templates = dict(index.templates.with_tags(tags))
     return {
         name: role
-        for name, role in index.roles.tagged(tags.union(map(document_index.like_tag, templates)))
-        if not tags.isdisjoint(document_index.role_tags(_inheriting(role, templates.get(role.like or ""))))
+        for name, role in index.roles.with_tags(tags.union(map(document_index.like_tag, templates)))
+        if not tags.isdisjoint(document_index.role_tags(_with_template(role, templates.get(role.like or ""))))
     }
 
 
-def _inheriting(role: model.Role, template: model.Template | None) -> model.Role:
+def _with_template(role: model.Role, template: model.Template | None) -> model.Role:
     if template is None:
         return role
     group = template.group if role.group is None else role.group
@@ -113,10 +115,13 @@ def _reachable_servers(
     index: document_index.Index, own: Collection[names.SiteName]
 ) -> Iterator[tuple[names.SiteName, names.ServerName]]:
     """Yield the servers of other sites that can be a parent, in the order of `topology.parents`."""
-    for site, _ in index.sites.tagged({document_index.ROUTED}):
-        placed = {} if site in own else index.structure.named((site,)).get(site, {})
-        for name, server in index.servers.named(placed).items():
-            if public_addresses.of(server) is not None or expansion.control_address(server) != model.AUTO:
+    for site, _ in index.sites.with_tags({document_index.ROUTED}):
+        placed = {} if site in own else index.structure.by_names((site,)).get(site, {})
+        for name, server in index.servers.by_names(placed).items():
+            if (
+                public_addresses.of_server(server) is not None
+                or expansion.control_address(server) != model.AUTO
+            ):
                 yield site, name
 
 
@@ -127,7 +132,7 @@ def _place(
     wanted: set[str],
 ) -> None:
     """Add the servers and roles named in `wanted` to `structure`, in their places in the whole document."""
-    for site, servers in index.structure.mentioning(wanted):
+    for site, servers in index.structure.containing(wanted):
         for server, placed in servers.items():
             if server in wanted or not wanted.isdisjoint(placed):
                 structure.setdefault(site, {})[server] = tuple(name for name in placed if name in roles)
@@ -141,18 +146,18 @@ def _document(
 ) -> model.Document:
     return msgspec.structs.replace(
         index.settings,
-        templates=index.templates.named({role.like or "" for role in roles.values()}),
-        sites=index.sites.named({*sites, *structure}),
-        servers=index.servers.named(server for servers in structure.values() for server in servers),
+        templates=index.templates.by_names({role.like or "" for role in roles.values()}),
+        sites=index.sites.by_names({*sites, *structure}),
+        servers=index.servers.by_names(server for servers in structure.values() for server in servers),
         roles=dict(sorted(roles.items())),
         structure={site: dict(sorted(structure[site].items())) for site in sorted(structure)},
     )
 
 
-def _referred(roles: Iterable[expansion.PlacedRole]) -> set[names.RoleName]:
+def _referenced_names(roles: Iterable[expansion.PlacedRole]) -> set[names.RoleName]:
     """Return the names in the references of these roles, whether or not the references resolve."""
     distinct = {id(placed.params): placed.params for placed in roles if placed.type in references.PROGRAMS}
-    return {references.role_of(one) for params in distinct.values() for one in references.of(params)}
+    return {references.role_of(one) for params in distinct.values() for one in references.in_params(params)}
 
 
 def _standby_groups(roles: Iterable[expansion.PlacedRole]) -> Iterator[str]:

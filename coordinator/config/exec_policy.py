@@ -15,7 +15,7 @@ LABELS = (LABEL, ROLES_LABEL, UPLOAD_LABEL, PORTS_LABEL)
 USER = r"^[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}$(?!\n)"
 
 
-class Need(NamedTuple):
+class Requirements(NamedTuple):
     """What a session needs beyond the consent to commands and downloads."""
 
     role: str = ""
@@ -32,7 +32,7 @@ class Consent(NamedTuple):
     upload: bool = False
     ports: frozenset[int] = frozenset()
 
-    def denial(self, need: Need) -> str:
+    def denial(self, need: Requirements) -> str:
         """Return why a session is not allowed, or an empty string if it is."""
         if not self.user:
             return "the document has no `exec` for the server's site"

@@ -87,7 +87,7 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
         """Return the parameters with which the role runs: `params` with the references filled in and the lease
         added.
         """
-        params = references.filled(self.params, self.references) if self.references else self.params
+        params = references.fill(self.params, self.references) if self.references else self.params
         if self.followed is not msgspec.UNSET:
             return {**params, "follows": self.followed_identity or self.followed}
         if self.lease:
@@ -118,21 +118,21 @@ class Expanded(msgspec.Struct, frozen=True):
     """
 
 
-class _Listed(msgspec.Struct, frozen=True, gc=False):
+class _ReferenceList(msgspec.Struct, frozen=True, gc=False):
     """The sorted references in the parameters of a program, and the roles that they name."""
 
     references: tuple[str, ...]
     roles: tuple[names.RoleName, ...]
 
 
-class _Kept(msgspec.Struct, frozen=True, gc=False):
+class _CachedExpansion(msgspec.Struct, frozen=True, gc=False):
     """The expansion that a document keeps. It does not refer to the document."""
 
     fields: tuple[Any, ...]
     """The fields of `Expanded`, without the first."""
     unresolved: Mapping[names.RoleName, PlacedRole]
     """The roles without the values that depend on other roles: references and leases."""
-    referring: Mapping[names.RoleName, _Listed]
+    referring: Mapping[names.RoleName, _ReferenceList]
     """The references of each program that has any."""
     placements: Mapping[names.RoleName, _Placement]
     maps: Collection[Params]
@@ -154,16 +154,20 @@ def expand(
     server and its references are unchanged.
     """
     if not (aliased and referring):
-        return Expanded(document, *_expanded(document, None, aliased=aliased, referring=referring).fields)
-    kept = _kept(document)
+        return Expanded(
+            document, *_compute_expansion(document, None, aliased=aliased, referring=referring).fields
+        )
+    kept = _cached_expansion(document)
     if kept is None:
-        kept = vars(document)["expansion"] = _expanded(document, earlier, aliased=True, referring=True)
+        kept = vars(document)["expansion"] = _compute_expansion(
+            document, earlier, aliased=True, referring=True
+        )
     return Expanded(document, *kept.fields)
 
 
 def with_unresolved_references(document: model.Document) -> list[PlacedRole]:
     """Return the programs that contain a reference without a value, sorted by name."""
-    roles, kept = expand(document).roles, _kept(document)
+    roles, kept = expand(document).roles, _cached_expansion(document)
     assert kept is not None
     incomplete = (
         name
@@ -175,7 +179,7 @@ def with_unresolved_references(document: model.Document) -> list[PlacedRole]:
 
 def parameter_maps(expanded: Expanded) -> Collection[Params]:
     """Return the parameters of all roles, without the maps that are repeated because equal roles share them."""
-    kept = _kept(expanded.document)
+    kept = _cached_expansion(expanded.document)
     return (
         kept.maps
         if kept is not None and kept.fields[0] is expanded.roles
@@ -193,14 +197,14 @@ def _distinct_params(roles: Mapping[names.RoleName, PlacedRole]) -> Collection[P
     return tuple(dict(zip(map(id, maps), maps, strict=True)).values())
 
 
-def _kept(document: model.Document | None) -> _Kept | None:
+def _cached_expansion(document: model.Document | None) -> _CachedExpansion | None:
     return None if document is None else vars(document).get("expansion")
 
 
-def _expanded(
+def _compute_expansion(
     document: model.Document, earlier: model.Document | None, *, aliased: bool, referring: bool
-) -> _Kept:
-    expander, before = _Expander(document, aliased=aliased), _kept(earlier)
+) -> _CachedExpansion:
+    expander, before = _Expander(document, aliased=aliased), _cached_expansion(earlier)
     is_placed_alike = earlier is not None and earlier.structure == document.structure
     placements = before.placements if before and is_placed_alike else _placements_of(document)
     similar = (
@@ -209,7 +213,7 @@ def _expanded(
     redefined = set() if len(similar) == len(document.roles) else document.roles.keys() - similar.keys()
     changed = set(redefined)
     if earlier and before and similar:
-        if servers := model.replaced(earlier.servers, document.servers):
+        if servers := model.replaced_names(earlier.servers, document.servers):
             changed.update([name for name, placed in similar.items() if placed.server in servers])
         if not is_placed_alike:
             changed.update([name for name in similar if placements.get(name) != before.placements.get(name)])
@@ -224,7 +228,7 @@ def _expanded(
     resolved = {
         name: msgspec.structs.replace(unresolved[name], references=before.fields[0][name].references)
         if before and name not in changed and outdated.isdisjoint(listed.roles)
-        else _resolved(unresolved, name, listed.references, document)
+        else _resolve_references(unresolved, name, listed.references, document)
         for name, listed in found.items()
     }
     roles = unresolved | resolved
@@ -234,16 +238,16 @@ def _expanded(
         else _distinct_params(roles)
     )
     if any("standby" in params for params in maps):
-        resolved |= {placed.name: placed for placed in _rivals(roles)}
+        resolved |= {placed.name: placed for placed in _standby_members(roles)}
     if document.schema != model.SCHEMA and any("follows" in params for params in maps):
         resolved |= {placed.name: placed for placed in _following_jobs(roles | resolved, document)}
     for name, placed in resolved.items():
         old = before.fields[0][name] if before and name not in changed else None
         roles[name] = old if old == placed else placed
     is_same_structure = earlier is not None and earlier.structure is document.structure
-    fields = before and is_same_structure and _reindexed(roles, before, redefined, resolved)
-    return _Kept(
-        fields or _indexed(document, roles, placements),
+    fields = before and is_same_structure and _update_indexes(roles, before, redefined, resolved)
+    return _CachedExpansion(
+        fields or _build_indexes(document, roles, placements),
         unresolved if resolved else roles,
         found,
         placements,
@@ -265,15 +269,15 @@ def _with_same_params(
     document: model.Document,
     placements: Mapping[names.RoleName, _Placement],
     earlier: model.Document,
-    before: _Kept,
+    before: _CachedExpansion,
 ) -> Mapping[names.RoleName, PlacedRole]:
     """Return the roles of `earlier` that have the same definition, template and aliases in `document`. Definitions
     and templates are compared by identity, because equality does not distinguish 1 from `true`.
     """
     if document.aliases != earlier.aliases:
         return {}
-    redefined = model.replaced(earlier.roles, document.roles)
-    if templates := model.replaced(earlier.templates, document.templates):
+    redefined = model.replaced_names(earlier.roles, document.roles)
+    if templates := model.replaced_names(earlier.templates, document.templates):
         redefined.update([name for name, role in earlier.roles.items() if (role.like or "") in templates])
     result = dict(before.unresolved)
     for name in redefined:
@@ -291,13 +295,13 @@ def _with_same_params(
     }
 
 
-def _reindexed(
+def _update_indexes(
     roles: Mapping[names.RoleName, PlacedRole],
-    before: _Kept,
+    before: _CachedExpansion,
     redefined: Iterable[names.RoleName],
     resolved: Iterable[names.RoleName],
 ) -> tuple[Any, ...] | None:
-    """Return the result of `_indexed` by updating that of an earlier document with the same `structure`. Return None
+    """Return the result of `_build_indexes` by updating that of an earlier document with the same `structure`. Return None
     if that is not possible. `resolved` contains all roles that have a lease.
     """
     old, by_server, by_type, seconds = before.fields
@@ -312,12 +316,12 @@ def _reindexed(
         new = {key: tuple(map(roles.__getitem__, map(_name_of, index[key]))) for key in keys & index.keys()}
         return {**index, **new}
 
-    changed = [roles[name] for name in model.replaced(old, roles)]
+    changed = [roles[name] for name in model.replaced_names(old, roles)]
     servers, kinds = {one.server for one in changed}, {one.type for one in changed}
     return roles, updated(by_server, servers), updated(by_type, kinds), ()
 
 
-def _indexed(
+def _build_indexes(
     document: model.Document,
     roles: Mapping[names.RoleName, PlacedRole],
     placements: Mapping[names.RoleName, _Placement],
@@ -349,7 +353,7 @@ def _indexed(
     return roles, by_server, kinds, seconds
 
 
-def _rivals(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
+def _standby_members(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
     """Yield each role that belongs to a standby set, with the name of the set and the lease duration filled in.
 
     A role with `standby_on` normally belongs to the set of its group. If all roles of a group have `standby_on`,
@@ -444,20 +448,22 @@ def programs(expanded: Expanded) -> Iterator[PlacedRole]:
     return (placed for kind in references.PROGRAMS for placed in expanded.by_type.get(kind, ()))
 
 
-def _references(roles: Iterable[PlacedRole]) -> Iterator[tuple[names.RoleName, _Listed]]:
+def _references(roles: Iterable[PlacedRole]) -> Iterator[tuple[names.RoleName, _ReferenceList]]:
     """Yield each program that contains references such as `{address:redis1}`, with those references."""
-    of_params: dict[int, _Listed] = {}  # equal roles share their parameters
+    of_params: dict[int, _ReferenceList] = {}  # equal roles share their parameters
     for placed in roles:
         if placed.type in references.PROGRAMS:
             listed = of_params.get(id(placed.params))
             if listed is None:
-                found = tuple(sorted(references.of(placed.params)))
-                listed = of_params[id(placed.params)] = _Listed(found, tuple(map(references.role_of, found)))
+                found = tuple(sorted(references.in_params(placed.params)))
+                listed = of_params[id(placed.params)] = _ReferenceList(
+                    found, tuple(map(references.role_of, found))
+                )
             if listed.references:
                 yield placed.name, listed
 
 
-def _resolved(
+def _resolve_references(
     roles: Mapping[names.RoleName, PlacedRole],
     name: names.RoleName,
     listed: Iterable[str],
@@ -492,7 +498,7 @@ def endpoint(
     """Return the address and the port at which a server of the site `origin` reaches a role."""
     port = references.port(target.type, target.params)
     server = None if document is None or target.server is None else document.servers.get(target.server)
-    if origin != target.site and (public := public_addresses.of(server)):
+    if origin != target.site and (public := public_addresses.of_server(server)):
         return public.host, public.ports.get(target.type, port)
     return LOOPBACK if target.address == ANY_ADDRESS else target.address, port
 
@@ -517,14 +523,14 @@ def control_address(server: model.Server) -> str:
     return server.interfaces.get(control_interface(server), "")
 
 
-def listens(server: model.Server, interface: str) -> tuple[str, ...]:
+def listen_addresses(server: model.Server, interface: str) -> tuple[str, ...]:
     """Return the addresses on which the services of an interface listen, starting with the current address and
     followed by previous ones.
     """
     return (server.interfaces.get(interface, ""), *server.former.get(interface, ()))
 
 
-def merged(base: Params, over: Params) -> dict[str, Any]:
+def merge_params(base: Params, over: Params) -> dict[str, Any]:
     """Return the parameters `base` with the parameters `over` merged into them. Maps are merged key by key. A list
     or scalar in `over` replaces the value in `base`, and `None` removes the key.
     """
@@ -534,22 +540,22 @@ def merged(base: Params, over: Params) -> dict[str, Any]:
             result.pop(key, None)
         elif isinstance(value, dict):
             below = result.get(key)
-            result[key] = merged(below if isinstance(below, dict) else {}, value)
+            result[key] = merge_params(below if isinstance(below, dict) else {}, value)
         else:
             result[key] = value
     return result
 
 
-def replaced(value: object, paths: Mapping[str, str]) -> object:
+def replace_aliases(value: object, paths: Mapping[str, str]) -> object:
     """Replace every `alias://paths/x` in the texts of `value`; an unknown alias stays as it is."""
     if isinstance(value, str):
         if ALIAS_MARK not in value:
             return value
         return ALIAS.sub(lambda match: paths.get(match[1], match[0]), value)
     if isinstance(value, list | tuple):
-        return [replaced(item, paths) for item in value]
+        return [replace_aliases(item, paths) for item in value]
     if isinstance(value, dict):
-        return {key: replaced(item, paths) for key, item in value.items()}
+        return {key: replace_aliases(item, paths) for key, item in value.items()}
     return value
 
 
@@ -605,17 +611,19 @@ class _Expander:
             params = self._inherited(role.like or "", own_paths)
             if role.params:
                 paths = self._paths(own_paths)
-                own = replaced(role.params, paths) if self._aliased and paths else role.params
+                own = replace_aliases(role.params, paths) if self._aliased and paths else role.params
                 assert isinstance(own, Mapping)
-                params = merged(params, own)
+                params = merge_params(params, own)
             self._params_of[id(role), own_paths] = params
         return params
 
     def _inherited(self, like: str, own_paths: names.ServerName | None) -> Params:
         if (like, own_paths) not in self._template_params:
-            params = replaced(self._document.templates.get(like, _NO_TEMPLATE).params, self._paths(own_paths))
+            params = replace_aliases(
+                self._document.templates.get(like, _NO_TEMPLATE).params, self._paths(own_paths)
+            )
             assert isinstance(params, Mapping)
-            self._template_params[like, own_paths] = merged({}, params)
+            self._template_params[like, own_paths] = merge_params({}, params)
         return self._template_params[like, own_paths]
 
     def _paths(self, own_paths: names.ServerName | None) -> Mapping[str, str]:

@@ -35,7 +35,7 @@ class Finding(msgspec.Struct, frozen=True):
     column: int = 1
 
 
-class Pointed(Finding, frozen=True):
+class WordFinding(Finding, frozen=True):
     """A validation error or warning about one word within a longer string value. The reported line and column are
     those of the word, not those of the value.
     """
@@ -69,7 +69,7 @@ class _Entry(msgspec.Struct):
     finding: Finding
     subjects: set[Subject]
 
-    def counted(self) -> Finding:
+    def with_count(self) -> Finding:
         if len(self.subjects) < 2:
             return self.finding
         roles = len({subject.role for subject in self.subjects if subject.role})
@@ -113,7 +113,7 @@ class Findings:
         subject = subject or located
         exact, general = (
             (finding.rule, path, finding.message),
-            (finding.rule, path, _general(finding.message, subject)),
+            (finding.rule, path, _generalise(finding.message, subject)),
         )
         entry = self._entries.get(exact) or self._entries.get(general)
         if entry is None:
@@ -141,7 +141,7 @@ class Findings:
             if entry.finding.path == path:
                 entry.finding = msgspec.structs.replace(entry.finding, hint="")
 
-    def near(
+    def suggest(
         self, name: str, known: Collection[str] | Callable[[], Collection[str]], otherwise: str = ""
     ) -> str:
         """Return a "did you mean" hint with the most similar known name, or `otherwise` if there is none. The
@@ -152,20 +152,20 @@ class Findings:
             return self._suggestions[name] or otherwise
         if len(self._errors) >= limits.FINDINGS or len(self._suggestions) >= 2 * limits.FINDINGS:
             return otherwise
-        hint = self._suggestions[name] = near(name, known() if callable(known) else known)
+        hint = self._suggestions[name] = suggest(name, known() if callable(known) else known)
         return hint or otherwise
 
     def result(self) -> tuple[Finding, ...]:
         """Return the errors and then the warnings, each sorted by rule and path. A warning is omitted if there is
         an error at the same path.
         """
-        errors = [entry.counted() for entry in self._errors]
+        errors = [entry.with_count() for entry in self._errors]
         error_paths = {finding.path for finding in errors}
-        warnings = [entry.counted() for entry in self._warnings if entry.finding.path not in error_paths]
+        warnings = [entry.with_count() for entry in self._warnings if entry.finding.path not in error_paths]
         return tuple((sorted(errors, key=_by_rule) + sorted(warnings, key=_by_rule))[: limits.FINDINGS])
 
 
-def _general(message: str, subject: Subject | None) -> str:
+def _generalise(message: str, subject: Subject | None) -> str:
     """Replace the names of the role, server and site in a message with `*`. The same mistake in a template then
     gives the same message for every role that uses the template.
     """
@@ -188,12 +188,12 @@ def _by_rule(finding: Finding) -> tuple[str, tuple[str, ...], str]:
     )
 
 
-def invalid(findings: Iterable[Finding]) -> bool:
+def has_errors(findings: Iterable[Finding]) -> bool:
     """Return whether any of the findings is an error."""
     return any(finding.severity == "error" for finding in findings)
 
 
-def near(name: str, known: Collection[str], otherwise: str = "") -> str:
+def suggest(name: str, known: Collection[str], otherwise: str = "") -> str:
     """Return a hint that suggests the most similar known name, or `otherwise` if none is similar."""
     result = nearest(name, known)
     return f"did you mean {result!r}?" if result else otherwise
@@ -220,7 +220,7 @@ def _candidates(wanted: str, known: Collection[str]) -> Sequence[str]:
     return result[:_CANDIDATES]
 
 
-def dotted(path: Path) -> str:
+def format_path(path: Path) -> str:
     """Format a path, such as `structure.north.n1[2]`."""
     text = ""
     for part in path:

@@ -65,7 +65,7 @@ class History(msgspec.Struct, frozen=True):
     """All identities that were ever written into the parameters of each role."""
 
 
-class Resolved(msgspec.Struct, frozen=True):
+class Resolution(msgspec.Struct, frozen=True):
     """A new document with its identities."""
 
     document: model.Document
@@ -80,7 +80,7 @@ def is_stateful(placed: _Role) -> bool:
     )
 
 
-def carried_over(
+def carry_over(
     old: expansion.Expanded,
     new: expansion.Expanded,
     older: Collection[names.ServerName] = (),
@@ -92,7 +92,7 @@ def carried_over(
 
 def resolve(
     old: expansion.Expanded, new: expansion.Expanded, older: Collection[names.ServerName], history: History
-) -> Resolved:
+) -> Resolution:
     """Give a new document the identities of the old one. The servers in `older` do not know identities, so they get one
     only where data depends on it.
     """
@@ -112,7 +112,7 @@ def resolve(
         for name, added in params.items()
     }
     document = msgspec.structs.replace(new.document, roles={**roles, **changed}) if changed else new.document
-    return Resolved(document, matching.renames(), tuple(matching.ambiguities))
+    return Resolution(document, matching.renames(), tuple(matching.ambiguities))
 
 
 def renamed_sites(old: expansion.Expanded, new: expansion.Expanded) -> _Sites:
@@ -203,7 +203,7 @@ class _Matching:
         used = set(chosen.values())
         for name in sorted(added.keys() - chosen.keys()):
             identity = last.get(name, name)
-            chosen[name] = names.RoleName(_unused(name if identity in used else identity, used))
+            chosen[name] = names.RoleName(_unused_name(name if identity in used else identity, used))
             used.add(chosen[name])
         return chosen
 
@@ -260,7 +260,7 @@ class _Matching:
                 same, last = equal[new.name], self._history.last.get(new.name)
                 has_own_data = last is not None and last not in used
                 if len(same) != 1 or counts[same[0].name] > 1 or has_own_data:
-                    unpaired.append((new, last if last and has_own_data else _unused(new.name, used)))
+                    unpaired.append((new, last if last and has_own_data else _unused_name(new.name, used)))
                 elif self._inherit(same[0], new):
                     self._inferred.append((same[0], new))
             taken = {self._chosen.get(new.name) for new in new_roles}
@@ -300,7 +300,7 @@ def _settings(placed: _Role, ignored: Collection[str] = ()) -> bytes:
     return msgspec.json.encode(params, order="sorted")
 
 
-def _unused(name: str, used: Container[str]) -> str:
+def _unused_name(name: str, used: Container[str]) -> str:
     numbered = (f"{name}-{number}" for number in itertools.count(2))
     return next(one for one in itertools.chain([name], numbered) if one not in used)
 
@@ -340,7 +340,7 @@ def _group_identities(
         sources = {former.get(roles.get(one.name, one.name)) for one in after[group]} - {None}
         inherited = known[sources.pop() or ""] if len(sources) == 1 else group
         is_usable = inherited not in used and old_sites.isdisjoint(one.site for one in after[group])
-        chosen[group] = inherited if is_usable else _unused(group, used)
+        chosen[group] = inherited if is_usable else _unused_name(group, used)
         used.add(chosen[group])
     for group, identity in chosen.items():
         for placed in after[group]:

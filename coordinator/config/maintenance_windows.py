@@ -162,7 +162,7 @@ def of_change(old: model.Document, new: model.Document, site: names.SiteName) ->
 
 def of_document(document: model.Document) -> str:
     """Return the window in the `rollout` section of a document, or an empty string."""
-    return rollout_settings.of(document).window
+    return rollout_settings.of_document(document).window
 
 
 def has_site_windows(document: model.Document) -> bool:

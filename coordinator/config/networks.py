@@ -22,7 +22,7 @@ def of_site(document: model.Document, site: names.SiteName | None) -> str:
     return site if site and definition is not None and definition.labels.get(LABEL) == PRIVATE else ROUTED
 
 
-@model.derived
+@model.cached_on_argument
 def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
     """Return the network of each server on a private site."""
     return {
@@ -33,7 +33,7 @@ def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
     }
 
 
-def across(old: model.Document, new: model.Document) -> Mapping[names.ServerName, str]:
+def for_change(old: model.Document, new: model.Document) -> Mapping[names.ServerName, str]:
     """Map each server on a private site to its network, for a change from `old` to `new`. The network is taken from
     `new`, because the change may rename the site. For a server that the change removes, the network is taken from
     `old`.
@@ -49,12 +49,12 @@ def reaches(document: model.Document, origin: names.SiteName | None, target: nam
     return origin == target or of_site(document, target) == ROUTED
 
 
-def shadowing(document: model.Document, server: names.ServerName) -> list[str]:
+def shadowing_sites(document: model.Document, server: names.ServerName) -> list[str]:
     """Return the private sites that probably cannot reach a server, because they use its addresses themselves. The
     document has no netmasks, so each network is assumed to be a /24.
     """
     entry = document.servers[server]
-    if public_addresses.of(entry):
+    if public_addresses.of_server(entry):
         return []
     prefixes = {address.rpartition(".")[0] for address in entry.interfaces.values()} - {""}
     return sorted(
@@ -67,7 +67,7 @@ def shadowing(document: model.Document, server: names.ServerName) -> list[str]:
     )
 
 
-def dialling(
+def dialling_servers(
     document: model.Document, targets: Iterable[names.ServerName]
 ) -> frozenset[names.ServerName] | None:
     """Return the servers that may connect to the interface addresses of `targets`, or None if all servers may. Other
@@ -76,13 +76,15 @@ def dialling(
     sites, result = _listed_servers(document), set[names.ServerName]()
     for server in targets:
         if server in sites:
-            if not (of_site(document, sites[server]) or public_addresses.of(document.servers.get(server))):
+            if not (
+                of_site(document, sites[server]) or public_addresses.of_server(document.servers.get(server))
+            ):
                 return None
             if server not in result:
                 result.update(document.structure[sites[server]])
     return frozenset(result)
 
 
-@model.derived
+@model.cached_on_argument
 def _listed_servers(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
     return {server: site for site, servers in document.structure.items() for server in servers}

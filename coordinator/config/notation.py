@@ -1,7 +1,7 @@
 """Formats documents and their values as text, for hints that can be copied and for showing uploaded files. The
 module is pure.
 
-Any YAML parser reads the output of `flow` as the original value, and the output of `stream` as the original
+Any YAML parser reads the output of `flow_item` as the original value, and the output of `stream` as the original
 files.
 """
 
@@ -16,7 +16,7 @@ _OF_A_SHELL = re.compile(r"[|&;<>`*?~]|\$[A-Za-z_({]|^[A-Za-z_]\w*=", re.ASCII)
 SHOWN_CHARACTERS = 60
 
 
-def shown(value: object) -> str:
+def format_value(value: object) -> str:
     """Format a value for an error message. A map or list is described only by its kind, and a long string is
     shortened.
     """
@@ -32,14 +32,14 @@ def shown(value: object) -> str:
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[: SHOWN_CHARACTERS - 3]}..."
 
 
-def flow(text: str) -> str:
+def flow_item(text: str) -> str:
     """Format a string as an item of a YAML flow list. Quote it if a YAML parser could read it as another type."""
     if _PLAIN.fullmatch(text) and text.lower() not in _MEANS_MORE:
         return text
     return json.dumps(text, ensure_ascii=False)
 
 
-def items(text: str) -> Sequence[str]:
+def split_items(text: str) -> Sequence[str]:
     """Split a string into the list that its author probably meant: comma-separated names, or the words of a
     command.
     """
@@ -54,9 +54,9 @@ def items(text: str) -> Sequence[str]:
         return [text]
 
 
-def a_list(values: Sequence[str]) -> str:
+def flow_list(values: Sequence[str]) -> str:
     """Format values as a YAML flow list, such as `[python3, -m, http.server, "8080"]`."""
-    return f"[{', '.join(flow(value) for value in values)}]"
+    return f"[{', '.join(flow_item(value) for value in values)}]"
 
 
 def stream(files: Sequence[tuple[str, str]]) -> str:

@@ -17,7 +17,7 @@ _MAY_BE_ADDRESS = re.compile(
 )  # much faster to search for than `_WORD`
 
 
-class Left(msgspec.Struct, frozen=True):
+class StaleAddress(msgspec.Struct, frozen=True):
     """A role whose parameters contain the old address of a moved role. The moved role may be the role itself."""
 
     role: names.RoleName
@@ -26,18 +26,18 @@ class Left(msgspec.Struct, frozen=True):
     """The role that listened on this address before the change."""
 
 
-def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
+def find_stale(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[StaleAddress]:
     """Yield the roles that still use the hard-coded address of a role that has moved.
 
     If a server still has that address, the address may be correct for another purpose. In that case, a role is
     reported only if its parameters also contain the port of the moved role.
     """
-    changed = model.replaced(old.roles, new.roles) & old.roles.keys() & new.roles.keys()
+    changed = model.replaced_names(old.roles, new.roles) & old.roles.keys() & new.roles.keys()
     if all(old.roles[name].address == new.roles[name].address for name in changed):
         return
     if not (searched := _with_addresses(new)):
         return
-    private = networks.across(old.document, new.document)
+    private = networks.for_change(old.document, new.document)
     moved = _moved(old, new, private)
     current_addresses = {
         (private.get(name), address)
@@ -53,7 +53,7 @@ def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
             key = key if key in moved or key in current_addresses else (None, address)
             targets = [role for role in moved.get(key, ()) if _names_port(body, role)]
             if key in moved and (targets or key not in current_addresses):
-                yield Left(placed.name, address, (targets or moved[key])[0].name)
+                yield StaleAddress(placed.name, address, (targets or moved[key])[0].name)
 
 
 def _with_addresses(expanded: expansion.Expanded) -> Mapping[int, tuple[bytes, Sequence[str]]]:

@@ -20,7 +20,7 @@ which data a role keeps.
 """
 
 
-@model.derived
+@model.cached_on_argument
 def outline(document: model.Document) -> names.Digest:
     """Return the digest of the document, ignoring the parameters that no change rule reads."""
     distinct = {id(role): role for role in document.roles.values()}

@@ -17,13 +17,13 @@ AGENT = "agent"
 PORT_NAMES = ("mic", "ic", "ws", AGENT)
 
 
-class Public(NamedTuple):
+class PublicAddress(NamedTuple):
     host: str
     ports: Mapping[str, int]
     """The outside ports that differ from the ports on which the server listens."""
 
 
-def of(server: model.Server | None) -> Public | None:
+def of_server(server: model.Server | None) -> PublicAddress | None:
     """Return a server's public address, or None if it has none or the label is invalid."""
     text = None if server is None else server.labels.get(LABEL)
     return None if text is None else parse(text)
@@ -38,7 +38,7 @@ def label(address: str, ports: Mapping[str, int]) -> str:
 
 
 @functools.lru_cache(maxsize=256)
-def parse(text: str) -> Public | None:
+def parse(text: str) -> PublicAddress | None:
     """Parse a label, or return None if it is invalid."""
     host, *words = text.split(" ")
     ports = {
@@ -46,7 +46,7 @@ def parse(text: str) -> Public | None:
     }
     if not (_is_host(host) and ports.keys() <= {*PORT_NAMES}) or None in ports.values():
         return None
-    return Public(host.lower(), {name: endpoint.port for name, endpoint in ports.items() if endpoint})
+    return PublicAddress(host.lower(), {name: endpoint.port for name, endpoint in ports.items() if endpoint})
 
 
 def _is_host(text: str) -> bool:

@@ -23,7 +23,7 @@ def outermost(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
     return tuple(result)
 
 
-def common(first: tuple[bytes, ...], second: tuple[bytes, ...]) -> tuple[bytes, ...]:
+def intersection(first: tuple[bytes, ...], second: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Return the prefixes of the keys that lie both under one of the `first` and under one of the `second`."""
     return outermost(
         prefix for prefix in (*first, *second) if prefix.startswith(first) and prefix.startswith(second)
@@ -50,5 +50,5 @@ class Matcher:
         self._prefixes = frozenset(prefixes)
         self._lengths = sorted({len(prefix) for prefix in self._prefixes})
 
-    def of(self, key: bytes) -> list[bytes]:
+    def matching_prefixes(self, key: bytes) -> list[bytes]:
         return [key[:size] for size in self._lengths if size <= len(key) and key[:size] in self._prefixes]

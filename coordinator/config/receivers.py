@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import role
 from coordinator.config import findings, model, selection
-from coordinator.config.model import described
+from coordinator.config.model import describe
 from coordinator.support import units
 
 LABEL = "tiercast.notify"
@@ -38,7 +38,7 @@ _SERVICES = (
 class SecretUrl(model.Struct, frozen=True):
     """A URL that is stored as a secret."""
 
-    secret: Annotated[str, described("The name of the secret whose value is the URL.")]
+    secret: Annotated[str, describe("The name of the secret whose value is the URL.")]
 
 
 class Receiver(model.Struct, frozen=True):
@@ -46,51 +46,51 @@ class Receiver(model.Struct, frozen=True):
 
     url: Annotated[
         str | SecretUrl,
-        described(
+        describe(
             "The `https` or `http` address, or `smtp://[USER:PASSWORD@]HOST[:PORT]` or `smtps://...` for e-mail. Every server and every user can read the document, so use a secret if the address contains a token or a password."
         ),
     ]
     format: Annotated[
         Literal["alertmanager", "alertmanager-api", "slack", "teams", "email"],
-        described(
+        describe(
             "What the receiver accepts. `alertmanager` is what Alertmanager sends to a webhook, and `alertmanager-api` is what Alertmanager accepts at `/api/v2/alerts`."
         ),
     ] = "alertmanager"
     after: Annotated[
         str,
         msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["30s", "5m"]),
-        described("How long a problem must last before it is reported."),
+        describe("How long a problem must last before it is reported."),
     ] = "1m"
     sites: Annotated[
         tuple[str, ...],
-        described(
+        describe(
             "Names or patterns of sites. If they are given, only the problems of these sites are reported."
         ),
     ] = ()
-    severity: Annotated[
-        Literal["warning", "critical"], described("The lowest severity that is reported.")
-    ] = "warning"
+    severity: Annotated[Literal["warning", "critical"], describe("The lowest severity that is reported.")] = (
+        "warning"
+    )
     heartbeat: Annotated[
         Annotated[str, msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["1m"])] | None,
-        described("How often the receiver also gets a message that the coordinator is running."),
+        describe("How often the receiver also gets a message that the coordinator is running."),
     ] = None
-    to: Annotated[tuple[str, ...], described("The addresses to which an e-mail is sent.")] = ()
-    sender: Annotated[str, described("The address from which an e-mail is sent.")] = msgspec.field(
+    to: Annotated[tuple[str, ...], describe("The addresses to which an e-mail is sent.")] = ()
+    sender: Annotated[str, describe("The address from which an e-mail is sent.")] = msgspec.field(
         default="", name="from"
     )
     ca: Annotated[
-        str, described("The PEM certificates of the CAs to trust instead of those of the operating system.")
+        str, describe("The PEM certificates of the CAs to trust instead of those of the operating system.")
     ] = ""
-    proxy: Annotated[str, described("The HTTP proxy for a webhook, as `http://HOST:PORT`.")] = ""
+    proxy: Annotated[str, describe("The HTTP proxy for a webhook, as `http://HOST:PORT`.")] = ""
     web_url: Annotated[
-        str, described("The address of the web UI in links. The default is that of the first web role.")
+        str, describe("The address of the web UI in links. The default is that of the first web role.")
     ] = ""
     applications: Annotated[
-        tuple[str, ...], described("If applications are given, only their problems are reported.")
+        tuple[str, ...], describe("If applications are given, only their problems are reported.")
     ] = ()
     insecure_skip_verify: Annotated[
         bool,
-        described(
+        describe(
             "Whether any certificate of the mail server is accepted. This cannot be combined with a password or with `ca`."
         ),
     ] = False
@@ -124,8 +124,8 @@ def label(receivers: Receivers) -> dict[str, str]:
     return {LABEL: msgspec.json.encode(receivers, order="sorted").decode()} if receivers else {}
 
 
-@model.derived
-def of(document: model.Document) -> Receivers:
+@model.cached_on_argument
+def of_document(document: model.Document) -> Receivers:
     """Return the receivers of a flat document, by name."""
     for site in document.sites.values():
         if site.type != "communication" and LABEL in site.labels:
@@ -206,14 +206,14 @@ def check(
         for index, pattern in enumerate(receiver.sites):
             if not (pattern and any(selection.matches(site, pattern) for site in sites)):
                 message = f"no site matches {pattern[:80]!r}, so the receiver {name} gets nothing for it"
-                collector.warn(RULE, (*path, "sites", index), message, findings.near(pattern, sites, ""))
+                collector.warn(RULE, (*path, "sites", index), message, findings.suggest(pattern, sites, ""))
         for index, wanted in enumerate(receiver.applications):
             if wanted not in applications:
                 message = (
                     f"there is no application {wanted[:80]!r}, so the receiver {name} gets nothing for it"
                 )
                 collector.warn(
-                    RULE, (*path, "applications", index), message, findings.near(wanted, applications)
+                    RULE, (*path, "applications", index), message, findings.suggest(wanted, applications)
                 )
 
 

@@ -53,14 +53,14 @@ def in_body(body: bytes) -> bool:
     return b"{address:" in body or b"{port:" in body
 
 
-def found(text: str) -> Iterator[str]:
+def in_text(text: str) -> Iterator[str]:
     """Return the references in a text, such as `address:redis1`."""
-    return iter(_found(text))
+    return iter(_scan_text(text))
 
 
 @functools.lru_cache(256)  # the roles of a template share their files
-def _found(text: str) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(match[1] for match in _REFERENCE.finditer(text) if _alone(match)))
+def _scan_text(text: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(match[1] for match in _REFERENCE.finditer(text) if _is_standalone(match)))
 
 
 def role_of(reference: str) -> names.RoleName:
@@ -75,14 +75,14 @@ def is_text(reference: str) -> bool:
     return _OF_PROGRAMS.fullmatch(role_of(reference)) is not None
 
 
-def of(params: Params) -> frozenset[str]:
+def in_params(params: Params) -> frozenset[str]:
     """Return all references in the parameters of a program."""
     try:
         if not in_body(_encode(params)):  # ten times faster than searching each text
             return frozenset()
     except (ValueError, OverflowError):  # these parameters cannot be encoded; S19 reports why
         return frozenset()
-    return frozenset(reference for _path, text in texts(params) for reference in found(text))
+    return frozenset(reference for _path, text in texts(params) for reference in in_text(text))
 
 
 def texts(params: Params) -> Iterator[tuple[Path, str]]:
@@ -107,17 +107,17 @@ def texts(params: Params) -> Iterator[tuple[Path, str]]:
                     yield (section, name, "text"), text
 
 
-def filled(params: Params, values: Mapping[str, str]) -> Params:
+def fill(params: Params, values: Mapping[str, str]) -> Params:
     """Return a copy of the parameters with references replaced. `values` gives the replacement for each reference."""
     result: Any = params
     for path, text in texts(params) if values else ():
         if "{" not in text:
             continue
         changed = _REFERENCE.sub(
-            lambda match: values.get(match[1], match[0]) if _alone(match) else match[0], text
+            lambda match: values.get(match[1], match[0]) if _is_standalone(match) else match[0], text
         )
         if changed != text:
-            result = _with(result, path, changed)
+            result = _with_text(result, path, changed)
     return result  # type: ignore[no-any-return]  # a map, as `params`
 
 
@@ -143,21 +143,23 @@ def _words(path: Path, words: object) -> Iterator[tuple[Path, str]]:
         yield from (((*path, index), word) for index, word in enumerate(words) if isinstance(word, str))
 
 
-def _alone(match: re.Match[str]) -> bool:
+def _is_standalone(match: re.Match[str]) -> bool:
     """Return whether a matched `{...}` is a real reference, rather than part of `${...}`, `%{...}` or `{{...}}`."""
     start, end = match.span()
     before, after = match.string[start - 1 : start] if start else "", match.string[end : end + 1]
     return before not in {"$", "%"} and (before, after) != ("{", "}")
 
 
-def _with(value: Any, path: Path, text: str) -> Any:  # noqa: ANN401 plain data of any shape
+def _with_text(value: Any, path: Path, text: str) -> Any:  # noqa: ANN401 plain data of any shape
     """Return a copy of `value` with `text` at `path`."""
     if not path:
         return text
     key, *below = path
     if isinstance(value, Mapping):
-        return {**value, key: _with(value[key], tuple(below), text)}
-    return [_with(item, tuple(below), text) if index == key else item for index, item in enumerate(value)]
+        return {**value, key: _with_text(value[key], tuple(below), text)}
+    return [
+        _with_text(item, tuple(below), text) if index == key else item for index, item in enumerate(value)
+    ]
 
 
 def job_type(catalogue: Container[names.RoleTypeName]) -> names.RoleTypeName:

@@ -53,14 +53,14 @@ def version(release: Reference | None) -> str:
     return "" if release is None else release.name.rpartition("/")[2]
 
 
-def _labelled(document: model.Document, label: str) -> Reference | None:
+def _from_label(document: model.Document, label: str) -> Reference | None:
     texts = (site.labels[label] for site in document.sites.values() if label in site.labels)
     reference = artifact_references.parse(next(texts, None))
     return reference if reference is not None and reference.digest else None
 
 
 def current(document: model.Document) -> Reference | None:
-    return _labelled(document, LABEL)
+    return _from_label(document, LABEL)
 
 
 def requested_refresh(document: model.Document) -> Refresh | None:
@@ -71,11 +71,11 @@ def requested_refresh(document: model.Document) -> Refresh | None:
         return None
 
 
-def of(document: model.Document) -> Releases:
+def of_document(document: model.Document) -> Releases:
     labelled = (item for item in document.servers.items() if model.REFRESH_LABEL in item[1].labels)
     refreshed = {name: server.labels[model.REFRESH_LABEL] for name, server in labelled}
     return Releases(
-        current(document), _labelled(document, PREVIOUS_LABEL), requested_refresh(document), refreshed
+        current(document), _from_label(document, PREVIOUS_LABEL), requested_refresh(document), refreshed
     )
 
 
@@ -121,5 +121,5 @@ def _with_refresh(server: model.Server, label: str | None) -> model.Server:
 
 def differ_only_in_refresh(one: model.Document, other: model.Document) -> bool:
     """Return whether nothing but requests to replace outdated worker processes lies between two documents."""
-    own, others = of(one), of(other)
+    own, others = of_document(one), of_document(other)
     return own != others and own.references == others.references and with_releases(one, others) == other

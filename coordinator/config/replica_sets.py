@@ -53,7 +53,7 @@ def at_other_sites(expanded: expansion.Expanded, site: names.SiteName, replica_s
     return sum(name_of(expanded, role) == replica_set for role in roles)
 
 
-def changing(
+def changing_roles(
     current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName
 ) -> tuple[tuple[names.RoleName, str], ...]:
     """Return the running roles of a server whose definition or worker process differs in the `wanted` document, each
@@ -122,8 +122,8 @@ def postpones_s(role: expansion.PlacedRole) -> float:
     return units.seconds(check.get("give_up", GIVE_UP)) if isinstance(check, Mapping) else 0.0
 
 
-@model.derived
-def postponing(document: model.Document) -> frozenset[names.RoleName]:
+@model.cached_on_argument
+def postponing_roles(document: model.Document) -> frozenset[names.RoleName]:
     """Return the roles that may postpone a planned restart."""
     roles = [role for role in expansion.expand(document).roles.values() if "restart_when" in role.params]
     distinct = {(role.type, id(role.params)): role for role in roles}
@@ -139,7 +139,7 @@ def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:
     return tuple((name, scope) for scope in scopes)
 
 
-def to_keep(key: Key, keep: int, keep_per: str) -> int:
+def min_available(key: Key, keep: int, keep_per: str) -> int:
     """Return how many replicas of a replica set must stay up. `key` says whether the number is for one site or for
     the whole system.
 
@@ -154,7 +154,7 @@ def turns(
     """Compute the order in which servers restart during a maintenance window. Return a turn number for each server,
     starting at 0. Servers with the same number can restart together.
 
-    - Servers share a turn only if enough replicas stay up (see `to_keep`).
+    - Servers share a turn only if enough replicas stay up (see `min_available`).
     - Every server gets a turn, even if restarting that one server leaves too few replicas running.
     - Standbys restart before their active instance, unless a standby's server also runs an active instance.
 
@@ -177,7 +177,7 @@ def turns(
     restarting, first_free = Counter[tuple[Key, int]](), Counter[Key]()
     result: dict[names.ServerName, int] = {}
     for server, counts in on_server.items():
-        spare = {key: totals[key] - to_keep(key, keep, keep_per) for key in counts}
+        spare = {key: totals[key] - min_available(key, keep, keep_per) for key in counts}
         after_standbys = (result[other] + 1 for other in standbys.get(server, ()) if other in result)
         turn = max((0, *after_standbys, *(first_free[key] for key in counts)))
         while any(0 < restarting[key, turn] > spare[key] - count for key, count in counts.items()):

@@ -1,7 +1,7 @@
 """Checks stages, and reads the rollout settings and the site time zones of a document.
 
-Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `portable` therefore moves the
-newer rollout settings into site labels, which every release accepts. Read them with `of` and `zone_name`,
+Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `to_portable` therefore moves the
+newer rollout settings into site labels, which every release accepts. Read them with `of_document` and `zone_name`,
 never from the fields of the document.
 """
 
@@ -71,7 +71,7 @@ def _check_number(stage: str, earlier: Sequence[str]) -> None:
 
 
 @functools.lru_cache(maxsize=1024)
-def zone_named(name: str) -> dt.tzinfo | None:
+def find_zone(name: str) -> dt.tzinfo | None:
     """Return the IANA time zone with this name, or None if there is none."""
     try:
         return dt.UTC if name == UTC else zoneinfo.ZoneInfo(name)
@@ -87,10 +87,10 @@ def zone_name(document: model.Document, site: names.SiteName) -> str:
 
 def timezone(document: model.Document, site: names.SiteName) -> dt.tzinfo:
     """Return the time zone of a site, or UTC if this machine does not know that zone."""
-    return zone_named(zone_name(document, site)) or dt.UTC
+    return find_zone(zone_name(document, site)) or dt.UTC
 
 
-def of(document: model.Document) -> model.Rollout:
+def of_document(document: model.Document) -> model.Rollout:
     """Return the rollout settings of a document."""
     if document.rollout is not None:
         return document.rollout
@@ -113,7 +113,7 @@ def states_keep(document: model.Document) -> bool:
     return any('"keep":' in site.labels.get(ROLLOUT_LABEL, "") for site in document.sites.values())
 
 
-def portable(document: model.Document, *, has_keep: bool = False) -> model.Document:
+def to_portable(document: model.Document, *, has_keep: bool = False) -> model.Document:
     """Return a form of the document that older servers accept. Settings that those servers would reject as unknown
     keys are moved into site labels. `has_keep` says whether the user has written the key `keep`, which the model
     cannot show if the key has its default value.

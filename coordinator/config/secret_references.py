@@ -38,14 +38,14 @@ def may_be_in(body: bytes) -> bool:
     return b'"secrets":{' in body
 
 
-def are_taken(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
+def uses_secrets(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
     """Return whether roles of this type use Tiercast's secrets. A type that does not use them may still have an
     unrelated parameter called `secrets`.
     """
     return type_name in catalogue and catalogue[type_name].takes_secrets
 
 
-def abbreviated(text: str) -> str:
+def abbreviate(text: str) -> str:
     """Shorten a secret's version and digest for a plan, as in `version 3 (9f1c04d2)`. Return any other text
     unchanged.
     """
@@ -110,13 +110,13 @@ def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
     return {reference.name: reference for reference in _in_use(expanded.document)}
 
 
-@model.derived
+@model.cached_on_argument
 def _in_use(document: model.Document) -> Sequence[Reference]:
     references = {reference for reference, _placed in users(expansion.expand(document))}
     return sorted(references, key=lambda item: item.version)
 
 
-def pinned(
+def pin_versions(
     expanded: expansion.Expanded, pins: Mapping[str, str], catalogue: role.Catalogue
 ) -> model.Document:
     """Return the document with each reference to a secret pinned to a version. `pins` maps each secret's name to
@@ -127,16 +127,16 @@ def pinned(
     particular version for it.
     """
     document = expanded.document
-    running = (one for one in expanded.roles.values() if one.running and are_taken(catalogue, one.type))
+    running = (one for one in expanded.roles.values() if one.running and uses_secrets(catalogue, one.type))
     dropped = {PIN, GENERATE} if to_generate(running) <= pins.keys() else {PIN}
     templates = {
         name: msgspec.structs.replace(template, params=_with_pins(template.params, pins, dropped))
         for name, template in document.templates.items()
-        if PARAMETER in template.params and are_taken(catalogue, template.type)
+        if PARAMETER in template.params and uses_secrets(catalogue, template.type)
     }
     roles, known = {}, dict[tuple[int, int], model.Role]()  # equal roles are one object
     for name, placed in expanded.roles.items():
-        if PARAMETER in placed.params and are_taken(catalogue, placed.type):
+        if PARAMETER in placed.params and uses_secrets(catalogue, placed.type):
             written = document.roles[name]
             key = (id(written), id(placed.params))
             if key not in known:

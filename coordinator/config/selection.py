@@ -60,7 +60,7 @@ def select(
     if selector.label:
         labels = {server: _labels(document, site, server) for server, site in sites.items()}
         for condition in name_lists.split(selector.label):
-            servers &= _labelled(labels, condition)
+            servers &= _match_label(labels, condition)
     if not selector.like:
         return Selection(frozenset(servers), None)
     placed = [(server, role.name) for server in sites for role in expanded.by_server.get(server, ())]
@@ -99,7 +99,9 @@ def _labels(document: model.Document, site: names.SiteName, server: names.Server
     return {**document.sites[site].labels, **document.servers[server].labels}
 
 
-def _labelled(labels: Mapping[names.ServerName, Mapping[str, str]], condition: str) -> set[names.ServerName]:
+def _match_label(
+    labels: Mapping[names.ServerName, Mapping[str, str]], condition: str
+) -> set[names.ServerName]:
     """Return the servers that meet one label condition: `key`, `key=value` or `key!=value`.
 
     Raises `NotFoundError` if no server has the label or the value. This also applies to `!=`, because a misspelt
@@ -117,14 +119,14 @@ def _labelled(labels: Mapping[names.ServerName, Mapping[str, str]], condition: s
         )
         raise errors.NotFoundError(
             f"no site or server has the label {key[:QUOTED_CHARACTERS]!r}",
-            hint=findings.near(key, known, otherwise),
+            hint=findings.suggest(key, known, otherwise),
         )
     servers = {server for server, own in values.items() if not equals or own == value.strip()}
     if not servers:
         known = sorted(set(values.values()))
         raise errors.NotFoundError(
             f"no site or server has the label {key}={value[:QUOTED_CHARACTERS]}",
-            hint=findings.near(value, known, f"the values of {key} are {wording.listing(known)}"),
+            hint=findings.suggest(value, known, f"the values of {key} are {wording.listing(known)}"),
         )
     return labels.keys() - servers if negated else servers
 
@@ -144,6 +146,6 @@ def _like(templates: Mapping[names.RoleName, str], pattern: str) -> list[names.R
         )
         raise errors.NotFoundError(
             f"no template or role matches {pattern[:QUOTED_CHARACTERS]!r}",
-            hint=findings.near(pattern, known or list(templates), otherwise),
+            hint=findings.suggest(pattern, known or list(templates), otherwise),
         )
     return roles

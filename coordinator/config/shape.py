@@ -146,7 +146,7 @@ def _by_example(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN40
     forms = (_FORMS.get(meta.pattern or "") for meta in metas if meta.pattern)
     form = next(forms, None) or (_examples(kind) and f"written as {_examples(kind)}")
     return (
-        msgspec.structs.replace(fault, message=f"must be {form}, but found {notation.shown(value)}")
+        msgspec.structs.replace(fault, message=f"must be {form}, but found {notation.format_value(value)}")
         if form
         else fault
     )
@@ -185,7 +185,7 @@ def _literal(value: object, known: Collection[str], path: findings.Path) -> Iter
     if value not in known:
         near = findings.nearest(value, known) if isinstance(value, str) else ""
         hint = f"did you mean {near!r}?" if near else ""
-        message = f"must be one of {', '.join(known)}, but found {notation.shown(value)}"
+        message = f"must be one of {', '.join(known)}, but found {notation.format_value(value)}"
         yield Fault(path, message, hint, meant=near or msgspec.UNSET)
 
 
@@ -229,7 +229,7 @@ def _leaf(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noq
         msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
         message, _, dotted = str(error).partition(" - at `$")
-        below = steps(dotted.rstrip("`"))
+        below = parse_path(dotted.rstrip("`"))
         part = _part(value, below)
         sentence, _, near = _reword_message(message, part).partition("; did you mean ")
         intended_value, hint = _suggest_value(message, part, (*path, *below))
@@ -246,7 +246,7 @@ def _part(value: Any, path: findings.Path) -> Any:  # noqa: ANN401 plain data of
     return value
 
 
-def steps(dotted: str) -> findings.Path:
+def parse_path(dotted: str) -> findings.Path:
     """Parse a msgspec path such as `.ready.tcp[0]`. Parsing stops at a step without a name (`[...]`)."""
     result: list[str | int] = []
     for match in re.finditer(r"\.(\w+)|\[(\d+)\]|(\[\.\.\.\])", dotted):
@@ -260,7 +260,7 @@ def _reword_message(message: str, value: object) -> str:
     """Reword a msgspec error message for users. If the message comes from a struct's own `__post_init__` check, its
     wording is kept.
     """
-    actual = f"found {notation.shown(value)}"
+    actual = f"found {notation.format_value(value)}"
     if _PATTERN in message:
         return f"{_OF_A_FORM} ({actual}); see the documentation of this parameter"
     for start, sentence in _OTHER_MESSAGES.items():
@@ -285,15 +285,15 @@ def _suggest_value(message: str, value: Any, path: findings.Path) -> tuple[objec
     match = _EXPECTED.match(message)
     wanted = match["wanted"].split(" | ")[0] if match and match["got"] else ""
     if wanted == "str" and isinstance(value, bool | int | float):
-        text = notation.shown(value)
+        text = notation.format_value(value)
         return text, f'write it in quotes: "{text}"'
     if wanted == "str" and (text := shape_hints.braces(value)):
         return text, f'write it in quotes: "{text}"'
     if wanted == "object" and value is not None:
-        return msgspec.UNSET, shape_hints.a_map(value, path)
+        return msgspec.UNSET, shape_hints.map_hint(value, path)
     if wanted == "array" and isinstance(value, str):
-        words = notation.items(value[:ITEMS_CHARACTERS])
-        return words, f"write it as a list: {notation.a_list(words)}"
+        words = notation.split_items(value[:ITEMS_CHARACTERS])
+        return words, f"write it as a list: {notation.flow_list(words)}"
     if wanted in _EMPTY and value is None:
         return msgspec.UNSET, f"write an empty {_WORDS[wanted].split()[-1]} as {_EMPTY[wanted]}"
     if wanted in {"int", "float", "bool"} and isinstance(value, str):

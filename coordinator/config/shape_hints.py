@@ -75,7 +75,7 @@ def missing_key(name: str, words: Sequence[str]) -> str:
     return f"{name} must be one of {', '.join(words)}" if words else _MISSING.get(name, "")
 
 
-def a_map(value: object, path: findings.Path) -> str:
+def map_hint(value: object, path: findings.Path) -> str:
     """Return a hint that shows how to write a map. The hint is for a document that has a list or scalar in place of
     a map.
     """
@@ -84,7 +84,7 @@ def a_map(value: object, path: findings.Path) -> str:
     if isinstance(value, list | tuple):
         return _without_dashes(value)
     if path[-1:] == ("interfaces",) and isinstance(value, str):
-        return f"write it as {{lan: {notation.flow(value)}}}"
+        return f"write it as {{lan: {notation.flow_item(value)}}}"
     return ""
 
 
@@ -95,7 +95,7 @@ def _without_dashes(items: Sequence[Any]) -> str:
         return f"write it as {{{written}{', ...' if len(items) > _SHOWN else ''}}}"
     first = items[0] if items else None
     if isinstance(first, Mapping) and isinstance(first.get("name"), str):
-        return f"write the name as the key, without a dash: {notation.flow(first['name'])}: ..."
+        return f"write the name as the key, without a dash: {notation.flow_item(first['name'])}: ..."
     return (
         "write a map instead of a list: KEY: VALUE on each line, without a dash"
         if items
@@ -104,7 +104,7 @@ def _without_dashes(items: Sequence[Any]) -> str:
 
 
 def _text(value: str) -> str:
-    return notation.flow(value) if value else '""'
+    return notation.flow_item(value) if value else '""'
 
 
 def braces(value: object) -> str:

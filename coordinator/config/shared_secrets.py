@@ -23,7 +23,7 @@ from coordinator.config import (
 _Role = expansion.PlacedRole
 
 
-class Shared(msgspec.Struct, frozen=True):
+class SharedSecret(msgspec.Struct, frozen=True):
     """A new version of a secret, and the roles of one site that use it."""
 
     reference: secret_references.Reference
@@ -42,9 +42,9 @@ def connects_programs(users: Collection[_Role], expanded: expansion.Expanded) ->
     return len(sets) > 1 or any(map(identities.is_stateful, users))
 
 
-def rotated(
+def rotated_secrets(
     current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName
-) -> Iterator[Shared]:
+) -> Iterator[SharedSecret]:
     """Yield the secrets that get another version at a server's site, and that the server shares with other servers."""
     new = secret_references.of_server(wanted, server) - secret_references.of_server(current, server)
     place = topology.placement_of(wanted.document, server) if new else None
@@ -54,12 +54,12 @@ def rotated(
     for reference in sorted(new):
         if any(old.name == reference.name and old != reference for old in before):
             users = (role for role in roles if reference in secret_references.of_params(role.params))
-            if len((shared := Shared(reference, tuple(users))).servers) > 1:
+            if len((shared := SharedSecret(reference, tuple(users))).servers) > 1:
                 yield shared
 
 
 def providers(
-    shared: Shared,
+    shared: SharedSecret,
     current: expansion.Expanded,
     wanted: expansion.Expanded,
     promoted: Collection[names.ServerName],

@@ -62,9 +62,9 @@ class StandbyGroup(msgspec.Struct, frozen=True):
     """The name patterns of the servers that may vote. If there are none, every server of the site may vote."""
     excluded_voters: tuple[str, ...] = ()
     incumbents: tuple[Instance, ...] = ()
-    """The instances that the previous revision already ran. Only `following` sets this field."""
+    """The instances that the previous revision already ran. Only `with_previous_instances` sets this field."""
     independent: tuple[Instance, ...] = ()
-    """The former instances that keep running without `standby`. Only `remaining` sets this field."""
+    """The former instances that keep running without `standby`. Only `remaining_group` sets this field."""
 
     def may_vote(self, server: names.ServerName) -> bool:
         """Return whether the document lets a server that runs no instance of the set vote."""
@@ -72,7 +72,7 @@ class StandbyGroup(msgspec.Struct, frozen=True):
         return is_named and not any(fnmatch.fnmatchcase(server, one) for one in self.excluded_voters)
 
     @property
-    def grouped(self) -> bool:
+    def is_role_group(self) -> bool:
         """Return whether the standby set is formed by a `group` of roles, as opposed to a single role with
         `standby_on`.
         """
@@ -110,7 +110,7 @@ def group_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Stan
     return groups(expanded).get(name_of(placed)) if placed.lease else None
 
 
-def remaining(
+def remaining_group(
     expanded: expansion.Expanded, name: str, holder: names.RoleName, instances: Iterable[Instance] = ()
 ) -> StandbyGroup | None:
     """Return the standby set `name` after a change has reduced the set to one instance. Return None if no instance
@@ -132,7 +132,7 @@ def remaining(
     return msgspec.structs.replace(_build_group(name, [_as_recorded(roles[0])]), independent=independent)
 
 
-def following(contest: StandbyGroup, previous: expansion.Expanded) -> StandbyGroup:
+def with_previous_instances(contest: StandbyGroup, previous: expansion.Expanded) -> StandbyGroup:
     """Return a recorded set together with those of its instances that the revision `previous` already ran."""
     incumbents = tuple(one for one in contest.instances if role_of(previous, one) is not None)
     return msgspec.structs.replace(contest, incumbents=incumbents)

@@ -13,7 +13,7 @@ def waits(old: model.Document, new: model.Document) -> Waits:
     server has already released its addresses.
     """
     private, used = networks.private_servers(new), _used(old)
-    moved = model.differing(networks.private_servers(old), private)
+    moved = model.changed_names(networks.private_servers(old), private)
     wanted = [
         (name, address)
         for name, server in new.servers.items()
@@ -36,7 +36,7 @@ def waits(old: model.Document, new: model.Document) -> Waits:
     }
 
 
-@model.derived
+@model.cached_on_argument
 def _used(document: model.Document) -> frozenset[str]:
     """Return the current and former addresses of all servers."""
     servers = document.servers.values()
@@ -47,7 +47,7 @@ def _used(document: model.Document) -> frozenset[str]:
     return frozenset(current + former) - {model.AUTO}
 
 
-def exchanged(waiting: Waits) -> frozenset[names.ServerName]:
+def cyclic_waiters(waiting: Waits) -> frozenset[names.ServerName]:
     """Return the servers that wait for each other in a cycle, so that none of them can give up its address first."""
     result, visited = set[names.ServerName](), set[names.ServerName]()
     for start in waiting:

@@ -101,7 +101,7 @@ def placement_of(document: model.Document, server: names.ServerName) -> ServerPl
     return None
 
 
-@model.derived
+@model.cached_on_argument
 def site_by_server(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
     """Return the site of every placed server."""
     return {
@@ -169,7 +169,10 @@ def agents(document: model.Document, site: names.SiteName, origin: names.SiteNam
     """Yield the server agents of `site` to which a server of the site `origin` can connect."""
     is_reachable = networks.reaches(document, origin, site)
     for server in servers_of(document, site) if is_reachable else ():
-        public, address = public_addresses.of(document.servers[server]), _control_address(document, server)
+        public, address = (
+            public_addresses.of_server(document.servers[server]),
+            _control_address(document, server),
+        )
         if public is not None and origin != site:
             yield Parent(
                 "shell", server, public.host, public.ports.get(public_addresses.AGENT, limits.PORT_SHELL)

@@ -31,20 +31,20 @@ class UnknownParts(msgspec.Struct, frozen=True):
     misspelt: Mapping[names.RoleTypeName, Sequence[expansion.PlacedRole]]
     """For each core role type, the roles whose unknown type is probably a misspelling of that core type."""
 
-    def names_of(self, section: str) -> bool:
+    def has_unknown_names(self, section: str) -> bool:
         """Return whether a whole section, such as `roles`, could not be read. If so, references to names in that
         section must not be reported as undefined.
         """
         return (section,) in self.lost
 
-    def fields(self, section: str, field: str) -> bool:
+    def has_unknown_field(self, section: str, field: str) -> bool:
         """Return whether an earlier error makes `field` uncertain in at least one entry of a section, such as
         `domains` in `sites`.
         """
         return any(path[0] == section and (len(path) < 3 or path[2] == field) for path in self.lost if path)
 
 
-def of(
+def find(
     expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[findings.Path]
 ) -> UnknownParts:
     """Determine which parts of a document are uncertain because of earlier errors. `lost` holds the paths that

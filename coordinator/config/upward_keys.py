@@ -33,7 +33,7 @@ class Owner(NamedTuple):
     server: names.ServerName
 
 
-def of(document: model.Document) -> Templates:
+def of_document(document: model.Document) -> Templates:
     keys = document.keys or model.Keys()
     return Templates(tuple(map(absolute, keys.report)), tuple(map(absolute, keys.outbox)))
 
@@ -47,7 +47,7 @@ def prefix(template: str, site: names.SiteName, server: names.ServerName) -> byt
     return template.replace("{site}", site).replace("{server}", server).encode()
 
 
-def shown(key: bytes | str) -> str:
+def format_key(key: bytes | str) -> str:
     """Format a key, a prefix or a template as the user writes it."""
     text = key if isinstance(key, str) else key.decode(errors="backslashreplace")
     return wording.one_line(text.removeprefix(published_keys.ROOT.decode())[:200])
@@ -96,7 +96,7 @@ class Matcher:
             )
         return self._owners[prefix]
 
-    def of(self, key: bytes) -> bytes:
+    def matching_prefix(self, key: bytes) -> bytes:
         """Return the prefix, or empty bytes if no template covers the key."""
         found = self._match(key)
         return b"" if found is None else found.group()

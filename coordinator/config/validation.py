@@ -33,54 +33,54 @@ from coordinator.config.rules import (
 
 _Rule = Callable[[rule_input.Scope, findings.Findings], None]
 _RULES: tuple[_Rule, ...] = (
-    naming.bounds,  # first, so that it is reported even where there are more findings than are kept
-    parameters.overrides,
-    naming.schema,
-    naming.master_domain,
-    naming.names_of_things,
-    placement.one_master,
-    naming.structure,
-    naming.unused,
-    placement.interfaces,
-    parameters.types,
-    parameters.aliases,
-    role_references.resolve,
-    parameters.nested_references,
-    start_order.possible,
-    following_jobs.placed_with_instances,
-    standbys.second_servers,
+    naming.check_limits,  # first, so that it is reported even where there are more findings than are kept
+    parameters.check_overrides,
+    naming.check_schema,
+    naming.check_master_domain,
+    naming.check_names,
+    placement.check_one_master,
+    naming.check_structure,
+    naming.warn_unused,
+    placement.check_interfaces,
+    parameters.check_types,
+    parameters.check_aliases,
+    role_references.warn_unresolved,
+    parameters.warn_nested_references,
+    start_order.check,
+    following_jobs.check_placement,
+    standbys.check_standby_servers,
     standbys.takeovers,
-    application_boundaries.independent,
-    placement.mics,
-    placement.ics,
-    placement.dcs,
-    placement.orders,
-    naming.ids,
-    placement.addresses,
-    private_sites.reachable,
-    server_addresses.public,
-    server_addresses.automatic,
-    parameters.params,
-    parameters.nothing,
-    parameters.token_ids,
-    placement.domains,
-    placement.requirements,
-    rollouts.settings,
-    rollouts.time_zones,
-    site_bandwidth.valid,
-    site_heartbeats.valid,
-    key_prefixes.distinct,
-    key_prefixes.matched,
+    application_boundaries.check_independent,
+    placement.check_mics,
+    placement.check_ics,
+    placement.check_dcs,
+    placement.check_orders,
+    naming.check_ids,
+    placement.check_addresses,
+    private_sites.check_reachable,
+    server_addresses.check_public,
+    server_addresses.check_automatic,
+    parameters.check_params,
+    parameters.warn_nulls,
+    parameters.check_token_ids,
+    placement.check_domains,
+    placement.check_requirements,
+    rollouts.check_settings,
+    rollouts.check_time_zones,
+    site_bandwidth.check,
+    site_heartbeats.check,
+    key_prefixes.check_distinct,
+    key_prefixes.check_matched,
 )
 _LOCAL: frozenset[_Rule] = frozenset(
     (
-        naming.bounds,
-        naming.names_of_things,
-        placement.interfaces,
-        parameters.types,
-        parameters.aliases,
-        parameters.params,
-        parameters.nothing,
+        naming.check_limits,
+        naming.check_names,
+        placement.check_interfaces,
+        parameters.check_types,
+        parameters.check_aliases,
+        parameters.check_params,
+        parameters.warn_nulls,
     )
 )
 """The rules whose result for one server and its roles does not depend on the other servers."""
@@ -122,7 +122,7 @@ def validate(
     last = memo.last
     earlier, passed_earlier = last.document, last.passed if last.catalogue == catalogue else frozenset()
     try:
-        scope = rule_input.of(document, catalogue, lost, earlier)
+        scope = rule_input.build(document, catalogue, lost, earlier)
     except (
         RecursionError,
         ValueError,
@@ -132,7 +132,7 @@ def validate(
     if last.checks and last.catalogue == catalogue:
         in_use = {id(placed.params) for placed in scope.roles.values()}
         scope.checks.update((key, check) for key, check in last.checks.items() if key[1] in in_use)
-    collector = findings.Findings(functools.partial(rule_input.located, scope, origin))
+    collector = findings.Findings(functools.partial(rule_input.locate, scope, origin))
     # A fault in `structure`, such as a server on two sites, makes it unclear where a role belongs.
     is_divisible = not lost and _is_well_placed(scope)
     changed = rule_input.of_changed_servers(scope, earlier) if earlier and is_divisible else scope
@@ -143,7 +143,7 @@ def validate(
         if rule in _LOCAL and collector.reports == reports:
             passed.add(rule)
     result = collector.result()
-    if is_divisible and not findings.invalid(result):
+    if is_divisible and not findings.has_errors(result):
         memo.last = _Validated(scope.document, catalogue, frozenset(passed), scope.checks)
     return result
 

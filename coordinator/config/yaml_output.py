@@ -25,7 +25,7 @@ _KEY_CHARACTERS = 900  # readers do not find the colon after a longer key
 _STEP = "  "
 
 
-def formatted(value: Mapping[str, Any]) -> str:
+def dump(value: Mapping[str, Any]) -> str:
     """Format a map, with its keys in their own order. A `msgspec.Raw` value is written as it is."""
     return "\n".join((*_map(value, ""), ""))
 
@@ -35,7 +35,7 @@ def _map(value: Mapping[str, Any], margin: str) -> Iterator[str]:
     for key, item in value.items():
         written = _word(key)
         head = f"{margin}{written}:" if len(written) <= _KEY_CHARACTERS else f"{margin}? {written}\n{margin}:"
-        yield from _after(head, item, margin)
+        yield from _value_lines(head, item, margin)
 
 
 def _list(value: Sequence[Any], margin: str) -> Iterator[str]:
@@ -45,10 +45,10 @@ def _list(value: Sequence[Any], margin: str) -> Iterator[str]:
             yield f"{margin}- {first[len(margin) + len(_STEP) :]}"
             yield from others
         else:
-            yield from _after(f"{margin}-", item, margin)
+            yield from _value_lines(f"{margin}-", item, margin)
 
 
-def _after(head: str, value: Any, margin: str) -> Iterator[str]:  # noqa: ANN401 plain data of any shape
+def _value_lines(head: str, value: Any, margin: str) -> Iterator[str]:  # noqa: ANN401 plain data of any shape
     """Yield the YAML lines of a value. `head` is the text that introduces the value, which is either a key with its
     colon or the dash of a list item.
     """

@@ -338,12 +338,12 @@ class Mic:
             return error.code, msgspec.json.encode(drafts.problem(error))
 
     async def answered(
-        self, verb: str, over: str | None, data: bytes, entry: document_pair.Entry | None = None
+        self, verb: str, over: str | None, data: bytes, entry: document_pair.RequestOrigin | None = None
     ) -> tuple[str, bytes]:
         """Handle one request, and return the error code and the JSON response. This never raises."""
         try:
             return "", msgspec.json.encode(
-                await self._handle(verb, over, data, entry or document_pair.Entry())
+                await self._handle(verb, over, data, entry or document_pair.RequestOrigin())
             )
         except errors.TiercastError as error:
             problem = drafts.problem(error)
@@ -357,7 +357,7 @@ class Mic:
         return problem.code, msgspec.json.encode(problem)
 
     async def _handle(
-        self, verb: str, over: str | None, data: bytes, entry: document_pair.Entry
+        self, verb: str, over: str | None, data: bytes, entry: document_pair.RequestOrigin
     ) -> msgspec.Struct:
         if (own_proof := permissions.proven(verb, over)) is not None:
             return await self._handle_self_authenticated(own_proof, data)
@@ -419,10 +419,12 @@ class Mic:
             raise
 
 
-def _entry(child: children.Child | None) -> document_pair.Entry:
+def _entry(child: children.Child | None) -> document_pair.RequestOrigin:
     """Return the web role through which a request came. The role's server is authenticated, but the role's name
     is self-reported.
     """
     if child is None or child.hello.kind is not messages.ChildKind.WS:
-        return document_pair.Entry()
-    return document_pair.Entry(document_pair.Through(child.admit.server, names.RoleName(child.hello.name)))
+        return document_pair.RequestOrigin()
+    return document_pair.RequestOrigin(
+        document_pair.EntryRole(child.admit.server, names.RoleName(child.hello.name))
+    )

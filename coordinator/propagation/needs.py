@@ -101,7 +101,9 @@ def of_server(
     artifacts = (reference for one in known for used in one.artifacts.values() for reference in used)
     kept = {digest for ack in acks for digest in running_artifacts(ack)}
     for fallback in (one for good in fallbacks for one in (good, good.latest) if one is not None):
-        kept.update(reference.digest for reference in artifact_references.of(fallback.type, fallback.params))
+        kept.update(
+            reference.digest for reference in artifact_references.from_params(fallback.type, fallback.params)
+        )
         kept.update(reference.pin for reference in secret_references.of_params(fallback.params))
     return Needs(
         by_revision,

@@ -71,7 +71,7 @@ class Restart(msgspec.Struct, frozen=True):
     conditions: objects.Conditions
     """The conditions, whose `period` is the text of the server's own window rather than `restarts.DOCUMENT`."""
     stops: tuple[tuple[names.RoleName, str], ...] = ()
-    """The roles that the restart stops, each with its replica set, as `replica_sets.changing` returns them."""
+    """The roles that the restart stops, each with its replica set, as `replica_sets.changing_roles` returns them."""
 
 
 class Shortfall(msgspec.Struct, frozen=True):
@@ -157,7 +157,10 @@ class Budget:
             for key in replica_sets.keys(replica.replica_set, restart.site, owed.keep_per):
                 stopped[key] += replica.health is Health.READY
         for key, count in stopped.items():
-            remaining, keep = self._ready[key] - count, replica_sets.to_keep(key, owed.keep, owed.keep_per)
+            remaining, keep = (
+                self._ready[key] - count,
+                replica_sets.min_available(key, owed.keep, owed.keep_per),
+            )
             if remaining < keep and (missing := self._missing(key, restart)):
                 yield Shortfall(*key, remaining, keep, missing)
 
@@ -260,7 +263,7 @@ def _wait_for_time(owed: objects.Conditions, situation: Situation) -> Wait | Non
         return None
     if situation.is_clock_doubtful:
         return Wait(Reason.WINDOW, CLOCK, math.inf)
-    window, zone = maintenance_windows.Window.parse(owed.period), rollout_settings.zone_named(situation.zone)
+    window, zone = maintenance_windows.Window.parse(owed.period), rollout_settings.find_zone(situation.zone)
     if zone is None:
         return Wait(Reason.WINDOW, until=math.inf)
     if window.is_open(situation.wall, zone):

@@ -20,4 +20,4 @@ def of(context: role.Context, body: bytes) -> tuple[str, ...]:
     placed = expanded.roles.get(context.role)
     if placed is None or placed.server != context.server:
         return ()
-    return expansion.listens(expanded.document.servers[context.server], placed.interface)[1:]
+    return expansion.listen_addresses(expanded.document.servers[context.server], placed.interface)[1:]

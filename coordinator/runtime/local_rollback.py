@@ -32,7 +32,7 @@ class Undone(msgspec.Struct, frozen=True):
 async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undone:
     """Roll the configuration back on behalf of the user `local root`. Raises the same errors as `submit.rollback`."""
     caller = context.Caller(
-        NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.Entry(local=True)
+        NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.RequestOrigin(local=True)
     )
     resolved_request = msgspec.structs.replace(
         request, to=request.to or request_rollout.back(ctx), replace=True

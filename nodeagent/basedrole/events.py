@@ -54,7 +54,7 @@ class DesiredRole(msgspec.Struct, frozen=True):
 
     @property
     def artifacts(self) -> tuple[artifact_references.Reference, ...]:
-        return artifact_references.of(self.type, self.params)
+        return artifact_references.from_params(self.type, self.params)
 
 
 class GivenUp(msgspec.Struct, frozen=True):

@@ -27,10 +27,10 @@ def updated(
     written = _with_membership(earlier.written or earlier.params, wanted.written or wanted.params)
     known = {name: addresses.get(name, value) for name, value in earlier.references.items()}
     known |= wanted.references
-    values = {name: known[name] for name in sorted(references.of(written) & known.keys())}
+    values = {name: known[name] for name in sorted(references.in_params(written) & known.keys())}
     return msgspec.structs.replace(
         earlier,
-        params=dict(references.filled(written, values)),
+        params=dict(references.fill(written, values)),
         written=written if values else None,
         references=values,
     )

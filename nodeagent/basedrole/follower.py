@@ -247,7 +247,7 @@ class Follower:
             expanded = site_reader.read(view.body, self.identity.server)
         place = (expanded, self.identity.server, self.identity.node)
         self.refers = bool(active_references.addresses(self.active)) or any(
-            active_references.subjects(expanded, placed) for placed in _placed_roles(*place)
+            active_references.referenced_identities(expanded, placed) for placed in _placed_roles(*place)
         )
         return Configure(view, desired_roles(*place, self.active, literal=self._compatible()))
 
@@ -267,7 +267,7 @@ def desired_roles(
     if literal:
         roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)
     return tuple(
-        _desired_role(active_references.following(expanded, placed, active), server) for placed in roles
+        _desired_role(active_references.resolve(expanded, placed, active), server) for placed in roles
     )
 
 

@@ -60,7 +60,7 @@ class _Server:
             )
             raise errors.NotFoundError(
                 f"there is no role {name[:64]} on this server",
-                hint=findings.near(name[:64], roles, hint),
+                hint=findings.suggest(name[:64], roles, hint),
             )
         return roles[name]
 

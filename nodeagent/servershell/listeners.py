@@ -29,7 +29,7 @@ def addresses(expanded: expansion.Expanded | None, server: names.ServerName) -> 
     if expanded is None or topology.placement_of(expanded.document, server) is None:
         return ()
     placed = expanded.document.servers[server]
-    listed = expansion.listens(placed, expansion.control_interface(placed))
+    listed = expansion.listen_addresses(placed, expansion.control_interface(placed))
     return tuple(address for address in listed if address not in {"", model.AUTO})
 
 

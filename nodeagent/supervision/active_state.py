@@ -115,7 +115,7 @@ class State(msgspec.Struct, frozen=True):
 
 class Followed(msgspec.Struct, frozen=True):
     """An entry of `active.json`. Each entry names the active instance of one program with standbys. Role hosts read
-    it as `active_references.Holder`, without the fencing number.
+    it as `active_references.ActiveInstance`, without the fencing number.
     """
 
     server: names.ServerName
@@ -254,7 +254,7 @@ def read_followed(
     """Return the active instances from `active.json`, or `known` if the file is missing or damaged."""
     try:
         entries = msgspec.json.decode(
-            (server / FOLLOWED).read_bytes(), type=dict[str, active_references.Holder]
+            (server / FOLLOWED).read_bytes(), type=dict[str, active_references.ActiveInstance]
         )
     except (OSError, msgspec.DecodeError):
         return known

@@ -126,8 +126,8 @@ def running_nodes(document: model.Document) -> set[tuple[str, str]]:
 @hypothesis.given(moved(), moved())
 def test_a_difference_applied_to_the_old_gives_the_new(old: model.Document, new: model.Document) -> None:
     made = diff.difference(old, new, builders.CATALOGUE)
-    before, after = diff.running(expansion.expand(old)), diff.running(expansion.expand(new))
-    assert diff.applied(made, before) == after
+    before, after = diff.running_roles(expansion.expand(old)), diff.running_roles(expansion.expand(new))
+    assert diff.apply_difference(made, before) == after
     assert made.unchanged + sum(change.placed is not None for change in made.roles) == len(after)
     nodes = running_nodes(old)
     for change in made.nodes:
@@ -159,8 +159,8 @@ def test_a_plan_is_total_and_its_verdict_the_worst(
 ) -> None:
     absent = frozenset(names.ServerName(name) for name in away)
     live = [
-        transition.Live(names.Version(1, 2), active, frozenset({names.ServerName("c1")})),
-        transition.Live(names.Version(1, 1), older, absent),
+        transition.LiveDocument(names.Version(1, 2), active, frozenset({names.ServerName("c1")})),
+        transition.LiveDocument(names.Version(1, 1), older, absent),
     ]
     both = transition.plan(live, target, builders.CATALOGUE, absent=absent)
     alone = transition.plan(live[:1], target, builders.CATALOGUE, absent=absent)
@@ -201,16 +201,16 @@ def test_a_faulty_document_is_validated_without_an_exception(plain: Any) -> None
     read = reading.check([reading.Source("a.json", text)], builders.CATALOGUE)
     assert len(read.findings) <= limits.FINDINGS
     if read.document is None:
-        assert findings.invalid(read.findings)
+        assert findings.has_errors(read.findings)
     else:
-        assert fits(empty_parts.filled(plain))
+        assert fits(empty_parts.fill(plain))
         assert read.findings == reading.check([reading.Source("a.json", text)], builders.CATALOGUE).findings
 
 
 @hypothesis.given(st.binary(max_size=200))
 def test_any_bytes_are_a_document_or_an_error(data: bytes) -> None:
     read = reading.read([reading.Source("a", data)])
-    assert (read.document is None) == findings.invalid(read.findings)
+    assert (read.document is None) == findings.has_errors(read.findings)
 
 
 PIECES = [
@@ -260,7 +260,7 @@ def test_both_readers_agree_on_json(value: dict[str, Any]) -> None:
     text = json.dumps(value)
     source = yaml_text.Text("a", text)
     parsed = yaml_text.parse(source)
-    marked, _ = json_text.marked(source.again(), 0)
+    marked, _ = json_text.parse_with_marks(source.fresh_copy(), 0)
     assert marked == json_text.parse(text)
     if source.findings.result() == ():
         assert parsed is not None

@@ -89,7 +89,7 @@ def chain(seed):
 
 def content_of(index):
     sections = ("templates", "sites", "servers", "roles", "structure")
-    decoded = {name: getattr(index, name).named(getattr(index, name).names()) for name in sections}
+    decoded = {name: getattr(index, name).by_names(getattr(index, name).names()) for name in sections}
     return msgspec.structs.replace(index.settings, **decoded)
 
 
@@ -108,7 +108,7 @@ def test_an_excerpt_gives_every_server_and_worker_process_what_the_whole_documen
         assert site.by_server.get(server) == whole.by_server.get(server)
         for placed in whole.by_server.get(server, ()):
             assert standby.group_of(site, placed) == standby.group_of(whole, placed)
-            for name in active_references.followed(whole, placed):
+            for name in active_references.referenced_sets(whole, placed):
                 assert standby.groups(site)[name] == groups[name]
         for node in topology.nodes(site, server):
             own = expansion.expand(model.decode(model.canonical(excerpts.of_worker(site, node))))

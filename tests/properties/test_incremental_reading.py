@@ -84,7 +84,7 @@ def check_full_and_incremental(files, memo, earlier=None):
     if not whole.valid:
         return None
     body = model.canonical(whole.document)
-    document, fresh = model.normalised(result.document, earlier), model.decode(body)
+    document, fresh = model.normalise(result.document, earlier), model.decode(body)
     assert model.canonical(document) == body
     expanded = expansion.expand(document, earlier=earlier)
     assert repr(expanded) == repr(expansion.expand(fresh))  # unlike equality, this tells 1 from true
@@ -95,7 +95,7 @@ def check_difference(old, new):
     before, after = (expansion.expand(model.decode(model.canonical(one))) for one in (old, new))
     difference = diff.difference(old, new, CATALOGUE)
     assert difference == diff.between(before, after, CATALOGUE)
-    assert diff.applied(difference, diff.running(before)) == diff.running(after)
+    assert diff.apply_difference(difference, diff.running_roles(before)) == diff.running_roles(after)
     nodes = [
         {
             (server, node.name)
@@ -121,7 +121,7 @@ def test_a_series_of_edits_gives_the_same_results_with_and_without_a_memo(edits)
     *bodies, active = map(model.canonical, history)
     for before, after in zip(bodies, [*bodies[1:], active], strict=False):
         change = undone.Change(active, bodies[0])
-        narrowed = (change.narrowed(before), change.narrowed(after), change.active, change.target)
+        narrowed = (change.narrow(before), change.narrow(after), change.active, change.target)
         assert undone.find_paths(*narrowed) == undone.find_paths(before, after, active, bodies[0])
 
 
@@ -136,11 +136,11 @@ def test_a_file_that_lists_the_roles_of_another_site_follows_that_site(template,
 def test_a_change_at_one_site_compiles_and_validates_only_that_site(monkeypatch):
     memo, sites, checked = reading.Memo(), set(), []
     reading.check(sources(), CATALOGUE, memo=memo)
-    fill, check = flatten._Flattener._filled, parameters._checked
+    fill, check = flatten._Flattener._fill_params, parameters._check_values
     monkeypatch.setattr(
-        flatten._Flattener, "_filled", lambda *given: sites.add(given[1].site.name) or fill(*given)
+        flatten._Flattener, "_fill_params", lambda *given: sites.add(given[1].site.name) or fill(*given)
     )
-    monkeypatch.setattr(parameters, "_checked", lambda *given: checked.append(given[0]) or check(*given))
+    monkeypatch.setattr(parameters, "_check_values", lambda *given: checked.append(given[0]) or check(*given))
     assert reading.check(sources("sites: {b002: {variables: {tax: '8'}}}"), CATALOGUE, memo=memo).valid
     assert sites == {"b002"}
     assert [params["command"][-1] for params in checked if "--tax" in params.get("command", ())] == ["8"]

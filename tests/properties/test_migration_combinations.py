@@ -149,13 +149,15 @@ KNOWN = (
 
 def _seen(
     active: model.Document, *older: model.Document, members: mic.Places | None = None
-) -> kinds.Observed:
+) -> kinds.ObservedState:
     held = mic.member_addresses(expansion.expand(active)) if members is None else members
     everyone = frozenset({*topology.site_by_server(_base())})
-    live = [world.transition.Live(names.Version(1, 9), active)]
-    live += [world.transition.Live(names.Version(1, 8), document, everyone) for document in older]
+    live = [world.transition.LiveDocument(names.Version(1, 9), active)]
+    live += [world.transition.LiveDocument(names.Version(1, 8), document, everyone) for document in older]
     facts = {mic.FACT: mic.format_members(held)}
-    return kinds.Observed(CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=world.TODAY)
+    return kinds.ObservedState(
+        CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=world.TODAY
+    )
 
 
 def _wrong(document: model.Document) -> list[str]:

@@ -344,7 +344,7 @@ _JSON: dict[str, Any] = {
     "state of the launcher": upgrade.State,
     "promotion request": promotion.Request,
     "promotion response": promotion.Response,
-    "active instances as role hosts read them": dict[str, active_references.Holder],
+    "active instances as role hosts read them": dict[str, active_references.ActiveInstance],
     "grant of a role": active_state.Grant,
     "state of a role": active_state.State,
     "renewal of a lease": renewals.Renewal,

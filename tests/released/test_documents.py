@@ -17,7 +17,7 @@ from tests.support import released_program
 pytestmark = pytest.mark.system
 
 CASES = 600
-MODE_0_3 = running.Running(is_mode_0_3=True)
+MODE_0_3 = running.RunningSystem(is_mode_0_3=True)
 ON_THE_SERVER = {
     r"\{site\}": "b1",
     r"\{server\}": "b1-a",
@@ -89,7 +89,7 @@ def test_a_document_of_0_5_compiles_as_it_did_in_mode_0_5_and_otherwise_warns(ca
     accepted = [(case, old) for case, old in zip(cases, released, strict=True) if old is not None]
     assert len(accepted) > CASES // 3
     for case, old in accepted:
-        assert compile_many.parameters(case.text, running.Running(is_mode_0_5=True)) == old, case[:-1]
+        assert compile_many.parameters(case.text, running.RunningSystem(is_mode_0_5=True)) == old, case[:-1]
         if compile_many.parameters(case.text) != old:
             warnings = reading.read([reading.Source("document.yaml", case.text.encode())]).findings
             assert any("0.5.0" in one.hint for one in warnings), case[:-1]

@@ -414,7 +414,7 @@ class World:
         previous, self.expanded, self.revision = self.expanded, expansion.expand(active), self.revision + 1
         self.groups = standby.groups(self.expanded)
         self.announced = {
-            name: one if previous is None else standby.following(one, previous)
+            name: one if previous is None else standby.with_previous_instances(one, previous)
             for name, one in self.groups.items()
         }
 
@@ -439,7 +439,7 @@ class World:
         for name, one in self.mic.participants.items():
             holder = None if name in groups else one.record.holder
             if holder is not None and (
-                left := standby.remaining(self.expanded, name, holder.role, one.record.instances)
+                left := standby.remaining_group(self.expanded, name, holder.role, one.record.instances)
             ):
                 groups[name] = left
         self.mic.tick(groups, fleet, requests, self.retries, self.now)
@@ -465,15 +465,15 @@ class World:
         }
 
     def _migrate(self):
-        facts = {stateful.fact(one.role, one.server): state for one, state in self.states().items()}
+        facts = {stateful.state_key(one.role, one.server): state for one, state in self.states().items()}
         absent = frozenset(name for name, one in self.servers.items() if not self.is_linked(one))
-        observed = kinds.Observed({}, (), absent, stranded=self.stranded, facts=facts)
+        observed = kinds.ObservedState({}, (), absent, stranded=self.stranded, facts=facts)
         proposal = stateful.propose(
-            kinds.Turn(self.expanded, expansion.expand(self.goal), observed), self.goal
+            kinds.PlanInput(self.expanded, expansion.expand(self.goal), observed), self.goal
         )
         skips_steps = proposal.document == self.goal and not proposal.notes  # rule D4 rejects that
         is_new = proposal.document != self.expanded.document
-        if all(gate.is_open for gate in proposal.gates) and not skips_steps and is_new:
+        if all(gate.is_met for gate in proposal.gates) and not skips_steps and is_new:
             self._activate(proposal.document)
 
     @property

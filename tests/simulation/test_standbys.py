@@ -30,7 +30,7 @@ def test_random_runs_keep_the_invariants(number: int, seed: int) -> None:
 
 
 def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    rivals = expansion._rivals
+    rivals = expansion._standby_members
 
     def separate(roles):
         moving = {
@@ -40,7 +40,7 @@ def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
         }
         return rivals({**roles, **moving})
 
-    monkeypatch.setattr(expansion, "_rivals", separate)
+    monkeypatch.setattr(expansion, "_standby_members", separate)
     monkeypatch.setattr(coordinating, "_unshared", lambda settings, _record, _owners: settings)
 
 

@@ -40,7 +40,7 @@ def data(*changes: Any) -> dict[str, Any]:
 
 def changed(whole: dict[str, Any], *changes: Any) -> dict[str, Any]:
     for change in changes:
-        whole = expansion.merged(whole, yaml.safe_load(change) if isinstance(change, str) else change)
+        whole = expansion.merge_params(whole, yaml.safe_load(change) if isinstance(change, str) else change)
     return whole
 
 

@@ -45,7 +45,7 @@ def source(shop="1", signs="1", *changes, is_declared=True):
     whole["sites"] |= {"north": site(1), "south": site(2)}
     parts = [{"applications": sections}] if is_declared else list(sections.values())
     for change in (*parts, *changes):
-        whole = expansion.merged(whole, change)
+        whole = expansion.merge_params(whole, change)
     return "# Two teams share this file.\n" + yaml.safe_dump(json.loads(json.dumps(whole)))
 
 

@@ -66,7 +66,7 @@ def check(*changes: Any) -> reading.Reading:
     """Validate the page's document after the changes."""
     whole: Any = BASE
     for change in changes:
-        whole = expansion.merged(whole, change)
+        whole = expansion.merge_params(whole, change)
     return reading.check([reading.Source("example", json.dumps(whole).encode())], CATALOGUE)
 
 
@@ -97,14 +97,14 @@ def test_an_example_of_a_rule_breaks_that_rule_and_the_next_one_none(
 
 INSIDE = {"inhabited": {"branch": "1 person"}}
 ATTACHED = {"attached": {names.RoleName("web1"): ("users",)}}
-BY_WS1 = document_pair.Entry(document_pair.Through(names.ServerName("c1"), names.RoleName("ws1")))
+BY_WS1 = document_pair.RequestOrigin(document_pair.EntryRole(names.ServerName("c1"), names.RoleName("ws1")))
 BEFORE: dict[str, dict[str, Any]] = {"D7": ATTACHED, "D11": INSIDE}
 """What holds of the active document while the change is refused; the step before the change ends it."""
 WORLD: dict[str, dict[str, Any]] = {"D10": {"absent": frozenset({names.ServerName("n1")})}}
 
 
 def plan(change: Any, live: dict[str, Any], **world: Any) -> transition.Plan:
-    before = transition.Live(names.Version(1, 1), document(), THERE, **live)
+    before = transition.LiveDocument(names.Version(1, 1), document(), THERE, **live)
     return transition.plan([before], document(change), CATALOGUE, today=TODAY, entry=BY_WS1, **world)
 
 
@@ -117,9 +117,9 @@ def test_a_change_of_the_page_is_rejected_and_passes_with_the_documented_steps(
     assert rule in {refusal.rule for refusal in made.refusals}
     if passes == IN_STEPS:
         goal = document(plain(refused))
-        live = (transition.Live(names.Version(1, 1), document(), THERE),)
+        live = (transition.LiveDocument(names.Version(1, 1), document(), THERE),)
         facts = {mic.FACT: "c1=10.1.0.11"}
-        observed = kinds.Observed(
+        observed = kinds.ObservedState(
             CATALOGUE,
             live,
             members=frozenset({names.ServerName("c1")}),
@@ -139,7 +139,7 @@ def test_the_overrides_of_the_page_let_a_program_leave_a_lost_server() -> None:
     """Rules D4 and D10 forbid it."""
     there: Any = {"roles": {"web1": {"params": {"stateful": True}}}}
     moved = {**there, "structure": {"north": {"n1": ["icn1"], "n2": ["web1", "web2"]}}}
-    before = transition.Live(names.Version(1, 1), document(there), THERE)
+    before = transition.LiveDocument(names.Version(1, 1), document(there), THERE)
     for overrides, refused in ({}, ["D4", "D10"]), (OVERRIDES, []):
         target = document(moved, overrides)
         made = transition.plan(

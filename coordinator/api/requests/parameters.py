@@ -177,7 +177,7 @@ def known_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[
         if key not in known:
             raise errors.UsageError(
                 f"unknown parameter {key[:40]!r}",
-                hint=findings.near(key, known, _accepted_parameters_hint(known)),
+                hint=findings.suggest(key, known, _accepted_parameters_hint(known)),
             )
         if len(values) > 1:
             raise errors.UsageError(

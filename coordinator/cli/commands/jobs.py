@@ -123,7 +123,7 @@ def not_found(
         f"the jobs{scope} are {wording.listing(known)}" if known else "a job is a role with `type: job`"
     )
     return next(fleet.unknown_names(client, selector), None) or errors.NotFoundError(
-        f"no job{scope} matches {word!r}", hint=findings.near(word.strip("*?"), known, otherwise)
+        f"no job{scope} matches {word!r}", hint=findings.suggest(word.strip("*?"), known, otherwise)
     )
 
 

@@ -143,7 +143,7 @@ def _warn_if_unlisted(console: session.Session, client: api_client.Client, name:
     except errors.TiercastError:
         return  # the caller may create tokens without being allowed to list servers
     if name not in known:
-        advice = findings.near(name, known, "the server runs nothing until you add it")
+        advice = findings.suggest(name, known, "the server runs nothing until you add it")
         console.message(f"warning: the active document has no server {name[:64]!r}; {advice}")
 
 

@@ -14,7 +14,7 @@ from coordinator.config.compiler import source, upgrade
 
 def yaml_text(document: model.Document) -> str:
     """Format a document as YAML in block style, with short lists on one line."""
-    return yaml_output.formatted(_to_ordered_builtins(document))
+    return yaml_output.dump(_to_ordered_builtins(document))
 
 
 def json_text(document: model.Document) -> str:
@@ -26,7 +26,7 @@ def _to_ordered_builtins(document: model.Document) -> dict[str, Any]:
     in the order in which the document's types declare them.
     """
     plain: dict[str, Any] = msgspec.to_builtins(
-        document if isinstance(document, source.SourceDocument) else upgrade.printable(document)
+        document if isinstance(document, source.SourceDocument) else upgrade.make_printable(document)
     )
     order = list(source.SourceDocument.__struct_fields__)
     for section, before in (

@@ -22,7 +22,7 @@ def _owners(*documents: model.Document) -> Mapping[str, str]:
     return result
 
 
-def restricted(
+def restrict_difference(
     difference: diff.Difference, wanted: Collection[str], *documents: model.Document
 ) -> diff.Difference:
     """Return the part of a difference that concerns the `wanted` applications, or all of it if none is given. The last
@@ -38,19 +38,21 @@ def restricted(
     return msgspec.structs.replace(difference, roles=roles, servers=servers)
 
 
-def concerned(difference: diff.Difference, old: model.Document, new: model.Document) -> frozenset[str]:
+def affected_applications(
+    difference: diff.Difference, old: model.Document, new: model.Document
+) -> frozenset[str]:
     """Return the applications that a change from `old` to `new` concerns. There is always at least one."""
     owners = _owners(old, new)
     found = {
         owners.get(template, applications.DEFAULT) for template in {one.template for one in difference.roles}
     }
-    found |= application_parts.differing(old, new)
+    found |= application_parts.changed_applications(old, new)
     if difference.servers or not found:
         found.add(applications.DEFAULT)
     return frozenset(found)
 
 
-def reassigned(old: model.Document, new: model.Document) -> Mapping[str, tuple[str, str]]:
+def reassigned_templates(old: model.Document, new: model.Document) -> Mapping[str, tuple[str, str]]:
     """Return the templates that change their application, each with the old and the new application."""
     before, after = _owners(old), _owners(new)
     return {name: (one, after[name]) for name, one in before.items() if after.get(name, one) != one}

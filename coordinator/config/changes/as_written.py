@@ -23,7 +23,7 @@ def difference(stored: diff.Difference) -> diff.Difference:
     """Return a difference without internal labels. A changed `rollout` or `notify` section becomes a changed setting,
     and a rename becomes one change.
     """
-    stored = renames.merged(stored)
+    stored = renames.merge_renames(stored)
     sites, servers = _items(stored.sites), _items(stored.servers)
     if (sites, servers) == (stored.sites, stored.servers):
         return stored
@@ -32,7 +32,7 @@ def difference(stored: diff.Difference) -> diff.Difference:
         if sections := [change for site in sites for change in site.changes if change.path == name]:
             sections += (change for change in settings if change.path == name)
             old, new = _section([one.old for one in sections]), _section([one.new for one in sections])
-            settings = (*(one for one in settings if one.path != name), *diff.changed(old, new, name))
+            settings = (*(one for one in settings if one.path != name), *diff.changed_values(old, new, name))
             sites = tuple(_without_section(sites, name))
     return msgspec.structs.replace(stored, sites=sites, servers=servers, settings=settings)
 
@@ -56,7 +56,9 @@ def _items(items: Sequence[diff.ItemChange]) -> tuple[diff.ItemChange, ...]:
 def _changes(changes: Sequence[diff.Change]) -> Iterator[diff.Change]:
     for change in changes:
         is_whole = change.path == _LABELS  # the first label was added, or the last one removed
-        for one in diff.changed(change.old or {}, change.new or {}, _LABELS) if is_whole else (change,):
+        for one in (
+            diff.changed_values(change.old or {}, change.new or {}, _LABELS) if is_whole else (change,)
+        ):
             yield diff.Change(one.path.removeprefix(_INTERNAL), one.old, one.new)
 
 

@@ -24,7 +24,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     servers: tuple[tuple[str, tuple[names.ServerName, ...]], ...] = ()
     """Each distinct summary line, together with the servers to which it applies."""
 
-    def of(self, server: str) -> str:
+    def for_server(self, server: str) -> str:
         """Return the one-line summary of the changes on a server, or an empty string if nothing changed on that
         server. For a comma-separated list of servers, the different summaries are joined.
         """
@@ -35,15 +35,15 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
 def summary(difference: diff.Difference) -> Summary:
     """Summarise the difference between two documents."""
     lines: dict[str, list[names.ServerName]] = {}
-    for server, descriptions in sorted(_by_server(renames.merged(difference)).items()):
-        lines.setdefault(_joined(descriptions), []).append(server)
+    for server, descriptions in sorted(_by_server(renames.merge_renames(difference)).items()):
+        lines.setdefault(_join_parts(descriptions), []).append(server)
     return Summary(
-        _joined(_whole(as_written.difference(difference))),
+        _join_parts(_system_parts(as_written.difference(difference))),
         tuple((line, tuple(server_names)) for line, server_names in lines.items()),
     )
 
 
-def _whole(difference: diff.Difference) -> Iterator[str]:
+def _system_parts(difference: diff.Difference) -> Iterator[str]:
     for kind, items in (("site", difference.sites), ("server", difference.servers)):
         for action in ("added", "removed", "renamed", "changed"):
             item_names = [one.name for one in items if one.action == action]
@@ -83,15 +83,15 @@ def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]
 def _paths(change: diff.RoleChange) -> str:
     if not change.changes or change.action is diff.Action.MOVE:
         return ""
-    return _listed(tuple([item.path for item in change.changes]))
+    return _format_paths(tuple([item.path for item in change.changes]))
 
 
 @functools.lru_cache(256)  # most roles of a change have the same paths
-def _listed(paths: tuple[str, ...]) -> str:
+def _format_paths(paths: tuple[str, ...]) -> str:
     return f": {wording.listing(paths, PATHS)}"
 
 
-def _joined(parts: Iterable[str]) -> str:
+def _join_parts(parts: Iterable[str]) -> str:
     """Join the parts of a summary into one line. Parts that exceed the length limit are replaced with a count, such
     as `and 3 more`.
     """

@@ -53,47 +53,49 @@ def obstacles(
     pair: document_pair.Pair, states: States | None = None, older: Collection[names.ServerName] = ()
 ) -> Iterator[_Obstacle]:
     """Yield what endangers data in a change. The servers in `older` run a release that starts every revision unchecked."""
-    changed = model.differing(pair.old.roles, pair.new.roles)
+    changed = model.changed_names(pair.old.roles, pair.new.roles)
     roles = (one.roles[name] for name in changed for one in (pair.old, pair.new) if name in one.roles)
     if not any(_has_data(pair, one) or expansion.IDENTITY in one.params for one in _distinct(roles)):
         return
     old, new = _copies(pair.old), _copies(pair.new)
     yield from _shared_identities(pair.new)
-    yield from _combined(old, new)
-    fresh = _fresh(old, new)
+    yield from _merge_obstacles(old, new)
+    fresh = _new_sets(old, new)
     for members in old.sets.values():
         if changed.isdisjoint(one.name for one in members) or not _has_data(pair, members[0]):
             continue
         successors = [new.roles[_key(one)] for one in members if _key(one) in new.roles]
         if not successors:
-            yield from _replaced(pair, members, fresh)
+            yield from _check_replaced(pair, members, fresh)
         elif len(set(map(_set_of, successors))) > 1:
             if not _is_dissolved(pair.old, members, successors):
-                yield _split(members, successors)
+                yield _split_obstacle(members, successors)
         elif states is not None:
             yield from _handed_over(members, successors, states, older)
         for before in members:
             if (after := new.roles.get(_key(before))) is not None:
-                yield from _renamed(pair, before, after, older)
+                yield from _check_renamed(pair, before, after, older)
 
 
-def between(
+def document_obstacles(
     old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue
 ) -> Iterator[_Obstacle]:
     """Yield what endangers data in a change, as far as the two documents show it."""
     return obstacles(_pair(old, new, catalogue))
 
 
-def started(old: expansion.Expanded, new: expansion.Expanded) -> list[list[_Role]]:
+def started_sets(old: expansion.Expanded, new: expansion.Expanded) -> list[list[_Role]]:
     """Return the data sets of stateful programs that a change starts, each as the list of its instances."""
-    changed = model.differing(old.roles, new.roles) & new.roles.keys()
+    changed = model.changed_names(old.roles, new.roles) & new.roles.keys()
     roles = (new.roles[name] for name in changed if name not in old.roles or not old.roles[name].running)
     if not any(map(identities.is_stateful, roles)):
         return []
-    return [one for one in _fresh(_copies(old), _copies(new)) if identities.is_stateful(one[0])]
+    return [one for one in _new_sets(_copies(old), _copies(new)) if identities.is_stateful(one[0])]
 
 
-def with_instances(expanded: expansion.Expanded) -> Mapping[standby.Instance, frozenset[standby.Instance]]:
+def instances_by_member(
+    expanded: expansion.Expanded,
+) -> Mapping[standby.Instance, frozenset[standby.Instance]]:
     """Return all instances of the data set to which each running program belongs."""
     sets = (frozenset(map(_key, members)) for members in _copies(expanded).sets.values())
     return {instance: instances for instances in sets for instance in instances}
@@ -107,7 +109,7 @@ def risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Ex
     ]
     found += [
         ("D4", f"{before.name} would move from {before.server} to {after.server} without its data")
-        for before, after in document_pair.moved(pair)
+        for before, after in document_pair.moved_roles(pair)
         if server in {before.server, after.server}
         and identities.is_stateful(before)
         and not any(standby.role_of(new, _key(one)) for one in sets[_set_of(before)])
@@ -125,25 +127,25 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
         pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in standby_group.instances]
         successors = [after for _before, after in pairs if after]
         if successors[1:] and _is_dissolved(old, [before for before, _after in pairs if before], successors):
-            yield f"{_listed(successors)} will no longer form a group, so each will accept writes to its own copy of the data"
+            yield f"{_format_roles(successors)} will no longer form a group, so each will accept writes to its own copy of the data"
         for key in _DIRECTORIES:
             if moved := [
                 after for before, after in pairs if before and after and _moved_key(before, after) == key
             ]:
                 yield (
-                    f"the `{key}` of {_listed(moved)} changes. An instance whose new directory is empty has no data until it has "
+                    f"the `{key}` of {_format_roles(moved)} changes. An instance whose new directory is empty has no data until it has "
                     "synced with the active instance, so change the standbys first, for example with `--stages 1,rest`"
                 )
 
 
-def unguarded(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+def unguarded_warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning if programs stop being stateful, because no rule guards their data in later changes."""
-    changed = model.differing(old.roles, new.roles)
+    changed = model.changed_names(old.roles, new.roles)
     before, after = ([one.roles[name] for name in changed if name in one.roles] for one in (old, new))
     stateful = {one.identity for one in before if identities.is_stateful(one)}
     if roles := [one for one in after if one.identity in stateful and not identities.is_stateful(one)]:
         yield (
-            f"{_listed(roles)} will no longer be stateful, so a later change can move or replace "
+            f"{_format_roles(roles)} will no longer be stateful, so a later change can move or replace "
             f"{'them' if roles[1:] else 'it'} without the data; set `stateful: true` to prevent that"
         )
 
@@ -174,7 +176,7 @@ def _pair(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Cata
     )
 
 
-def _fresh(old: _Copies, new: _Copies) -> list[list[_Role]]:
+def _new_sets(old: _Copies, new: _Copies) -> list[list[_Role]]:
     return [members for members in new.sets.values() if not any(_key(one) in old.roles for one in members)]
 
 
@@ -204,7 +206,7 @@ def _distinct(roles: Iterable[_Role]) -> Iterable[_Role]:
 def _has_data(pair: document_pair.Pair, placed: _Role) -> bool:
     if placed.type in references.PROGRAMS:
         return identities.is_stateful(placed)
-    return placed.type not in model.CORE_TYPES and document_pair.stateful(pair, placed)
+    return placed.type not in model.CORE_TYPES and document_pair.is_stateful(pair, placed)
 
 
 def _shared_identities(new: expansion.Expanded) -> Iterator[_Obstacle]:
@@ -219,14 +221,14 @@ def _shared_identities(new: expansion.Expanded) -> Iterator[_Obstacle]:
             yield _Obstacle("D15", f"identity {placed.identity}", message, (step,), lifted=False)
 
 
-def _combined(old: _Copies, new: _Copies) -> Iterator[_Obstacle]:
+def _merge_obstacles(old: _Copies, new: _Copies) -> Iterator[_Obstacle]:
     for members in new.sets.values():
         running = [one for one in members if _key(one) in old.roles] if members[1:] else []
         if len({_set_of(old.roles[_key(one)]) for one in running}) > 1:
             yield _Obstacle(
                 "D14",
                 _title(members),
-                f"{_listed(running)} would form the group {_title(members)}, but they have not been replicating each other's data; "
+                f"{_format_roles(running)} would form the group {_title(members)}, but they have not been replicating each other's data; "
                 "only one of them would stay active, and the data of the others would be replaced",
                 (
                     "set `enabled: false` for the roles whose data may be replaced, and apply",
@@ -243,14 +245,14 @@ def _is_dissolved(old: expansion.Expanded, members: list[_Role], successors: lis
     if not all(one.group for one in members) or any(one.group or one.lease for one in successors):
         return False
     users = (*expansion.programs(old), *old.seconds)
-    return not any(_set_of(members[0]) in active_references.followed(old, one) for one in users)
+    return not any(_set_of(members[0]) in active_references.referenced_sets(old, one) for one in users)
 
 
-def _split(members: list[_Role], successors: list[_Role]) -> _Obstacle:
+def _split_obstacle(members: list[_Role], successors: list[_Role]) -> _Obstacle:
     return _Obstacle(
         "D14",
         _title(members),
-        f"{_listed(successors)} would no longer form the group {_title(members)}, so each would accept writes to its own copy of the data",
+        f"{_format_roles(successors)} would no longer form the group {_title(members)}, so each would accept writes to its own copy of the data",
         (
             "remove all but one of these roles, or set `enabled: false` for them, and apply",
             "then apply this document if you want independent copies",
@@ -259,7 +261,7 @@ def _split(members: list[_Role], successors: list[_Role]) -> _Obstacle:
     )
 
 
-def _replaced(
+def _check_replaced(
     pair: document_pair.Pair, members: list[_Role], fresh: list[list[_Role]]
 ) -> Iterator[_Obstacle]:
     """Check a data set of which no copy remains. Removing a data set leaves its data on the servers, and is allowed
@@ -284,7 +286,7 @@ def _replaced(
         if is_stated or not pairs:
             continue
         staying = [one for one in members if one.server in pair.new_places]
-        message = f"{_listed(successors)} would start without the data of {_listed(members)}"
+        message = f"{_format_roles(successors)} would start without the data of {_format_roles(members)}"
         steps, forbids = _how_to_state(pair, lost, successors), any(_takes_place(pair, *one) for one in pairs)
         yield _Obstacle(
             "D15",
@@ -368,7 +370,7 @@ def _how_to_state(pair: document_pair.Pair, lost: _Role, successors: list[_Role]
         return keeping, f"or, to give the data up, remove {lost.name} in a change of its own first"
     return (
         keeping,
-        f"or, to give the data up, set `identity` to the role's own name in the params of {_listed(successors)}",
+        f"or, to give the data up, set `identity` to the role's own name in the params of {_format_roles(successors)}",
     )
 
 
@@ -383,7 +385,9 @@ def _handed_over(
     if not leaving:
         return
     title, is_synced = _title(members), any(state[one] == "synced" for one in remaining)
-    subject = f"{_listed(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
+    subject = (
+        f"{_format_roles(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
+    )
     steps = (
         f"run `tiercast switchover {title} --to {successors[0].name}`",
         "then repeat this change",
@@ -394,11 +398,11 @@ def _handed_over(
         yield _Obstacle("D15", title, message, steps)
     elif not all(one.second for one in leaving):  # the last step of a move has waited for its handover
         condition = "" if is_synced else " once that instance is synced"
-        message = f"{_listed(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to {_listed(successors)}{condition}"
+        message = f"{_format_roles(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to {_format_roles(successors)}{condition}"
         yield _Obstacle("D15", title, message, (), forbids=False)
 
 
-def _renamed(
+def _check_renamed(
     pair: document_pair.Pair, old: _Role, new: _Role, older: Collection[names.ServerName]
 ) -> Iterator[_Obstacle]:
     """Check that a role still finds its data after the role or its site has been renamed."""
@@ -414,7 +418,7 @@ def _renamed(
     if new.name not in {old.name, new.identity}:
         users = (one for server in older for one in pair.new.by_server.get(server, ()) if new.lease)
         servers = _servers(
-            [new, *(one for one in users if _set_of(new) in active_references.followed(pair.new, one))]
+            [new, *(one for one in users if _set_of(new) in active_references.referenced_sets(pair.new, one))]
         )
         if outdated := wording.listing(sorted(servers.intersection(older))):
             message = f"{old.name} would be renamed to {new.name}, but the older version on {outdated} cannot follow a renamed role"
@@ -472,5 +476,5 @@ def _title(members: list[_Role]) -> str:
     return standby.title(members[0].contest) or members[0].name
 
 
-def _listed(roles: Collection[_Role]) -> str:
+def _format_roles(roles: Collection[_Role]) -> str:
     return wording.listing(sorted(f"{one.name} on {one.server}" for one in roles))

@@ -146,7 +146,7 @@ class Difference(msgspec.Struct, frozen=True, dict=True):
 Running = Mapping[names.RoleName, expansion.PlacedRole]
 
 
-def running(expanded: expansion.Expanded) -> Running:
+def running_roles(expanded: expansion.Expanded) -> Running:
     """Return the roles of a document that are enabled and placed on a server."""
     if sum(map(len, expanded.by_type.values())) == len(expanded.roles):
         return expanded.roles
@@ -157,7 +157,7 @@ def running(expanded: expansion.Expanded) -> Running:
     }
 
 
-def applied(difference: Difference, before: Running) -> Running:
+def apply_difference(difference: Difference, before: Running) -> Running:
     """Apply the role changes in `difference` to the running roles `before`, and return the roles that run
     afterwards.
     """
@@ -180,15 +180,15 @@ def difference(old: model.Document, new: model.Document, catalogue: role.Catalog
 def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Difference:
     """Return the differences from `old` to `new`, as `difference` does, for documents that are already expanded."""
     servers = _changed_servers(old, new)
-    edited = servers | model.differing(old.document.servers, new.document.servers)
+    edited = servers | model.changed_names(old.document.servers, new.document.servers)
     clients = list(active_references.clients_of_changed_instances(old, new, edited))
     hidden = {one.name: active_references.hidden_changes(old, new, one.name) for one in clients}
     servers |= {one.server for one in clients if one.server}
     old_placements, new_placements = _placements(old, servers), _placements(new, servers)
-    before, after, comparer = running(old), running(new), _Comparer(catalogue, hidden)
+    before, after, comparer = running_roles(old), running_roles(new), _Comparer(catalogue, hidden)
     changes = tuple(
         change
-        for name in sorted({*old_placements, *new_placements, *model.differing(before, after)})
+        for name in sorted({*old_placements, *new_placements, *model.changed_names(before, after)})
         if (
             change := comparer.role(
                 before.get(name),
@@ -220,12 +220,12 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
     )
 
 
-def changed(old: object, new: object, path: str = "") -> Iterator[Change]:
+def changed_values(old: object, new: object, path: str = "") -> Iterator[Change]:
     """Yield the values that differ, by dotted path. Maps are compared key by key, and lists as a whole."""
     if isinstance(old, _MAPS) and isinstance(new, _MAPS):
         for key in sorted(old.keys() | new.keys()):
             if (before := old.get(key)) != (after := new.get(key)):
-                yield from changed(before, after, f"{path}.{key}" if path else str(key))
+                yield from changed_values(before, after, f"{path}.{key}" if path else str(key))
     elif old != new:
         yield Change(path, old, new)
 
@@ -236,13 +236,13 @@ Placements = Mapping[names.RoleName, Placement]
 def _changed_servers(old: expansion.Expanded, new: expansion.Expanded) -> set[names.ServerName]:
     """Return the servers whose worker processes may differ. The other servers need no comparison."""
     result, before, after = (
-        model.differing(old.by_server, new.by_server),
+        model.changed_names(old.by_server, new.by_server),
         old.document.servers,
         new.document.servers,
     )
     return result | {
         name
-        for name in model.replaced(before, after) - result
+        for name in model.replaced_names(before, after) - result
         if name not in before
         or name not in after
         or expansion.control_address(before[name]) != expansion.control_address(after[name])
@@ -305,7 +305,7 @@ class _Comparer:
         params = (id(old.params), id(new.params))
         if params not in self._changes:
             is_same = old.params is new.params
-            self._changes[params] = () if is_same else tuple(changed(old.params, new.params, "params"))
+            self._changes[params] = () if is_same else tuple(changed_values(old.params, new.params, "params"))
         changes = (*_changed_fields(old, new, (placements[0], placements[1])), *self._changes[params])
         action = self.action(old, new, renamed=placements[0].node != placements[1].node)
         keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
@@ -347,7 +347,7 @@ def _changed_fields(
     if placements[0].node != placements[1].node:
         result.append(Change("node", placements[0].node, placements[1].node))
     if old.references != new.references:
-        for reference in sorted(model.differing(old.references, new.references)):
+        for reference in sorted(model.changed_names(old.references, new.references)):
             before, after = old.references.get(reference), new.references.get(reference)
             if None not in {before, after} or old.params == new.params:
                 result.append(Change(f"{{{reference}}}", before, after))
@@ -376,7 +376,7 @@ def _nodes(old: Placements, new: Placements) -> Iterator[NodeChange]:
 def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> tuple[ItemChange, ...]:
     return tuple(
         change
-        for name in sorted(model.differing(old, new))
+        for name in sorted(model.changed_names(old, new))
         if (change := _item(name, old.get(name), new.get(name)))
     )
 
@@ -390,7 +390,7 @@ def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]
     """Return the changed servers. A server that only moves to another site also counts as changed."""
     result = {item.name: item for item in _items(old.servers, new.servers)}
     before, after = topology.site_by_server(old), topology.site_by_server(new)
-    for name in model.differing(before, after):
+    for name in model.changed_names(before, after):
         if name in old.servers and name in new.servers:
             site_change = Change("site", before.get(name), after.get(name))
             existing = result.get(name)
@@ -409,10 +409,12 @@ def _item(name: str, old: model.Struct | None, new: model.Struct | None) -> Item
         return ItemChange(name, "added")
     if new is None:
         return ItemChange(name, "removed")
-    return ItemChange(name, "changed", tuple(changed(msgspec.to_builtins(old), msgspec.to_builtins(new))))
+    return ItemChange(
+        name, "changed", tuple(changed_values(msgspec.to_builtins(old), msgspec.to_builtins(new)))
+    )
 
 
 def _settings(old: model.Document, new: model.Document) -> tuple[Change, ...]:
     before = {section: msgspec.to_builtins(getattr(old, section)) for section in _SECTIONS}
     after = {section: msgspec.to_builtins(getattr(new, section)) for section in _SECTIONS}
-    return tuple(changed(before, after))
+    return tuple(changed_values(before, after))

@@ -61,9 +61,12 @@ def difference(difference: diff.Difference, *, full: bool) -> Rendered:
 def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     """Encode a plan as JSON, shortened to about `room_bytes` if it is larger."""
     budget = _SizeBudget(room_bytes)
-    refusals, warnings = budget.first("refusals", made.refusals), budget.first("warnings", made.warnings)
-    renames = budget.first("renames", made.renames)
-    absent, differs = budget.first("absent", made.absent), _difference(made.difference, budget)
+    refusals, warnings = (
+        budget.take_fitting("refusals", made.refusals),
+        budget.take_fitting("warnings", made.warnings),
+    )
+    renames = budget.take_fitting("renames", made.renames)
+    absent, differs = budget.take_fitting("absent", made.absent), _difference(made.difference, budget)
     if not budget.left_out:
         return msgspec.Raw(msgspec.json.encode(msgspec.structs.replace(made, difference=differs)))
     short = _Plan(
@@ -85,10 +88,10 @@ def _difference(difference: diff.Difference, budget: "_SizeBudget") -> _Differen
     fields, written = _fields(difference), as_written.difference(difference)
     groups = budget.groups(group_summary.summaries(written))
     for name in ("sites", "servers", "settings", "templates", "idle", "renamed_sites"):
-        fields[name] = budget.first(name, getattr(difference, name))
-    texts = budget.texts(text_changes.found(written))
+        fields[name] = budget.take_fitting(name, getattr(difference, name))
+    texts = budget.texts(text_changes.find_all(written))
     for name in ("nodes", "roles"):
-        fields[name] = budget.first(name, getattr(difference, name))
+        fields[name] = budget.take_fitting(name, getattr(difference, name))
     return _Difference(**fields, texts=texts, groups=groups)
 
 
@@ -103,7 +106,7 @@ class _SizeBudget:
         self.left_out: dict[str, int] = {}
         self._room = room_bytes
 
-    def first(self, kind: str, items: Sequence[_Item]) -> tuple[_Item, ...]:
+    def take_fitting(self, kind: str, items: Sequence[_Item]) -> tuple[_Item, ...]:
         """Return as many items from the start of the list as fit into the remaining bytes, and record how many
         items of this kind were omitted.
         """
@@ -119,11 +122,11 @@ class _SizeBudget:
         identical changes.
         """
         share = _SizeBudget(self._room // GROUPS_SHARE)
-        fitting = share.first("groups", list(itertools.islice(summaries, GROUPS)))
+        fitting = share.take_fitting("groups", list(itertools.islice(summaries, GROUPS)))
         self._room -= sum(len(msgspec.json.encode(item)) for item in fitting)
         return fitting
 
-    def texts(self, changes: Sequence[text_changes.Shared]) -> tuple[text_changes.TextChange, ...]:
+    def texts(self, changes: Sequence[text_changes.SharedTextChange]) -> tuple[text_changes.TextChange, ...]:
         """Return the line diffs for `changes`, in order. Stop when the diffs have filled their share of the
         response.
         """

@@ -8,15 +8,15 @@ from coordinator.support import wording
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning if `new` allows commands on a coordinator's server, under other terms than `old`."""
-    before = _reached(old)
-    if changed := sorted(server for server, _ in _reached(new) - before):
+    before = _exposed_servers(old)
+    if changed := sorted(server for server, _ in _exposed_servers(new) - before):
         yield (
             f"`exec` reaches the coordinator on {wording.listing(changed)}, where a command that runs as root or as the "
             "server agent's user can read the CA key and every secret; set `exec: false` for the master site to prevent that"
         )
 
 
-def _reached(expanded: expansion.Expanded) -> set[tuple[str, exec_policy.Consent]]:
+def _exposed_servers(expanded: expansion.Expanded) -> set[tuple[str, exec_policy.Consent]]:
     return {
         (placed.server, consent)
         for placed in expanded.by_type.get(core_params.MIC, ())

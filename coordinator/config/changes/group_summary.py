@@ -59,7 +59,11 @@ def _items(kind: Kind, items: Sequence[diff.ItemChange]) -> Iterator[Summary]:
         )
         name = first.name if len(group) == 1 else f"{kind}s"
         examples = tuple(item.name for item in group[:EXAMPLES])
-        note = f"{renames.CARRIED_OVER.capitalize()}." if first.action == "renamed" else _more(first.changes)
+        note = (
+            f"{renames.CARRIED_OVER.capitalize()}."
+            if first.action == "renamed"
+            else _total_note(first.changes)
+        )
         yield Summary(kind, name, first.action, len(group), examples, values, note=note)
 
 
@@ -73,7 +77,7 @@ def _roles(group: groups.Group) -> Summary:
         for change in first.changes[:VALUES]
     )
     notes = (
-        _more(first.changes),
+        _total_note(first.changes),
         "" if group.same_values else "The values differ between the roles.",
         first.keeps
         and f"The data {'carries over' if renames.former_name(first) else 'stays on the old server'}.",
@@ -87,12 +91,12 @@ def _roles(group: groups.Group) -> Summary:
             f"{item.role} on {groups.placement_of(item).server}" for item in group.changes[:EXAMPLES]
         ),
         changes=values,
-        sites=group.sites,
+        sites=group.site_count,
         note=" ".join(filter(None, notes)),
     )
 
 
-def _more(changes: Sequence[diff.Change]) -> str:
+def _total_note(changes: Sequence[diff.Change]) -> str:
     return f"{len(changes)} values change in total." if len(changes) > VALUES else ""
 
 

@@ -33,7 +33,7 @@ class Group(msgspec.Struct, frozen=True):
         return _kind(self.changes[0])
 
     @property
-    def sites(self) -> int:
+    def site_count(self) -> int:
         return len({placement_of(change).site for change in self.changes})
 
 
@@ -44,7 +44,7 @@ def placement_of(change: diff.RoleChange) -> diff.Placement:
     return result
 
 
-@model.derived
+@model.cached_on_argument
 def of_roles(difference: diff.Difference) -> Sequence[Group]:
     """Group identical role changes. Stopped roles come first, followed by the other groups from smallest to
     largest.
@@ -56,7 +56,7 @@ def of_roles(difference: diff.Difference) -> Sequence[Group]:
         if not _OF_THE_PLACE.issuperset(paths):
             site = placement_of(change).site
             paths = tuple([general_path(item, site) for item in change.changes])
-            values = tuple([essence(item, site, shared) for item in change.changes])
+            values = tuple([grouping_key(item, site, shared) for item in change.changes])
         alike.setdefault((change.action, _kind(change), paths), {}).setdefault(values, []).append(change)
     result: list[Group] = []
     for variants in alike.values():
@@ -100,7 +100,7 @@ def general_path(change: diff.Change, site: str) -> str:
     return _without_site(change.path, site) if change.path.startswith("{") else change.path
 
 
-def essence(change: diff.Change, site: str, shared: Container[str] = ()) -> str:
+def grouping_key(change: diff.Change, site: str, shared: Container[str] = ()) -> str:
     """Return a key for grouping changed values. Two roles have the same change if their keys are equal. The key
     ignores the site's name, unchanged lines and the role's placement. A key in `shared` stays as it is.
     """
@@ -108,7 +108,7 @@ def essence(change: diff.Change, site: str, shared: Container[str] = ()) -> str:
     return text if text in shared else _without_site(text, site)
 
 
-@model.derived
+@model.cached_on_argument
 def shared_values(difference: diff.Difference) -> set[str]:
     """Return the changed values that some role has although they lack the name of its site. If such a value contains
     the name of another site, as a digest may, that is a coincidence.

@@ -16,14 +16,18 @@ def warnings(
     """Yield the warnings about published keys for a change from the document `old` to the document `new`. `older`
     contains the servers that run an older version.
     """
-    if expansion.has_parameter(new, "keys") and (unpublished := list(dict.fromkeys(_unpublished(old, new)))):
+    if expansion.has_parameter(new, "keys") and (
+        unpublished := list(dict.fromkeys(_unpublished_prefixes(old, new)))
+    ):
         yield (
             f"roles list prefixes in `keys` that `keys.publish` no longer covers: {wording.listing(unpublished)}; "
             "the servers keep no copy of unpublished keys, so reads and watches of those keys fail"
         )
-    if removed := sorted(set(upward_keys.of(old.document).outbox) - set(upward_keys.of(new.document).outbox)):
+    if removed := sorted(
+        set(upward_keys.of_document(old.document).outbox) - set(upward_keys.of_document(new.document).outbox)
+    ):
         yield (
-            f"`keys.outbox` no longer lists {wording.listing([upward_keys.shown(one) for one in removed])}; "
+            f"`keys.outbox` no longer lists {wording.listing([upward_keys.format_key(one) for one in removed])}; "
             "servers accept entries until they run this revision, and deliver them under the old prefix, so keep taking entries from it"
         )
     if relays := list(_relays_without_scopes(new, older)):
@@ -33,7 +37,7 @@ def warnings(
         )
 
 
-def _unpublished(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+def _unpublished_prefixes(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield each prefix of a role's `keys` under which less is published than before."""
     before, after = (
         functools.cache(functools.partial(published_keys.of_site, one.document)) for one in (old, new)
@@ -42,7 +46,7 @@ def _unpublished(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[s
     for placed in (*programs, *new.seconds):
         for prefix in placed.params.get("keys") or ():
             wanted = (published_keys.absolute(prefix),)
-            had, has = (published_keys.common(wanted, sites(placed.site)) for sites in (before, after))
+            had, has = (published_keys.intersection(wanted, sites(placed.site)) for sites in (before, after))
             if not all(part.startswith(has) for part in had):
                 yield f"{placed.name} ({prefix})"
 

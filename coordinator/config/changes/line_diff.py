@@ -27,7 +27,7 @@ def unified(old: Sequence[str], new: Sequence[str]) -> tuple[str, ...]:
     """Return the unified diff of two lists of lines: the hunks with their `@@` lines, but without the file name
     header.
     """
-    return tuple(line for hunk in _hunks(regions(old, new)) for line in _printed(old, new, hunk))
+    return tuple(line for hunk in _hunks(regions(old, new)) for line in _hunk_lines(old, new, hunk))
 
 
 def regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
@@ -36,7 +36,7 @@ def regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
     waiting = [((0, len(old), 0, len(new)), DEPTH)]
     while waiting:
         region, depth = waiting.pop()
-        region = a1, a2, b1, b2 = _trimmed(old, new, region)
+        region = a1, a2, b1, b2 = _trim_common(old, new, region)
         if a1 == a2 or b1 == b2:
             _add(result, region)
         elif (a2 - a1) * (b2 - b1) <= SMALL:
@@ -68,7 +68,7 @@ def _add(items: list[Region], region: Region) -> None:
         items.append(region)
 
 
-def _trimmed(old: Sequence[str], new: Sequence[str], region: Region) -> Region:
+def _trim_common(old: Sequence[str], new: Sequence[str], region: Region) -> Region:
     """Return the region without the leading and trailing lines that both sides share."""
     a1, a2, b1, b2 = region
     while a1 < a2 and b1 < b2 and old[a1] == new[b1]:
@@ -89,10 +89,10 @@ def _anchors(old: Sequence[str], new: Sequence[str], region: Region) -> list[tup
         for place in range(a1, a2)
         if old[place] in once and old[place] in new_index
     ]
-    return _rising(pairs)
+    return _longest_increasing(pairs)
 
 
-def _rising(pairs: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
+def _longest_increasing(pairs: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
     """Given pairs of old and new line numbers, return the longest subsequence in which the new line numbers
     increase.
     """
@@ -129,7 +129,7 @@ def _hunks(items: Sequence[Region]) -> Iterator[list[Region]]:
         yield hunk
 
 
-def _printed(old: Sequence[str], new: Sequence[str], hunk: Sequence[Region]) -> Iterator[str]:
+def _hunk_lines(old: Sequence[str], new: Sequence[str], hunk: Sequence[Region]) -> Iterator[str]:
     before = min(CONTEXT, hunk[0][0])
     after = min(CONTEXT, len(old) - hunk[-1][1])
     yield f"@@ -{_range(hunk[0][0] - before, hunk[-1][1] + after)} +{_range(hunk[0][2] - before, hunk[-1][3] + after)} @@"

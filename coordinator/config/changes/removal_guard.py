@@ -54,12 +54,14 @@ def removals(old: model.Document, new: model.Document, difference: diff.Differen
     before, after, difference = (
         topology.site_by_server(old),
         topology.site_by_server(new),
-        renames.merged(difference),
+        renames.merge_renames(difference),
     )
     removed_servers = before.keys() - after.keys()
     staying = {name for servers in new.structure.values() for name in servers}
     sites = tuple(
-        sorted(site for site, servers in old.structure.items() if not _stays(site, servers, new, staying))
+        sorted(
+            site for site, servers in old.structure.items() if not _site_remains(site, servers, new, staying)
+        )
     )
     stopped = [change for change in difference.roles if change.action is diff.Action.STOP]
     roles = sum(change.old is not None and change.old.server not in removed_servers for change in stopped)
@@ -70,14 +72,14 @@ def removals(old: model.Document, new: model.Document, difference: diff.Differen
         len(removed_servers),
         roles,
         len(removed_servers) + roles + empty,
-        _most(len(before) - len(after), len(before))
-        or _most(
+        _is_mass_removal(len(before) - len(after), len(before))
+        or _is_mass_removal(
             fewer_roles, difference.unchanged + sum(change.old is not None for change in difference.roles)
         ),
     )
 
 
-def _stays(
+def _site_remains(
     site: names.SiteName,
     servers: Mapping[names.ServerName, object],
     new: model.Document,
@@ -89,7 +91,7 @@ def _stays(
     return site in new.structure or any(server in staying for server in servers)
 
 
-def _most(removed: int, before: int) -> bool:
+def _is_mass_removal(removed: int, before: int) -> bool:
     return removed > max(limits.REMOVALS_UNSAID, before // 2)
 
 

@@ -19,11 +19,11 @@ CARRIED_OVER = "the data and the generated secrets of the remaining roles carry 
 _Sites = Mapping[names.SiteName, names.SiteName]
 
 
-def merged(stored: diff.Difference) -> diff.Difference:
+def merge_renames(stored: diff.Difference) -> diff.Difference:
     """Return a difference in which a renamed site is `renamed`, and a renamed role restarts with a new `NAME`."""
     sites = dict(stored.renamed_sites)
     stopping = {
-        (change.old.server, change.keeps or _respelled(change.role, change.old.site, sites)): change
+        (change.old.server, change.keeps or _replace_site_name(change.role, change.old.site, sites)): change
         for change in stored.roles
         if change.action is diff.Action.STOP and change.old
     }
@@ -55,19 +55,19 @@ def merged(stored: diff.Difference) -> diff.Difference:
     )
 
 
-def described(inferred: Sequence[identities.Rename]) -> str:
+def describe_inferred(inferred: Sequence[identities.Rename]) -> str:
     """List the renames that a document does not state, each with the line that would state it."""
     return wording.listing(
         (f"{one.kind} {one.old} to {one.new} (`{one.line}` would state it)" for one in inferred), 3
     )
 
 
-def _respelled(text: str, site: names.SiteName, sites: _Sites) -> str:
+def _replace_site_name(text: str, site: names.SiteName, sites: _Sites) -> str:
     return text.replace(site, sites.get(site, site))
 
 
 def former_name(change: diff.RoleChange) -> str:
-    """Return the old name of a role in a `merged` difference, or an empty string if the role keeps its name."""
+    """Return the old name of a role in a `merge_renames` difference, or an empty string if the role keeps its name."""
     return change.changes[0].old if change.changes and change.changes[0].path == NAME else ""
 
 
@@ -96,7 +96,11 @@ def _in_renamed_site(change: diff.RoleChange, sites: _Sites) -> diff.RoleChange:
         path = f"params.{secret_references.PARAMETER}.{key}"
         source = by_path.get(f"{path}.from")
         is_generated = isinstance(secret, Mapping) and secret.get("generate")
-        if is_generated and source and _respelled(str(source.old), change.old.site, sites) == source.new:
+        if (
+            is_generated
+            and source
+            and _replace_site_name(str(source.old), change.old.site, sites) == source.new
+        ):
             same.add(f"{path}.pin")
     return msgspec.structs.replace(
         change, changes=tuple(one for one in change.changes if one.path not in same)

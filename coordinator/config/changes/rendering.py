@@ -98,13 +98,15 @@ def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDE
     """Format a plan like `render_plan`. Return the text together with the number of lines and items that it omits."""
     page = _Page(room, full=full)
     refused = list(_refusals(plan, page))
-    warned = page.first(plan.warnings, lambda item: f"warning {item.rule}: {item.message}", "warnings")
+    warned = page.fitting_lines(
+        plan.warnings, lambda item: f"warning {item.rule}: {item.message}", "warnings"
+    )
     absent = (
         plan.absent
         if full
         else sorted(plan.absent, key=lambda absent_server: absent_server.outcome, reverse=True)
     )
-    offline_lines = page.first(_same_fate(absent, single=full), _offline, "offline servers", len)
+    offline_lines = page.fitting_lines(_same_fate(absent, single=full), _offline, "offline servers", len)
     removals = plan.removals
     removed = (
         [f"removes {removals}; to confirm, add --allow-removals {removals.count}"]
@@ -158,14 +160,14 @@ class _Page:
         self._most = None if full else ROLES
         self._room = room
         self._left_out = 0
-        self._texts = text_rendering.Room(full=full)
+        self._texts = text_rendering.LineBudget(full=full)
 
     @property
     def left_out(self) -> int:
         """Return how many items and lines the output does not show individually."""
         return self._left_out + self._texts.left_out
 
-    def first(
+    def fitting_lines(
         self,
         items: Sequence[_Item],
         line: Callable[[_Item], str],
@@ -194,16 +196,16 @@ class _Page:
         grouped = groups.of_roles(difference)
         if self._most is None:
             grouped = [groups.Group([change]) for group in grouped for change in group.changes]
-        return self.first(grouped, _roles, "roles", lambda group: len(group.changes))
+        return self.fitting_lines(grouped, _roles, "roles", lambda group: len(group.changes))
 
     def items(self, items: Sequence[diff.ItemChange], noun: str) -> list[str]:
         """Return the plan's lines for the changed sites or servers. Identical changes share one line, unless the
         full output was requested.
         """
         grouped = [[item] for item in items] if self._most is None else groups.of_items(items)
-        return self.first(grouped, lambda group: _items(group, noun), f"{noun}s", len)
+        return self.fitting_lines(grouped, lambda group: _items(group, noun), f"{noun}s", len)
 
-    def texts(self, changes: Sequence[text_changes.Shared]) -> list[str]:
+    def texts(self, changes: Sequence[text_changes.SharedTextChange]) -> list[str]:
         """Return the plan's line diffs for changed files and other long values. If not all diffs fit, the last line
         says how many were omitted.
         """
@@ -227,12 +229,12 @@ def summary(plan: transition.Plan) -> str:
         return "unchanged: the document is the active one"
     counts = _counts(plan.difference)
     if plan.renames:
-        counts += f"; renames {renames.described(plan.renames)}"
+        counts += f"; renames {renames.describe_inferred(plan.renames)}"
     return f"refused: {counts}" if plan.verdict == "refused" else counts
 
 
 def _counts(difference: diff.Difference) -> str:
-    count = renames.merged(difference).count
+    count = renames.merge_renames(difference).count
     return (
         f"{count(diff.Action.START)} to start, {count(diff.Action.STOP)} to stop, "
         f"{count(diff.Action.HOT)} to reload, {count(diff.Action.RESTART)} to restart, "
@@ -251,7 +253,7 @@ def _refusals(plan: transition.Plan, page: _Page) -> Iterator[str]:
     for refusal in plan.refusals:
         by_rule.setdefault(refusal.rule, []).append(refusal)
     for rule, refusals in by_rule.items():
-        yield from page.first(refusals, _refusal, f"refused by {rule}")
+        yield from page.fitting_lines(refusals, _refusal, f"refused by {rule}")
 
 
 def _refusal(refusal: transition.Refusal) -> str:
@@ -263,13 +265,17 @@ def _difference(stored: diff.Difference, page: _Page) -> Iterator[str]:
     difference = as_written.difference(stored)
     yield from page.items(difference.sites, "site")
     yield from page.items(difference.servers, "server")
-    yield from page.first(difference.settings, lambda change: f"setting {_change(change)}", "settings")
-    yield from page.first(difference.unused_templates, lambda item: f"template {_item(item)}", "templates")
-    yield from page.first(
+    yield from page.fitting_lines(
+        difference.settings, lambda change: f"setting {_change(change)}", "settings"
+    )
+    yield from page.fitting_lines(
+        difference.unused_templates, lambda item: f"template {_item(item)}", "templates"
+    )
+    yield from page.fitting_lines(
         difference.idle, lambda item: f"{_item(item)}; it does not run", "roles that do not run"
     )
     yield from page.roles(difference)
-    yield from page.texts(text_changes.found(difference))
+    yield from page.texts(text_changes.find_all(difference))
 
 
 def _items(items: Sequence[diff.ItemChange], noun: str) -> str:
@@ -287,7 +293,7 @@ def _roles(group: groups.Group) -> str:
     first = group.changes[0]
     if len(group.changes) == 1:
         return _role(first)
-    line = f"{_verb(first.action):<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.sites, 'site')}"
+    line = f"{_verb(first.action):<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.site_count, 'site')}"
     if renames.former_name(first):
         return f"{line}: renamed{first.keeps and '; they keep their data'}"
     if first.action in {diff.Action.STOP, diff.Action.MOVE}:

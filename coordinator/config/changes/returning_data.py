@@ -17,7 +17,7 @@ Revision = Mapping[standby.Instance, Instances]
 """The running programs of one revision, each with all instances of its data set."""
 
 
-class Past(msgspec.Struct, frozen=True):
+class DataSetHistory(msgspec.Struct, frozen=True):
     """The history of a data set that a change starts. All instances are given by their identities."""
 
     instances: Instances
@@ -39,7 +39,7 @@ def last_instances(instances: Instances, revisions: Iterable[Revision]) -> Insta
     return instances
 
 
-def obstacles(pasts: Sequence[Past], new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
+def obstacles(pasts: Sequence[DataSetHistory], new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
     """Yield an obstacle for each data set that would start without the copy that was written last."""
     for past in pasts:
         roles = [placed for one in sorted(past.instances) if (placed := standby.role_of(new, one))]
@@ -48,18 +48,18 @@ def obstacles(pasts: Sequence[Past], new: expansion.Expanded) -> Iterator[change
         subject = wording.listing(f"{one.name} on {one.server}" for one in roles)
         if past.last and past.last.isdisjoint(past.instances):
             is_running = any(standby.role_of(new, one) for one in past.last)
-            message = f"{subject} would start with outdated data, because {_listed(past.last)} kept running after its removal"
+            message = f"{subject} would start with outdated data, because {_format_instances(past.last)} kept running after its removal"
             steps = (
-                f"add {_listed(past.last)} again, and apply",
+                f"add {_format_instances(past.last)} again, and apply",
                 "then add the other instances as standbys, which copy the current data",
             )
             yield change_rules.Obstacle("D15", roles[0].name, message, steps, forbids=not is_running)
         elif others := _possibly_newer(past):
-            message = f"{subject} may start with outdated data or none; to continue with the last writes, add {_listed(others)} too"
+            message = f"{subject} may start with outdated data or none; to continue with the last writes, add {_format_instances(others)} too"
             yield change_rules.Obstacle("D15", roles[0].name, message, (), forbids=False)
 
 
-def _possibly_newer(past: Past) -> Instances:
+def _possibly_newer(past: DataSetHistory) -> Instances:
     """Return the instances that are not started although they may have been active last."""
     active = past.last_active
     if active is not None and (active in past.last or not past.last):
@@ -67,5 +67,5 @@ def _possibly_newer(past: Past) -> Instances:
     return past.last - past.instances
 
 
-def _listed(instances: Instances) -> str:
+def _format_instances(instances: Instances) -> str:
     return wording.listing(map(str, sorted(instances)))

@@ -26,11 +26,11 @@ class EarlierSite(msgspec.Struct, frozen=True):
     former: tuple[names.SiteName, ...]
 
     @classmethod
-    def of(cls, document: model.Document, site: names.SiteName) -> "EarlierSite":
+    def from_document(cls, document: model.Document, site: names.SiteName) -> "EarlierSite":
         return cls(tuple(sorted(document.structure.get(site, ()))), document.sites[site].former)
 
 
-class Found(msgspec.Struct, frozen=True):
+class RenameAnalysis(msgspec.Struct, frozen=True):
     """What a change may mean for the sites."""
 
     renames: tuple[identities.Rename, ...] = ()
@@ -47,7 +47,7 @@ def find(
     former: Former | None,
     earlier: Mapping[names.SiteName, EarlierSite],
     secrets: Container[str],
-) -> Found:
+) -> RenameAnalysis:
     """Examine the sites that a change adds. `former` is None for a flat document, `earlier` has the added sites that have
     existed before, and `secrets` has the names of the stored secrets.
     """
@@ -67,7 +67,7 @@ def find(
             if evidence := _evidence_against(rename, (old, new), earlier, secrets):
                 ambiguities.append(ambiguity(rename, evidence))
     if former is None:
-        return Found(tuple(renames))
+        return RenameAnalysis(tuple(renames))
     added = sorted(sites.keys() - old.document.sites.keys() - set(renamed.values()))
     unstated = [name for name in added if former.get(name) != ()]
     ambiguities += (
@@ -78,7 +78,7 @@ def find(
     )
     closed = sorted(old.document.sites.keys() - sites.keys() - renamed.keys())
     replacements = _replacements(old.document, new.document, closed, unstated)
-    return Found(tuple(renames), tuple(guessed), tuple(ambiguities), tuple(replacements))
+    return RenameAnalysis(tuple(renames), tuple(guessed), tuple(ambiguities), tuple(replacements))
 
 
 def ambiguity(rename: identities.Rename, evidence: str) -> identities.Ambiguity:

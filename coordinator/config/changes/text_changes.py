@@ -37,7 +37,7 @@ class TextChange(msgspec.Struct, frozen=True):
     """The unified diff, as `diff -u` prints it without the file names."""
 
 
-class Shared(msgspec.Struct):
+class SharedTextChange(msgspec.Struct):
     """One text change and the roles that share it. The line diff is computed only on request."""
 
     change: diff.Change
@@ -76,13 +76,13 @@ def inline(value: object) -> str | None:
     """
     if value is None:
         return "none"
-    if isinstance(value, str) and (pin := secret_references.abbreviated(value)) != value:
+    if isinstance(value, str) and (pin := secret_references.abbreviate(value)) != value:
         return pin
     key = _key(value)
-    return None if _long(key) else _encode(key if isinstance(value, str) else value).decode()
+    return None if _is_long(key) else _encode(key if isinstance(value, str) else value).decode()
 
 
-def _long(text: bytes | str) -> bool:
+def _is_long(text: bytes | str) -> bool:
     if isinstance(text, str):
         return len(text) > INLINE_BYTES or "\n" in text
     return len(text) > INLINE_BYTES or b"\\n" in text
@@ -92,7 +92,7 @@ def _key(value: object) -> bytes | str:
     """Return a hashable form of a value. A string is returned unchanged, because the roles of a template share
     the string object and its cached hash.
     """
-    return artifact_references.abbreviated(value) if isinstance(value, str) else _encode(value)
+    return artifact_references.abbreviate(value) if isinstance(value, str) else _encode(value)
 
 
 def is_text(change: diff.Change) -> bool:
@@ -100,18 +100,18 @@ def is_text(change: diff.Change) -> bool:
     the plan, or has several lines.
     """
     old, new = change.old, change.new
-    if isinstance(old, str) and isinstance(new, str) and not (_long(old) or _long(new)):
+    if isinstance(old, str) and isinstance(new, str) and not (_is_long(old) or _is_long(new)):
         return False
-    return _long(_key(old)) or _long(_key(new))
+    return _is_long(_key(old)) or _is_long(_key(new))
 
 
-@model.derived
-def found(difference: diff.Difference) -> tuple[Shared, ...]:
+@model.cached_on_argument
+def find_all(difference: diff.Difference) -> tuple[SharedTextChange, ...]:
     """Return all changed values that need a line diff. Those of settings, sites and servers come first, followed by
     those of roles.
     """
     other = [
-        Shared(change, owner=owner)
+        SharedTextChange(change, owner=owner)
         for owner, changes in (
             *(("setting", (change,)) for change in difference.settings),
             *((f"site {item.name}", item.changes) for item in difference.sites),
@@ -125,15 +125,15 @@ def found(difference: diff.Difference) -> tuple[Shared, ...]:
     return (*other, *_of_roles(difference).values())
 
 
-def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
+def _of_roles(difference: diff.Difference) -> dict[Hashable, SharedTextChange]:
     """Group the roles that have the same change to a text. Only the changed lines are compared, so the surrounding
     lines may differ between sites.
     """
-    shared: dict[Hashable, Shared] = {}
+    shared: dict[Hashable, SharedTextChange] = {}
     for role in difference.roles:
         for change in role.changes:
             if is_text(change):
-                essence = groups.essence(
+                essence = groups.grouping_key(
                     change, groups.placement_of(role).site, groups.shared_values(difference)
                 ) or (
                     _key(change.old),
@@ -141,14 +141,14 @@ def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
                 )
                 key = (role.template, change.path, essence)
                 if key not in shared:
-                    shared[key] = Shared(change)
+                    shared[key] = SharedTextChange(change)
                 shared[key].roles.append(role)
     return shared
 
 
 def difference(old: object, new: object) -> tuple[str, ...]:
     """Return the lines that differ between two values, or nothing if the values are equal."""
-    old, new = _aligned(old, new), _aligned(new, old)
+    old, new = _make_comparable(old, new), _make_comparable(new, old)
     before, after = list(_lines(old)), list(_lines(new))
     if isinstance(old, str) and isinstance(new, str) and old and new:
         ends = old.endswith("\n"), new.endswith("\n")
@@ -159,7 +159,7 @@ def difference(old: object, new: object) -> tuple[str, ...]:
     return line_diff.unified(before, after)
 
 
-def _aligned(value: object, other: object) -> object:
+def _make_comparable(value: object, other: object) -> object:
     """Make two versions of a file comparable, and return the adjusted `value`. A file is either a plain string or a
     map with `text` and settings such as the mode. If `value` is a string and `other` is such a map, `value` is
     wrapped in a map too.

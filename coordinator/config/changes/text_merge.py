@@ -8,17 +8,17 @@ from coordinator.config.changes import line_diff
 _WORD = re.compile(r"[^\s,\[\]{}]+|.", re.DOTALL)
 
 
-def merged(common: str, one: str, other: str) -> str | None:
+def merge(common: str, one: str, other: str) -> str | None:
     """Merge `one` and `other`, which are two edited versions of `common`. Return None if they change the same
     word differently.
 
     Edits of the same line are merged word by word, because JSON and flow-style YAML put several values on one line.
     """
-    by_line = _merged(common, one, other, lambda text: text.splitlines(keepends=True))
-    return _merged(common, one, other, _WORD.findall) if by_line is None else by_line
+    by_line = _merge_parts(common, one, other, lambda text: text.splitlines(keepends=True))
+    return _merge_parts(common, one, other, _WORD.findall) if by_line is None else by_line
 
 
-def _merged(common: str, one: str, other: str, split: Callable[[str], list[str]]) -> str | None:
+def _merge_parts(common: str, one: str, other: str, split: Callable[[str], list[str]]) -> str | None:
     parts = split(common)
     result: list[str] = []
     position = 0

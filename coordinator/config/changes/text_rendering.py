@@ -18,7 +18,7 @@ BEFORE = 40  # characters shown before the first one that differs
 INDENT = "    "
 
 
-class Room:
+class LineBudget:
     """Tracks how many more diff lines a plan may show, and how many lines have been omitted."""
 
     def __init__(self, *, full: bool) -> None:
@@ -27,11 +27,11 @@ class Room:
         self.left_out = 0
 
 
-def block(change: text_changes.TextChange, room: Room) -> str:
+def block(change: text_changes.TextChange, room: LineBudget) -> str:
     """Format one changed text for the terminal: a heading, followed by the indented lines of the diff."""
     head = f"{change.what}: {change.path} +{change.added} -{change.removed}"
     most = len(change.lines) if room.full else min(LINES, room.lines)
-    lines = [INDENT + line for line in _readable(change.lines[:most], cut=not room.full)]
+    lines = [INDENT + line for line in _display_lines(change.lines[:most], cut=not room.full)]
     room.lines -= len(lines)
     omitted = len(change.lines) - most
     if omitted > 0:
@@ -40,14 +40,14 @@ def block(change: text_changes.TextChange, room: Room) -> str:
     return "\n".join([head, *lines])
 
 
-def _readable(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
+def _display_lines(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
     """Yield the lines of a diff for display. Each removed line is paired with the added line that replaces it, so
     that their difference can be made visible.
     """
     start = 0
     while start < len(lines):
-        removed = _run(lines, start, "-")
-        added = _run(lines, start + removed, "+")
+        removed = _run_length(lines, start, "-")
+        added = _run_length(lines, start + removed, "+")
         if not removed:
             yield _line(lines[start], "", cut=cut)
             start += 1
@@ -62,7 +62,7 @@ def _readable(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
         start += removed + added
 
 
-def _run(lines: Sequence[str], start: int, sign: str) -> int:
+def _run_length(lines: Sequence[str], start: int, sign: str) -> int:
     end = start
     while end < len(lines) and lines[end].startswith(sign):
         end += 1
@@ -77,15 +77,15 @@ def _line(line: str, other: str, *, cut: bool) -> str:
     if sign == "@":
         return line
     if cut and len(text) > CHARACTERS:
-        common = _common(text, other_text) if other else 0
+        common = _common_prefix_length(text, other_text) if other else 0
         start = max(0, min(common - BEFORE, len(text) - CHARACTERS))
         text, other_text = _window(text, start), _window(other_text, start)
-    if other and (_seen(text) == _seen(other_text) or _differs_in_tabs(text, other_text)):
+    if other and (_as_displayed(text) == _as_displayed(other_text) or _differs_in_tabs(text, other_text)):
         return sign + json.dumps(text)
-    return sign + visible(text)
+    return sign + escape_invisible(text)
 
 
-def _common(text: str, other: str) -> int:
+def _common_prefix_length(text: str, other: str) -> int:
     """Return the length of the common prefix."""
     pairs = enumerate(zip(text, other, strict=False))
     return next(
@@ -98,7 +98,7 @@ def _window(text: str, start: int) -> str:
     return f"{'...' if start else ''}{text[start:end]}{'...' if len(text) > end else ''}"
 
 
-def _seen(text: str) -> str:
+def _as_displayed(text: str) -> str:
     """Normalise the text to how it looks on screen: expand tabs, strip trailing white space and apply NFKC."""
     return unicodedata.normalize("NFKC", text.expandtabs().rstrip())
 
@@ -108,7 +108,7 @@ def _differs_in_tabs(text: str, other: str) -> bool:
     return "\t" in text + other and text.split() == other.split()
 
 
-def visible(text: str) -> str:
+def escape_invisible(text: str) -> str:
     """Replace invisible characters other than tabs with escape sequences."""
     if text.isprintable():
         return text

@@ -37,7 +37,7 @@ from coordinator.support import endpoints, wording
 Verdict = Literal["unchanged", "direct", "refused"]
 
 
-class Live(msgspec.Struct, frozen=True):
+class LiveDocument(msgspec.Struct, frozen=True):
     """A document that at least one server currently uses. This is the active document, or an older one that a
     server has not replaced yet.
     """
@@ -54,7 +54,7 @@ class Live(msgspec.Struct, frozen=True):
     """For each domain, a description of the accounts and data that it contains. Rule D11 uses it."""
     instances: data_sets.States = {}
     """The state of the instances of the document's standby groups, for rule D15."""
-    pasts: tuple[returning_data.Past, ...] = ()
+    pasts: tuple[returning_data.DataSetHistory, ...] = ()
     """What is known about the earlier copies of the data sets that the change starts, for rule D15."""
 
 
@@ -70,7 +70,7 @@ class Refusal(msgspec.Struct, frozen=True):
     """
 
 
-class Warned(msgspec.Struct, frozen=True):
+class RuleWarning(msgspec.Struct, frozen=True):
     """A warning from a change rule that does not forbid the change."""
 
     rule: str
@@ -103,7 +103,7 @@ class Plan(msgspec.Struct, frozen=True):
     difference: diff.Difference
     """The difference from the active document."""
     refusals: tuple[Refusal, ...] = ()
-    warnings: tuple[Warned, ...] = ()
+    warnings: tuple[RuleWarning, ...] = ()
     absent: tuple[AbsentServer, ...] = ()
     removals: removal_guard.Removals = removal_guard.Removals()
     renames: tuple[identities.Rename, ...] = ()
@@ -115,21 +115,21 @@ class _PlanInput(msgspec.Struct, frozen=True):
     that each is expanded only once.
     """
 
-    live: tuple[tuple[Live, expansion.Expanded], ...]
+    live: tuple[tuple[LiveDocument, expansion.Expanded], ...]
     target: expansion.Expanded
     absent: frozenset[names.ServerName]
     unenrolled: frozenset[names.ServerName]
-    entry: document_pair.Entry
+    entry: document_pair.RequestOrigin
     stepping: bool = False
 
 
-_ANYWHERE = document_pair.Entry()
+_ANYWHERE = document_pair.RequestOrigin()
 KEEPS_DATA = 2
 """The first protocol version whose servers keep the data of a role that has been removed from them."""
 
 
 def plan(  # noqa: PLR0913 the state of the world, each part by name
-    live: Sequence[Live],
+    live: Sequence[LiveDocument],
     target: model.Document,
     catalogue: role.Catalogue,
     *,
@@ -137,11 +137,11 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     unenrolled: frozenset[names.ServerName] = frozenset(),
     members: frozenset[names.ServerName] | None = None,
     today: dt.date | None = None,
-    entry: document_pair.Entry = _ANYWHERE,
+    entry: document_pair.RequestOrigin = _ANYWHERE,
     older: versions.Older | None = None,
     stepping: bool = False,
-    abandoned: Sequence[Live] = (),
-    skipped: Sequence[Live] = (),
+    abandoned: Sequence[LiveDocument] = (),
+    skipped: Sequence[LiveDocument] = (),
 ) -> Plan:
     """Compute the plan for a change to the valid document `target`.
 
@@ -163,19 +163,23 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     difference, data_warnings = _warn_of_data_loss(diff.between(before, expanded, catalogue), older or {})
     outcomes = _offline_outcomes(inputs)
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
-    of_keys = tuple(Warned("keys", text) for text in key_warnings.warnings(before, expanded, older or {}))
+    of_keys = tuple(
+        RuleWarning("keys", text) for text in key_warnings.warnings(before, expanded, older or {})
+    )
     if live and target == live[0].document:
         return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
     restarting = {change.role for change in difference.roles if change.action is not diff.Action.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
-    obstacles = _obstacles(inputs, catalogue, members, older or {}) + _stranded(outcomes) + unreadable
+    obstacles = (
+        _obstacles(inputs, catalogue, members, older or {}) + _stranding_obstacles(outcomes) + unreadable
+    )
     obstacles += _risks_of_skipped(inputs, skipped, catalogue)
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings + of_keys
-    warnings += tuple(Warned("exec", text) for text in exec_warnings.warnings(before, expanded))
-    warnings += tuple(Warned("standby", text) for text in data_sets.warnings(before, expanded))
-    warnings += tuple(Warned("data", text) for text in data_sets.unguarded(before, expanded))
-    warnings += tuple(Warned("stop", text) for text in stop_warnings.warnings(before, difference))
+    warnings += tuple(RuleWarning("exec", text) for text in exec_warnings.warnings(before, expanded))
+    warnings += tuple(RuleWarning("standby", text) for text in data_sets.warnings(before, expanded))
+    warnings += tuple(RuleWarning("data", text) for text in data_sets.unguarded_warnings(before, expanded))
+    warnings += tuple(RuleWarning("stop", text) for text in stop_warnings.warnings(before, difference))
     removals = removal_guard.removals(before.document, target, difference)
     return Plan(
         "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals
@@ -193,7 +197,7 @@ def of_adoption(change: Plan) -> Plan:
 
 def _warn_of_data_loss(
     difference: diff.Difference, older: versions.Older
-) -> tuple[diff.Difference, tuple[Warned, ...]]:
+) -> tuple[diff.Difference, tuple[RuleWarning, ...]]:
     """Warn about servers on version 0.1.0, which delete the data of a role that is removed from them."""
     roles, lost = list[diff.RoleChange](), dict[names.ServerName, list[str]]()
     for change in difference.roles:
@@ -209,7 +213,7 @@ def _warn_of_data_loss(
         for server, role_names in lost.items()
     )
     return msgspec.structs.replace(difference, roles=tuple(roles)), tuple(
-        Warned("data", text) for text in texts
+        RuleWarning("data", text) for text in texts
     )
 
 
@@ -254,25 +258,27 @@ def _obstacles(
                 holders = live.servers if obstacle.concerns is None else live.servers & obstacle.concerns
                 if live.servers and not holders:
                     continue
-                message = _of(msgspec.structs.replace(live, servers=holders), obstacle.message)
+                message = _with_live_context(msgspec.structs.replace(live, servers=holders), obstacle.message)
                 report = msgspec.structs.replace(obstacle, message=message, held_by=tuple(sorted(holders)))
             result.setdefault((obstacle.rule, obstacle.subject, obstacle.forbids), report)
     return tuple(result.values())
 
 
 def _risks_of_skipped(
-    inputs: _PlanInput, skipped: Sequence[Live], catalogue: role.Catalogue
+    inputs: _PlanInput, skipped: Sequence[LiveDocument], catalogue: role.Catalogue
 ) -> tuple[change_rules.Obstacle, ...]:
     """Return what endangers the data on the skipped servers, which go straight from their documents to the target."""
     return tuple(
-        msgspec.structs.replace(one, message=_of(live, one.message), held_by=tuple(sorted(holders)))
+        msgspec.structs.replace(
+            one, message=_with_live_context(live, one.message), held_by=tuple(sorted(holders))
+        )
         for live in skipped
-        for one in data_sets.between(expansion.expand(live.document), inputs.target, catalogue)
+        for one in data_sets.document_obstacles(expansion.expand(live.document), inputs.target, catalogue)
         if one.forbids and (holders := live.servers & (one.concerns or frozenset()))
     )
 
 
-def _of(live: Live, message: str) -> str:
+def _with_live_context(live: LiveDocument, message: str) -> str:
     holders = wording.listing(sorted(live.servers)) or "a server"
     return (
         f"{message} (compared with {live.version or 'an older document'}, which is still held by {holders})"
@@ -281,16 +287,16 @@ def _of(live: Live, message: str) -> str:
 
 def _apply_overrides(
     items: tuple[change_rules.Obstacle, ...], overrides: Mapping[str, model.Override], today: dt.date | None
-) -> tuple[tuple[Refusal, ...], tuple[Warned, ...]]:
+) -> tuple[tuple[Refusal, ...], tuple[RuleWarning, ...]]:
     refusals, warnings = [], []
     for obstacle in sorted(items, key=lambda item: (change_rules.RULES.index(item.rule), item.subject)):
         override = overrides.get(obstacle.rule)
         fault = _override_fault(obstacle.rule, override, today)
         if not obstacle.forbids:
-            warnings.append(Warned(obstacle.rule, obstacle.message))
+            warnings.append(RuleWarning(obstacle.rule, obstacle.message))
         elif override is not None and not fault and obstacle.lifted:
             text = f"{obstacle.message}; overridden by {override.author} until {override.expires}: {override.reason}"
-            warnings.append(Warned(obstacle.rule, text))
+            warnings.append(RuleWarning(obstacle.rule, text))
         else:
             message = f"{obstacle.message}; {fault}" if fault else obstacle.message
             refusals.append(Refusal(obstacle.rule, message, obstacle.steps, obstacle.held_by))
@@ -341,7 +347,7 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
     return tuple(fates)
 
 
-def _outcomes_of_skipped(inputs: _PlanInput, abandoned: Sequence[Live]) -> tuple[AbsentServer, ...]:
+def _outcomes_of_skipped(inputs: _PlanInput, abandoned: Sequence[LiveDocument]) -> tuple[AbsentServer, ...]:
     if not abandoned:
         return ()
     live_documents = tuple((item, expansion.expand(item.document)) for item in abandoned)
@@ -361,10 +367,10 @@ class _Addresses:
 
     def __init__(self, expanded: expansion.Expanded, target: model.Document) -> None:
         self._expanded = expanded
-        self._private = networks.across(expanded.document, target)
+        self._private = networks.for_change(expanded.document, target)
         self._by_site: dict[names.SiteName, _Endpoints] = {}
 
-    def of(self, server: names.ServerName, site: names.SiteName) -> _Endpoints:
+    def for_server(self, server: names.ServerName, site: names.SiteName) -> _Endpoints:
         if site not in self._by_site:
             parents = topology.parents(self._expanded, server)
             self._by_site[site] = frozenset(
@@ -376,7 +382,7 @@ class _Addresses:
 
 def _offline_outcome(
     name: names.ServerName,
-    known: Sequence[tuple[Live, Mapping[names.ServerName, names.SiteName], _Addresses]],
+    known: Sequence[tuple[LiveDocument, Mapping[names.ServerName, names.SiteName], _Addresses]],
     listening: _Endpoints,
 ) -> AbsentServer:
     """Work out whether an offline server will be able to reconnect after the change. The server will try the
@@ -385,7 +391,7 @@ def _offline_outcome(
     documents = [item for item in known if name in item[0].servers] or list(known[:1])
     for _, sites, addresses in documents:
         if name in sites:
-            parent_endpoints = addresses.of(name, sites[name])
+            parent_endpoints = addresses.for_server(name, sites[name])
             if parent_endpoints and not parent_endpoints & listening:
                 return AbsentServer(name, "would be stranded", _describe_dead_endpoints(parent_endpoints))
             break
@@ -410,7 +416,9 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
     shells = {
         (private.get(server, networks.ROUTED), address, limits.PORT_SHELL)
         for server in online
-        for address in expansion.listens(servers[server], expansion.control_interface(servers[server]))
+        for address in expansion.listen_addresses(
+            servers[server], expansion.control_interface(servers[server])
+        )
     }
     mics = topology.coordinator_parents(expanded)
     ics = (item for item in topology.services(expanded, core_params.IC) if item.server not in inputs.absent)
@@ -418,7 +426,9 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
         (private.get(parent.server, networks.ROUTED), address, parent.port)
         for parent in (*mics, *ics)
         if parent.role is not None
-        for address in expansion.listens(servers[parent.server], expanded.roles[parent.role].interface)
+        for address in expansion.listen_addresses(
+            servers[parent.server], expanded.roles[parent.role].interface
+        )
     }
     places = topology.site_by_server(expanded.document)
     public = (
@@ -431,7 +441,7 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
     return frozenset(shells | services | {(networks.ROUTED, one.address, one.port) for one in outside})
 
 
-def _stranded(offline_servers: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, ...]:
+def _stranding_obstacles(offline_servers: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, ...]:
     lost = [server.name for server in offline_servers if server.outcome == "would be stranded"]
     if not lost:
         return ()

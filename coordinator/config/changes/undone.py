@@ -5,7 +5,7 @@ A path is reported only if both of these conditions hold:
 
 - The active document still has the value that the earlier change set.
 - The new document has an older value. That value may be from just before the change, or from a still older revision
-  (see `holding`).
+  (see `reset_paths`).
 
 The compiler moves a value between a template and its roles, depending on how many roles share the value. Roles are
 therefore compared with the values that they inherit. The functions are pure and work on the canonical encoding of
@@ -27,7 +27,7 @@ Place = tuple[str, ...]
 """A path of keys from the root of the document."""
 
 
-class Found(msgspec.Struct, frozen=True):
+class UndonePaths(msgspec.Struct, frozen=True):
     """The parts of one earlier change that the new document reverts or overwrites. Both fields are empty if the
     new document keeps the whole change.
     """
@@ -48,19 +48,19 @@ class Change:
     def __init__(self, active: bytes, target: bytes) -> None:
         old, new = _Values(active), _Values(target)
         self.keys = {
-            name: _differing(old.entries(name), new.entries(name))
+            name: _changed_keys(old.entries(name), new.entries(name))
             if old.section(name) != new.section(name)
             else []
             for name in _LARGE
         }
         """The names of the changed entries in each large section."""
-        self.active, self.target = self._narrowed(old), self._narrowed(new)
+        self.active, self.target = self._narrow_values(old), self._narrow_values(new)
 
-    def narrowed(self, body: bytes) -> bytes:
+    def narrow(self, body: bytes) -> bytes:
         """Return a document without the roles, servers and sites that the change does not touch."""
-        return self._narrowed(_Values(body))
+        return self._narrow_values(_Values(body))
 
-    def _narrowed(self, values: "_Values") -> bytes:
+    def _narrow_values(self, values: "_Values") -> bytes:
         sections: dict[str, object] = dict(values.sections)
         for name in sections.keys() & self.keys.keys():
             entries = values.entries(name) if self.keys[name] else {}
@@ -68,7 +68,7 @@ class Change:
         return msgspec.json.encode(sections)
 
 
-def _differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
+def _changed_keys(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
     changed = [key for key, value in new.items() if old.get(key) != value]
     return changed + [key for key in old.keys() - new.keys() if old[key] is not None]
 
@@ -78,20 +78,20 @@ def format_path(place: Place) -> str:
     return as_written.path(place)
 
 
-def find_paths(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
+def find_paths(before: bytes, after: bytes, active: bytes, target: bytes) -> UndonePaths:
     """Check whether a new document (`target`) would revert or overwrite an earlier change, and return the affected
     paths. `before` and `after` are the documents before and after the earlier change. A path is reported only if
     the `active` document still has the value from that change.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (before, after, active, target))
     conflicts = [one for name in _names(bodies) for one in _in_section(name, bodies)]
-    return Found(
+    return UndonePaths(
         tuple(place for place, is_undone in conflicts if is_undone),
         tuple(place for place, is_undone in conflicts if not is_undone),
     )
 
 
-def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
+def reset_paths(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
     """Find the values that the new document `target` resets to an earlier revision (`older`), and return their
     paths. Only the paths in `wanted` are examined.
 
@@ -101,13 +101,13 @@ def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place])
     documents = tuple(map(_Values, (older, active, target)))
     paths = set[Place]()
     for place in wanted:
-        before, present, new = (document.at(place) for document in documents)
+        before, present, new = (document.value_at(place) for document in documents)
         if before == new or _reverts_lines([before, present, present, new]):
             paths.add(place)
     return frozenset(paths)
 
 
-def confirmed(
+def without_side_effects(
     found: Sequence[Place], bodies: tuple[bytes, bytes, bytes, bytes], renamed_roles: Collection[str]
 ) -> tuple[Place, ...]:
     """Return those of the undone paths that are not a side effect of a removal, of a rename or of the compiler.
@@ -136,11 +136,11 @@ def _reaches_a_role(place: Place, active: "_Values", target: "_Values") -> bool:
     """Return whether a role inherits a template's value in both documents, or else whether the template is unused."""
     is_used = False
     for role in active.entries("roles").keys() & target.entries("roles").keys():
-        if target.own(("roles", role, "like")) == place[1]:
+        if target.own_value(("roles", role, "like")) == place[1]:
             is_used, own = True, ("roles", role, *place[2:])
-            if _is_inherited(active.own(own), active.own(place), target.own(place)) and _is_inherited(
-                target.own(own), active.own(place), target.own(place)
-            ):
+            if _is_inherited(
+                active.own_value(own), active.own_value(place), target.own_value(place)
+            ) and _is_inherited(target.own_value(own), active.own_value(place), target.own_value(place)):
                 return True
     return not is_used
 
@@ -156,7 +156,7 @@ def _is_inherited(own: object, old: object, new: object) -> bool:
 def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
     """Return whether the change from `before` to `after` affects one of the paths in `wanted`."""
     old, new = _Values(before), _Values(after)
-    return any(old.at(place) != new.at(place) for place in wanted)
+    return any(old.value_at(place) != new.value_at(place) for place in wanted)
 
 
 class _Values:
@@ -177,15 +177,15 @@ class _Values:
             self._entries[name] = _SECTIONS.decode(section) if section and is_map else {}
         return self._entries[name]
 
-    def at(self, place: Place) -> object:
+    def value_at(self, place: Place) -> object:
         """Return the value at a path, or None if there is none. A role inherits from its template."""
-        value = self.own(place)
+        value = self.own_value(place)
         if value is None and place[0] == "roles" and len(place) > 2:
-            like = self.own((*place[:2], "like"))
-            return self.own(("templates", like, *place[2:])) if isinstance(like, str) else None
+            like = self.own_value((*place[:2], "like"))
+            return self.own_value(("templates", like, *place[2:])) if isinstance(like, str) else None
         return value
 
-    def own(self, place: Place) -> object:
+    def own_value(self, place: Place) -> object:
         if len(place) == 1:
             return _plain(self.section(place[0]))
         value = self._plain(bytes(self.entries(place[0]).get(place[1], b"null")))
@@ -203,7 +203,7 @@ def _names(bodies: _Bodies) -> list[str]:
     new document.
     """
     before, after, active, target = bodies
-    return sorted(key for key in _differing(before, after) if active.get(key) != target.get(key))
+    return sorted(key for key in _changed_keys(before, after) if active.get(key) != target.get(key))
 
 
 def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
@@ -231,15 +231,15 @@ def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
 def _as_inherited(roles: list[Any], templates: list[Any]) -> list[Any]:
     """Complete the versions of a role with the inherited values of the settings that any version has itself."""
     inherited = [role and known.get(role.get("like")) for role, known in zip(roles, templates, strict=True)]
-    return [role and filled for role, filled in zip(roles, _filled(roles, inherited), strict=True)]
+    return [role and filled for role, filled in zip(roles, _with_inherited(roles, inherited), strict=True)]
 
 
-def _filled(own: list[Any], inherited: list[Any]) -> list[Any]:
+def _with_inherited(own: list[Any], inherited: list[Any]) -> list[Any]:
     maps = [one for one in own if isinstance(one, dict)]
     if not maps or any(one is not None and not isinstance(one, dict) for one in own):
         return [fallback if one is None else one for one, fallback in zip(own, inherited, strict=True)]
     columns = {
-        key: _filled(
+        key: _with_inherited(
             *([one.get(key) if isinstance(one, dict) else None for one in side] for side in (own, inherited))
         )
         for key in set().union(*maps)

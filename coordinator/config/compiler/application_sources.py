@@ -14,7 +14,7 @@ from coordinator.config.compiler import layout, source
 MAX_APPLICATIONS = 32  # each has its own part of the signed target and of an ack
 
 
-def hoisted(document: source.SourceDocument, collector: findings.Findings) -> source.SourceDocument:
+def hoist_templates(document: source.SourceDocument, collector: findings.Findings) -> source.SourceDocument:
     """Return the document with the templates of its applications added to the top-level templates."""
     if not document.applications:
         return document
@@ -36,12 +36,12 @@ def hoisted(document: source.SourceDocument, collector: findings.Findings) -> so
                 first = (
                     ("templates", key) if key in document.templates else source.template_path(document, key)
                 )
-                message = f"the template {key} is defined both here and in {findings.dotted(first)}"
+                message = f"the template {key} is defined both here and in {findings.format_path(first)}"
                 collector.error("S03", path, message, "rename or remove one of the two templates")
             templates.setdefault(key, template)
     for key, template in templates.items():
         if template.like and template.like in owners and owners[template.like] != owners.get(key):
-            base = findings.dotted(source.template_path(document, template.like))
+            base = findings.format_path(source.template_path(document, template.like))
             message = f"the template {key} extends {base}, which belongs to another application"
             hint = (
                 "put both templates into one application, or their common settings into a top-level template"
@@ -64,7 +64,7 @@ def assign_site_variables(
                     hint = (
                         "if the site was renamed, rename this entry too; if it was removed, remove this entry"
                     )
-                    similar = collector.near(key, document.sites)
+                    similar = collector.suggest(key, document.sites)
                     hint = f"{similar} Otherwise, {hint}" if similar else hint
                     collector.error("S05", path, f"there is no site named {key!r}", hint)
             elif site.name != key and site.name in application.sites:
@@ -77,11 +77,11 @@ def assign_site_variables(
                     collector.warn("S06", path, message, f"rename this entry to {site.name}")
 
 
-def flat(document: source.SourceDocument, templates: Collection[str]) -> dict[str, model.Application]:
+def flat_section(document: source.SourceDocument, templates: Collection[str]) -> dict[str, model.Application]:
     """Return the `applications` section of the flat document, which contains these `templates`."""
     if not document.applications:
         return {}
-    inherited = msgspec.structs.replace(rollout_settings.of(document), window="")
+    inherited = msgspec.structs.replace(rollout_settings.of_document(document), window="")
     result = {}
     for name, application in sorted(document.applications.items()):
         written = msgspec.structs.asdict(application.rollout) if application.rollout else {}

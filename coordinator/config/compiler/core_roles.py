@@ -86,10 +86,10 @@ class CoreRoles:
             for kind in (core_params.MIC, core_params.DC, core_params.WS, core_params.IC):
                 is_needed = not is_alone if kind == core_params.IC else site is master
                 if listings := self._listings.get((site.name, kind)):
-                    self._add_listed(site, kind, listings, self._running(site, kind, master))
+                    self._add_listed(site, kind, listings, self._running_roles(site, kind, master))
                 elif is_needed and not self.is_written(site, kind) and (is_short or kind != core_params.WS):
                     self._add_default(site, kind, master)
-                self._number(site, kind, master, is_short=is_short)
+                self._assign_order(site, kind, master, is_short=is_short)
 
     def _only_coordinates(self, site: layout.Site) -> bool:
         """Return whether the only site of a system does without a relay (rule S10)."""
@@ -106,7 +106,7 @@ class CoreRoles:
             self._types[definition] = definition.field("type") or (template.type if template else "")
         return self._types[definition]
 
-    def _running(
+    def _running_roles(
         self, site: layout.Site, kind: str, master: layout.Site | None
     ) -> Sequence[running.CoreRole]:
         follows_master = site is master and kind != core_params.IC
@@ -126,16 +126,16 @@ class CoreRoles:
         listed = {server.name for server, _path in listings}
         leaving = (role for server, role in free.items() if server not in listed)
         for server, path in listings:
-            self._add(site, kind, server, free.get(server.name) or next(leaving, None)).placed_at = path
+            self._add_role(site, kind, server, free.get(server.name) or next(leaving, None)).placed_at = path
 
     def _add_default(self, site: layout.Site, kind: str, master: layout.Site | None) -> None:
         lost = []
-        for role in self._running(site, kind, master):
+        for role in self._running_roles(site, kind, master):
             server = self._layout.servers.get(role.server)
             if server is None and site is master and role.site == self.former_name(site):
                 server = self._keep_server(site, role.server)
             if server is not None and server.site is site:
-                self._add(site, kind, server, role)
+                self._add_role(site, kind, server, role)
             elif role.server not in self._system.absent:
                 lost.append(role)
         if self.is_written(site, kind):
@@ -145,7 +145,7 @@ class CoreRoles:
         elif kind == core_params.WS and any(key[1] == kind for key in (*self._placed, *self._listings)):
             return
         elif site.servers or (site is master and self._system.master is None):
-            self._add(site, kind, self._first_server(site, kind), None)
+            self._add_role(site, kind, self._first_server(site, kind), None)
 
     def _report_lost(self, site: layout.Site, kind: str, role: running.CoreRole) -> None:
         self._collector.error(
@@ -161,7 +161,7 @@ class CoreRoles:
         servers = list(site.servers.values()) if kind == core_params.IC or not coordinators else coordinators
         if servers:
             return min(servers, key=lambda one: (model.AUTO in one.settings.interfaces.values(), one.name))
-        name = next(name for name in _numbered(STAND_IN) if name not in self._layout.servers)
+        name = next(name for name in _candidate_names(STAND_IN) if name not in self._layout.servers)
         server = self._add_server(site, name, source.SourceServer({layout.INTERFACE: STAND_IN_ADDRESS}))
         server.is_stand_in = True
         return server
@@ -184,7 +184,7 @@ class CoreRoles:
         role = self._layout.roles.get(name)
         return role is None or (role.server is None and self._type(role) == kind)
 
-    def _add(
+    def _add_role(
         self, site: layout.Site, kind: str, server: layout.Server, old: running.CoreRole | None
     ) -> layout.Role:
         name = old.name if old and self._is_free(old.name, kind) else self._new_name(site, kind)
@@ -208,14 +208,16 @@ class CoreRoles:
         if kind == core_params.IC or not (kind == core_params.MIC or self.is_written(site, core_params.MIC)):
             pattern = site.blueprint.pattern("role", layout.ROLE_PATTERN)[0]
             pattern = pattern if "{site}" in pattern else layout.ROLE_PATTERN
-            candidates = _numbered(
-                layout.named(pattern, site=site.name[:_SITE_CHARACTERS], role=_WORDS.get(kind, kind))
+            candidates = _candidate_names(
+                layout.format_name(pattern, site=site.name[:_SITE_CHARACTERS], role=_WORDS.get(kind, kind))
             )
         return next(
             name for name in candidates if self._is_free(name, kind) and name not in self._system.server_of
         )
 
-    def _number(self, site: layout.Site, kind: str, master: layout.Site | None, *, is_short: bool) -> None:
+    def _assign_order(
+        self, site: layout.Site, kind: str, master: layout.Site | None, *, is_short: bool
+    ) -> None:
         """Give each role without `order` the number that it runs with. A new role comes after all others."""
         roles = sorted(self._placed.get((site.name, kind), ()), key=lambda role: role.name)
         open_roles = [
@@ -224,7 +226,7 @@ class CoreRoles:
         if not open_roles:
             return
         used = {role.definition.field("order") for role in roles} - {None}
-        old = {role.name: role.definition.order for role in self._running(site, kind, master)}
+        old = {role.name: role.definition.order for role in self._running_roles(site, kind, master)}
         last = max({*used, *old.values()} - {None}, default=0)
         for role in open_roles:
             if role.name in old and old[role.name] not in used:
@@ -235,5 +237,5 @@ class CoreRoles:
             self._layout.defaults.add((*role.definition.layers[0][0], "order"))
 
 
-def _numbered(name: str) -> Iterable[str]:
+def _candidate_names(name: str) -> Iterable[str]:
     return itertools.chain([name], (f"{name}{number}" for number in itertools.count(2)))

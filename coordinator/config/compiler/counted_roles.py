@@ -11,12 +11,12 @@ from coordinator.config.compiler import layout, source
 _Copies = Mapping[layout.Role, Sequence[layout.Role]]
 
 
-def numbered(name: str, index: int) -> str:
+def copy_name(name: str, index: int) -> str:
     """Return the full or the short name of a copy."""
     return f"{name}-{index}"
 
 
-def expanded(
+def expand(
     document: source.SourceDocument, generated: layout.Layout, collector: findings.Findings
 ) -> source.SourceDocument:
     """Put the copies into `generated`, and return the document with their names in its `structure`. Raises
@@ -28,7 +28,7 @@ def expanded(
             total += count - 1
             layout.check_count("roles", total, limits.ROLES, role.definition.path("count"))
             copies[role] = [
-                msgspec.structs.replace(role, name=numbered(role.name, index), index=index)
+                msgspec.structs.replace(role, name=copy_name(role.name, index), index=index)
                 for index in range(1, count + 1)
             ]
     if not copies:
@@ -51,10 +51,10 @@ def _replace(roles: dict[str, layout.Role], copies: _Copies, collector: findings
     counted = {key: roles.pop(key) for key in list(roles) if roles[key] in copies}
     for key, role in counted.items():
         for copy in copies[role]:
-            if (other := roles.setdefault(numbered(key, copy.index), copy)) is not copy:
-                used_by = findings.dotted(other.definition.layers[0][0])
+            if (other := roles.setdefault(copy_name(key, copy.index), copy)) is not copy:
+                used_by = findings.format_path(other.definition.layers[0][0])
                 message = (
-                    f"the copy {numbered(role.definition.key, copy.index)} has the same name as {used_by}"
+                    f"the copy {copy_name(role.definition.key, copy.index)} has the same name as {used_by}"
                 )
                 collector.error("S03", role.definition.path("count"), message, "rename one of the two roles")
 

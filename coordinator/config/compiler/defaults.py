@@ -27,7 +27,7 @@ _SECTIONS = frozenset({rollout_settings.ROLLOUT_LABEL, receivers.LABEL, *exec_po
 """The labels of the master site that hold sections of the document, and therefore end with those sections."""
 
 
-def completed(
+def apply(
     document: source.SourceDocument,
     generated: layout.Layout,
     system: running.System,

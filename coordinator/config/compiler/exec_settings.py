@@ -32,7 +32,7 @@ def labels(
     for path, setting in listed.items():
         for index, role in enumerate(setting.roles):
             if role not in known[path]:
-                hint = findings.near(
+                hint = findings.suggest(
                     role[:80], sorted(known[path]), "name a role of the site, or remove the entry"
                 )
                 collector.warn(
@@ -50,5 +50,5 @@ def _role_names(site: layout.Site) -> dict[str, set[str]]:
     result = {}
     for role in (*site.roles.values(), *placed):
         key = role.definition.key
-        result[role.name] = {role.name, key, counted_roles.numbered(key, role.index) if role.index else key}
+        result[role.name] = {role.name, key, counted_roles.copy_name(key, role.index) if role.index else key}
     return result

@@ -51,7 +51,7 @@ class _Site(template_values.Value):
 
     @property
     def roles(self) -> "list[_Role]":
-        return _running(
+        return _running_roles(
             self._context, (role for server in self._site.servers.values() for role in server.roles)
         )
 
@@ -73,7 +73,7 @@ class _Server(template_values.Value):
 
     @property
     def roles(self) -> "list[_Role]":
-        return _running(self._context, self._server.roles)
+        return _running_roles(self._context, self._server.roles)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, _Server) and other.name == self.name
@@ -169,7 +169,7 @@ def _field(context: values.Context, role: layout.Role, name: str) -> object:
     return getattr(template, name, None) if value is None else value
 
 
-def _running(context: values.Context, roles: Iterable[layout.Role]) -> list[_Role]:
+def _running_roles(context: values.Context, roles: Iterable[layout.Role]) -> list[_Role]:
     ordered = sorted(roles, key=lambda role: role.name)
     sandbox.METER.get().spend(len(ordered))
     return [
@@ -190,7 +190,7 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
             f"roles() has no argument named {min(unknown)}; it accepts only like, type and site"
         )
     if like is not None and like not in shared.document.templates:
-        hint = findings.near(str(like), shared.document.templates)
+        hint = findings.suggest(str(like), shared.document.templates)
         raise jinja2.TemplateRuntimeError(f"there is no template named {like!r}{hint and f'; {hint}'}")
     site_name = str(criteria.get("site", own_site.name if own_site else "*"))
     candidates: Iterable[layout.Role] = shared.layout.roles.values()
@@ -204,7 +204,7 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
     kind = criteria.get("type")
     return [
         role
-        for role in _running(context, candidates)
+        for role in _running_roles(context, candidates)
         if like in {None, *role_templates.lineage(shared.document.templates, role.like)}
         and kind in {None, role.type}
     ]
@@ -221,8 +221,8 @@ class _Compiled(msgspec.Struct, frozen=True):
 
 
 @functools.lru_cache(256)
-def _compiled(text: str, *, is_mode_0_3: bool) -> _Compiled:
-    template, words = sandbox.compiled(text, is_mode_0_3=is_mode_0_3), sandbox.referenced_names(text)
+def _compile_template(text: str, *, is_mode_0_3: bool) -> _Compiled:
+    template, words = sandbox.compile_template(text, is_mode_0_3=is_mode_0_3), sandbox.referenced_names(text)
     return _Compiled(
         template,
         frozenset(word for word in words if "." not in word),
@@ -232,7 +232,7 @@ def _compiled(text: str, *, is_mode_0_3: bool) -> _Compiled:
     )
 
 
-def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
+def render_file(context: values.Context, leaf: parameters.Leaf) -> str:
     """Render a file for one role and fill in its placeholders. Raises `LimitError` if the document grows too
     large.
     """
@@ -241,8 +241,8 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
         context.mentioned.update(re.findall(r"[\w-]+", text))
         return text
     try:
-        result = contextvars.copy_context().run(_checked, context, leaf, meter)
-    except sandbox.ExceededError as error:
+        result = contextvars.copy_context().run(_render_and_report, context, leaf, meter)
+    except sandbox.LimitExceededError as error:
         raise layout.LimitError(context.path(), str(error), "simplify the template") from None
     shared.template_steps += meter.steps
     shared.account.template_steps += meter.steps
@@ -252,12 +252,12 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
     result = shared.intern(result, context.path)
     if leaf.filler is placeholders.Filler.SERVER:
         return values.as_text(context.text(result, leaf.filler))
-    if next(references.found(result), None):
+    if next(references.in_text(result), None):
         context.error("", "a file with `placeholders: false` cannot contain the address or port of a role")
     return result
 
 
-def _checked(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Meter) -> str:
+def _render_and_report(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Meter) -> str:
     """Render a template, and report its errors and warnings. The function sets context variables and does not reset
     them.
     """
@@ -267,7 +267,7 @@ def _checked(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Mete
     )
     template_warnings.CURRENT.set(rendering)
     try:
-        compiled = _compiled(text, is_mode_0_3=system.is_mode_0_3)
+        compiled = _compile_template(text, is_mode_0_3=system.is_mode_0_3)
         result = _render(context, leaf, compiled, meter)
     except _FAILURES as error:
         last = next(reversed(rendering.doubts), None)
@@ -320,7 +320,7 @@ def _render(
         if name in variables and not (name in provided and template_warnings.follows_0_3())
     }
     hidden = {name: own[name] for name in own.keys() & direct.keys()}
-    return sandbox.rendered(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
+    return sandbox.render(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
 
 
 def _may_be_right(
@@ -336,7 +336,7 @@ def _may_be_right(
 
     try:
         wanted = _render(context, leaf, compiled, sandbox.Meter(), sample)
-    except (*_FAILURES, sandbox.ExceededError):
+    except (*_FAILURES, sandbox.LimitExceededError):
         return True  # the samples do not suit this template
     filled = late_values.fill_placement
     return filled(filled(wanted)) == filled(
@@ -375,7 +375,7 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
     elif undefined := _UNDEFINED.search(reason):
         _report_undefined(context, line, undefined[1] or undefined[2] or undefined[3])
     elif missing := _NO_FILTER.search(reason):
-        hint = findings.near(
+        hint = findings.suggest(
             missing[2], sandbox.FILTERS, f"the available filters are {', '.join(sandbox.FILTERS)}"
         )
         context.error(
@@ -409,7 +409,7 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
 def _report_undefined(context: values.Context, line: str, name: str) -> None:
     attributes = ("name", "address", "port", "labels", "servers", "like", "type")
     known = (*template_dialect.OWN_NAMES, *context.variable_names(), *attributes)
-    hint = context.shared.collector.near(
+    hint = context.shared.collector.suggest(
         name, [other for other in known if other != name], "define the variable under `variables`"
     )
     context.error(

@@ -64,7 +64,7 @@ class Compiled(msgspec.Struct, frozen=True):
     """Returns the variables that a role uses, each with its value and the place of its definition."""
 
 
-def compiled(
+def compile_source(
     document: source.SourceDocument,
     collector: findings.Findings,
     catalogue: role_api.Catalogue,
@@ -78,19 +78,19 @@ def compiled(
     """
     system = system or running.System(running.NONE)
     document = renamed_sites.with_former_names(document, system)
-    document = application_sources.hoisted(document, collector)
-    written_templates, document = document.templates, role_templates.resolved(document, collector)
-    document = type_names.resolved(document, catalogue, system)
+    document = application_sources.hoist_templates(document, collector)
+    written_templates, document = document.templates, role_templates.resolve(document, collector)
+    document = type_names.resolve(document, catalogue, system)
     try:
-        generated = layout.of(document, collector, system)
+        generated = layout.build(document, collector, system)
         application_sources.assign_site_variables(document, generated, collector)
-        if not findings.invalid(collector.result()):
-            document = defaults.completed(document, generated, system, collector)
-            document = counted_roles.expanded(document, generated, collector)
-        if findings.invalid(collector.result()):
+        if not findings.has_errors(collector.result()):
+            document = defaults.apply(document, generated, system, collector)
+            document = counted_roles.expand(document, generated, collector)
+        if findings.has_errors(collector.result()):
             return None
-        shared = values.Shared(document, generated, collector, numbers, system)
-        return _Flattener(shared, catalogue, written_templates).compiled(memo)
+        shared = values.SharedState(document, generated, collector, numbers, system)
+        return _Flattener(shared, catalogue, written_templates).compile(memo)
     except layout.LimitError as error:
         collector.add(error.finding)
         return None
@@ -110,7 +110,7 @@ class _Shape(msgspec.Struct, eq=False):
     size: int
 
 
-class _Filled(msgspec.Struct, eq=False, gc=False):
+class _FilledParams(msgspec.Struct, eq=False, gc=False):
     """The parameter values of a generated role, with their placeholders filled in. Equal roles share one object."""
 
     shape: _Shape
@@ -133,7 +133,7 @@ class _Flattener:
 
     def __init__(
         self,
-        shared: values.Shared,
+        shared: values.SharedState,
         catalogue: role_api.Catalogue,
         written_templates: role_templates.Templates,
     ) -> None:
@@ -141,21 +141,21 @@ class _Flattener:
         self._catalogue = catalogue
         self._source = shared.document
         self._templates = {
-            name: role_templates.flat(template) for name, template in self._source.templates.items()
+            name: role_templates.to_flat(template) for name, template in self._source.templates.items()
         }
         self._origins = origins.Origins(
             msgspec.structs.replace(self._source, templates=written_templates), shared.layout
         )
         self._shapes: dict[layout.Definition, _Shape] = {}
         self._shapes_by_content: dict[bytes, _Shape] = {}
-        self._distinct: dict[object, _Filled] = {}
-        self._flat: dict[_Filled, tuple[model.Role, int]] = {}
+        self._distinct: dict[object, _FilledParams] = {}
+        self._flat: dict[_FilledParams, tuple[model.Role, int]] = {}
         self._implied = dict(self._implied_templates())
         self._common: dict[tuple[str | None, parameters.Keys], Any] = {}
         self._size = 0
         self._usage = unused_variables.Usage()
 
-    def compiled(self, memo: site_memo.Memo | None) -> Compiled:
+    def compile(self, memo: site_memo.Memo | None) -> Compiled:
         generated = self._shared.layout
         declared = applications.of_document(self._source)
         receivers.check(self._source.notify, generated.sites, self._shared.collector, declared)
@@ -176,15 +176,15 @@ class _Flattener:
                 for role, item in zip(generated.roles.values(), filled, strict=True)
             },
             "structure": self._structure(),
-            "applications": application_sources.flat(self._source, templates),
+            "applications": application_sources.flat_section(self._source, templates),
         }
-        if not findings.invalid(self._shared.collector.result()):
+        if not findings.has_errors(self._shared.collector.result()):
             self._usage.warn(self._source, generated, self._shared.collector)
         document = model.Document(**sections)
         schema = model.SOURCE_SCHEMA if any(second_schema.features(document)) else model.SCHEMA
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
 
-    def _filled_roles(self, memo: site_memo.Memo | None) -> list[_Filled]:
+    def _filled_roles(self, memo: site_memo.Memo | None) -> list[_FilledParams]:
         """Fill in all roles of the layout, or take them from `memo` if their site is unchanged."""
         shared, collector = self._shared, self._shared.collector
         inputs = (
@@ -192,7 +192,7 @@ class _Flattener:
             if memo
             else site_memo.Fingerprints()
         )
-        sites = collections.defaultdict(site_memo.Work, memo.reusable(inputs) if memo else {})
+        sites = collections.defaultdict(site_memo.SiteResult, memo.reusable_results(inputs) if memo else {})
         reused = {name: iter(work.roles) for name, work in sites.items()}
         for work in sites.values():
             shared.add(work.account)
@@ -204,13 +204,13 @@ class _Flattener:
                 continue
             work, reports = sites[site], collector.reports
             shared.account = work.account
-            work.roles.append(self._filled(role, work.usage))
+            work.roles.append(self._fill_params(role, work.usage))
             work.has_findings |= collector.reports != reports
             result.append(work.roles[-1])
-        shared.account = values.Account()
+        shared.account = values.SiteUsage()
         for work in sites.values():
             self._usage.add(work.usage)
-        if memo and not findings.invalid(collector.result()):
+        if memo and not findings.has_errors(collector.result()):
             memo.keep(inputs, sites)
         return result
 
@@ -257,7 +257,7 @@ class _Flattener:
     def _new_shape(self, fields: Mapping[str, Any], layers: Sequence[parameters.Params]) -> _Shape:
         own: parameters.Params = {}
         for layer in reversed(layers):
-            own = parameters.layered(own, parameters.with_file_templates(layer))
+            own = parameters.overlay(own, parameters.with_file_templates(layer))
         template = self._templates.get(fields["like"] or "", _NO_TEMPLATE)
         if len(layers) > 1:
             own = _drop_unneeded_nulls(own, template.params)
@@ -265,7 +265,7 @@ class _Flattener:
         return _Shape(
             model.Role(**fields, params=own),
             kind,
-            expansion.merged(template.params, own),
+            expansion.merge_params(template.params, own),
             self._shared.scanner.leaves(kind, template.params, own),
             template.group if fields["group"] is None else fields["group"],
             (template.enabled if fields["enabled"] is None else fields["enabled"]) is not False,
@@ -295,7 +295,7 @@ class _Flattener:
             pass  # a parameter is still a placeholder, or is reported by the static rules
         return bool(shape.params.get("stateful")) or "standby" in shape.params
 
-    def _filled(self, role: layout.Role, usage: unused_variables.Usage) -> _Filled:
+    def _fill_params(self, role: layout.Role, usage: unused_variables.Usage) -> _FilledParams:
         shape, filled, group = self._shape(role.definition), [], None
         if shape.leaves or shape.group is not None:
             context = self._context(role, shape)
@@ -304,7 +304,7 @@ class _Flattener:
             if context.mentioned:
                 usage.record(context.scopes, context.mentioned)
         hashed = tuple(map(_hashable, filled))
-        return self._distinct.setdefault((shape, hashed, group), _Filled(shape, filled, hashed, group))
+        return self._distinct.setdefault((shape, hashed, group), _FilledParams(shape, filled, hashed, group))
 
     def _context(self, role: layout.Role, shape: _Shape) -> values.Context:
         return values.Context(self._shared, role, shape.params, shape.kind, quiet=not shape.enabled)
@@ -315,7 +315,7 @@ class _Flattener:
         if context.is_rendered:
             from coordinator.config.compiler import file_templates  # noqa: PLC0415 Jinja takes 30 ms to import
 
-            return file_templates.rendered(context, leaf)
+            return file_templates.render_file(context, leaf)
         typed = leaf.filler is placeholders.Filler.COMPILER or (
             len(leaf.keys) == 1 and isinstance(leaf.value, str)
         )
@@ -337,7 +337,7 @@ class _Flattener:
             return values.as_text(context.text(group, placeholders.Filler.COMPILER))
         if group is not None and role.of_site and role.site is not None and "standby" in shape.params:
             pattern = role.site.blueprint.pattern("role", layout.ROLE_PATTERN)[0]
-            return layout.named(
+            return layout.format_name(
                 pattern if "{site}" in pattern else layout.ROLE_PATTERN, site=role.site.name, role=group
             )
         return None
@@ -353,7 +353,7 @@ class _Flattener:
             for variable, path in sorted(context.used.items())
         }
 
-    def _flat_templates(self, filled: list[_Filled]) -> dict[str, model.Template]:
+    def _flat_templates(self, filled: list[_FilledParams]) -> dict[str, model.Template]:
         """Return the role templates of the flat document. If more than half of a template's roles have the same
         value for a parameter, the template gets that value.
         """
@@ -380,25 +380,25 @@ class _Flattener:
         }
 
     def _flat_role(
-        self, role: layout.Role, item: _Filled, templates: Mapping[str, model.Template]
+        self, role: layout.Role, item: _FilledParams, templates: Mapping[str, model.Template]
     ) -> model.Role:
         if item not in self._flat:
             self._flat[item] = self._with_own_values(item, templates)
         flat, size = self._flat[item]
         self._size += size
         if self._size > limits.DOCUMENT_BYTES:
-            raise values.too_large(role.definition.layers[-1][0])
+            raise values.too_large_error(role.definition.layers[-1][0])
         return flat if role.order is None else msgspec.structs.replace(flat, order=role.order)
 
     def _with_own_values(
-        self, item: _Filled, templates: Mapping[str, model.Template]
+        self, item: _FilledParams, templates: Mapping[str, model.Template]
     ) -> tuple[model.Role, int]:
         """Return a flat role with the values that differ from its template, and a lower bound of its size."""
         shape, role = item.shape, item.shape.role
         params, size = role.params, shape.size
         for leaf, value in zip(shape.leaves, item.values, strict=True):
             if not leaf.inherited or _differs(self._common[role.like, leaf.keys], value):
-                params = parameters.assigned(params, leaf.keys, value)
+                params = parameters.with_value(params, leaf.keys, value)
                 size += _size(value) - (0 if leaf.inherited else _size(leaf.value))
         if (
             role.params
@@ -484,7 +484,7 @@ def _flat_template(template: model.Template, common: list[tuple[parameters.Keys,
         if isinstance(value, parameters.FileTemplate)
     ]
     for keys, value in (*unused, *common):
-        params = parameters.assigned(params, keys, value)
+        params = parameters.with_value(params, keys, value)
     group = None if template.group is not None and "{" in template.group else template.group
     if params is template.params and group == template.group:
         return template

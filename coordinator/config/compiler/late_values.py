@@ -32,7 +32,7 @@ class File(msgspec.Struct, frozen=True):
 FILE: contextvars.ContextVar[File] = contextvars.ContextVar("file")
 
 
-def found(value: object) -> list[re.Match[str]]:
+def find_placeholders(value: object) -> list[re.Match[str]]:
     """Return the placeholders in a text whose values the template does not know."""
     if not isinstance(value, str) or "{" not in value:
         return []
@@ -45,14 +45,14 @@ def found(value: object) -> list[re.Match[str]]:
 
 
 def _is_known(match: re.Match[str]) -> bool:
-    return f"{match['kind']}{':' if match['argument'] else ''}" in placeholders.known()
+    return f"{match['kind']}{':' if match['argument'] else ''}" in placeholders.known_names()
 
 
-def _replaced(
+def _substitute(
     text: str, placeholder: Callable[[re.Match[str]], str], plain: Callable[[str], str] = str
 ) -> str:
     pieces, end = [], 0
-    for match in found(text):
+    for match in find_placeholders(text):
         pieces += [plain(text[end : match.start()]), placeholder(match)]
         end = match.end()
     return "".join((*pieces, plain(text[end:])))
@@ -63,7 +63,7 @@ def fill_placement(value: object) -> object:
     if not isinstance(value, str) or "{" not in value:
         return value
     file = FILE.get()
-    return _replaced(
+    return _substitute(
         value,
         lambda match: file.place.get(match["kind"]) or (file.sample(match) if file.sample else match[0]),
     )
@@ -97,20 +97,20 @@ def require_known(operation: str, *values: object) -> None:
     for value in values:
         if isinstance(value, list | tuple):
             require_known(operation, *value)
-        for match in found(value):
+        for match in find_placeholders(value):
             _warn(operation, match)
 
 
 def require_no_secret(operation: str, value: object) -> None:
     """Record a warning if a text contains the unencoded value of a secret."""
-    for match in found(value):
+    for match in find_placeholders(value):
         if match["kind"] == _SECRET:
             _warn(operation, match)
 
 
 def is_port(value: object) -> bool:
     """Return whether a value is nothing but the port of a role."""
-    return any(match["kind"] == "port" and match[0] == value for match in found(value))
+    return any(match["kind"] == "port" and match[0] == value for match in find_placeholders(value))
 
 
 def check_equality(operation: str, left: object, right: object) -> None:
@@ -120,27 +120,27 @@ def check_equality(operation: str, left: object, right: object) -> None:
     for value, other in ((left, right), (right, left)):
         if isinstance(value, list | tuple) and isinstance(other, list | tuple) and len(value) == len(other):
             require_known(operation, value)
-        for match in found(value):
+        for match in find_placeholders(value):
             if isinstance(other, int | float) and not isinstance(other, bool):
                 _warn(operation, match)
             if not isinstance(other, str) or not other or _differ_anyway(str(value), other):
                 continue
-            lacks_digits = not found(other) and not any(map(str.isdigit, other))
+            lacks_digits = not find_placeholders(other) and not any(map(str.isdigit, other))
             if not (match["kind"] in _NETWORK and lacks_digits):  # every address and port has a digit
                 _warn(operation, match)
 
 
 def _differ_anyway(text: str, other: str) -> bool:
     """Return whether the parts before the first and after the last placeholder already tell two texts apart."""
-    matches = found(text)
+    matches = find_placeholders(text)
     fits = other.startswith(text[: matches[0].start()]) and other.endswith(text[matches[-1].end() :])
-    return not fits and not found(other)
+    return not fits and not find_placeholders(other)
 
 
 def check_search(operation: str, text: object, sought: object) -> None:
     """Record a warning if `sought` could occur in a placeholder of `text` or in the placeholder's value."""
     require_known(operation, sought)
-    for match in found(text):
+    for match in find_placeholders(text):
         is_foreign = sought is None or (
             isinstance(sought, str)
             and not any(map(str.isdigit, sought))
@@ -155,7 +155,7 @@ def check_search(operation: str, text: object, sought: object) -> None:
 def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> None:
     """Record a warning unless the text outside the placeholders decides whether `text` has a prefix or suffix."""
     require_known(operation, affixes)
-    matches = found(text)
+    matches = find_placeholders(text)
     for affix in (affixes if isinstance(affixes, tuple) else (affixes,)) if matches else ():
         known = text[matches[-1].end() :][::-1] if at_end else text[: matches[0].start()]
         sought = str(affix)[::-1] if at_end else str(affix)
@@ -163,23 +163,23 @@ def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> 
             _warn(operation, matches[-1 if at_end else 0])
 
 
-def lowered(text: str) -> str:
+def to_lower(text: str) -> str:
     """Convert a text to lower case. Addresses and ports need no conversion."""
-    for match in found(text):
+    for match in find_placeholders(text):
         if match["kind"] not in _NETWORK:
             _warn("`lower`", match)
-    return _replaced(text, lambda match: match[0], str.lower)
+    return _substitute(text, lambda match: match[0], str.lower)
 
 
-def url_encoded(text: str, encode: Callable[[str], str]) -> str:
+def url_encode(text: str, encode: Callable[[str], str]) -> str:
     """Encode a text for a URL. The server encodes the secrets in the text."""
 
     def placeholder(match: re.Match[str]) -> str:
         if match["kind"] == _SECRET:
             return f"{{{secret_references.IN_URL}:{match['argument']}}}"
-        return _kept("`urlencode`", match, match["kind"] in _NETWORK)
+        return _keep_placeholder("`urlencode`", match, match["kind"] in _NETWORK)
 
-    return _replaced(text, placeholder, encode)
+    return _substitute(text, placeholder, encode)
 
 
 def for_json(text: str) -> str:
@@ -190,12 +190,12 @@ def for_json(text: str) -> str:
             return f"{{{secret_references.IN_JSON}:{match['argument']}}}"
         if match["kind"] == placeholders.VARIABLE:
             _warn("`tojson`", match)
-        return _kept("`tojson`", match, match["kind"] != secret_references.IN_JSON)
+        return _keep_placeholder("`tojson`", match, match["kind"] != secret_references.IN_JSON)
 
-    return _replaced(text, placeholder)
+    return _substitute(text, placeholder)
 
 
-def _kept(operation: str, match: re.Match[str], is_unchanged: bool) -> str:
+def _keep_placeholder(operation: str, match: re.Match[str], is_unchanged: bool) -> str:
     if not is_unchanged:
         raise rejection(operation, match)
     return match[0]

@@ -149,7 +149,7 @@ class Layout(msgspec.Struct, frozen=True):
     defaults: set[Path] = set()
     """The source paths that stand for default values, and at which nothing is written."""
 
-    def dissolve(self) -> None:
+    def break_cycles(self) -> None:
         """Break the reference cycles between sites, servers and roles, so that their memory is freed without a full
         garbage collection. The layout must not be used afterwards.
         """
@@ -167,7 +167,7 @@ class LimitError(Exception):
         self.finding = findings.Finding("S19", "error", path, message, hint)
 
 
-def of(
+def build(
     document: source.SourceDocument, collector: findings.Findings, system: running.System | None = None
 ) -> Layout:
     """Generate the sites, servers and roles of a source document, and report errors to `collector`. Raises
@@ -176,7 +176,7 @@ def of(
     return _Builder(document, collector, system or running.System(running.NONE)).build()
 
 
-def named(pattern: str, **words: str) -> str:
+def format_name(pattern: str, **words: str) -> str:
     """Replace placeholders such as `{site}` in a naming pattern with the given values. An unknown placeholder is
     left unchanged.
     """
@@ -283,7 +283,7 @@ class _Builder:
         """
         templates = self._document.site_templates
         if name not in templates:
-            hint = self._collector.near(name, templates, "define the site template under `site_templates`")
+            hint = self._collector.suggest(name, templates, "define the site template under `site_templates`")
             self._collector.error("S08", path, f"there is no site template named {name!r}", hint)
             return None
         if name in chain:
@@ -323,7 +323,7 @@ class _Builder:
         for key in (key for key, server in layer.servers.items() if server is None):
             inherited = {name for _path, below in base.layers for name in (*below.servers, *below.structure)}
             if key not in inherited:
-                hint = self._collector.near(key, inherited, "to add a server, give it an address")
+                hint = self._collector.suggest(key, inherited, "to add a server, give it an address")
                 message = f"there is no inherited server named {key!r} to remove"
                 self._collector.error("S08", (*path, "servers", key), message, hint)
 
@@ -332,7 +332,7 @@ class _Builder:
         for key, role in layer.roles.items():
             inherited, role_path = roles.get(key), (*path, "roles", key)
             if inherited is None and (role is None or (role.type is None and role.like is None)):
-                hint = self._collector.near(key, base.roles, "to add a role, give it a `type` or `like`")
+                hint = self._collector.suggest(key, base.roles, "to add a role, give it a `type` or `like`")
                 message = f"there is no inherited role named {key!r} to change or remove"
                 self._collector.error(
                     "S08", role_path, message if base.layers else f"the role {key} has no type", hint
@@ -351,7 +351,7 @@ class _Builder:
             for index, key in enumerate(keys):
                 place = (*path, "structure", server, index)
                 if key not in roles:
-                    hint = self._collector.near(key, roles, f"add the role to the `roles` of {path[1]}")
+                    hint = self._collector.suggest(key, roles, f"add the role to the `roles` of {path[1]}")
                     self._collector.error("S05", place, f"{path[1]} has no role named {key!r}", hint)
                 elif key in servers:
                     self._collector.error("S05", place, f"the role {key} is already on server {servers[key]}")
@@ -471,11 +471,11 @@ class _Builder:
         """
         if "{site}" not in pattern:
             return site.name
-        known = self._system.known
+        known = self._system.known_document
         for current in (names.SiteName(site.name), *site.former):
             former = known.sites[current].former if current in known.sites else ()
             for name in (current, *former):
-                if named(pattern, site=name, server=key) in known.structure.get(current, ()):
+                if format_name(pattern, site=name, server=key) in known.structure.get(current, ()):
                     if name != site.name:
                         site.former = tuple(
                             one for one in dict.fromkeys((*site.former, *former)) if one != site.name
@@ -508,14 +508,14 @@ class _Builder:
             and settings.roles is None
         ):
             return False
-        if named(SERVER_PATTERN, site=site.name, server=key) in self._system.site_of:
+        if format_name(SERVER_PATTERN, site=site.name, server=key) in self._system.site_of:
             return False
         return self._system.site_of.get(key) in {site.name, *site.former} or (
             not site.type and len(site.blueprint.layers) == 1
         )
 
     def _name(self, pattern: tuple[str, Path], **words: str) -> str:
-        name = named(pattern[0], **words)
+        name = format_name(pattern[0], **words)
         if len(name) > limits.NODE_NAME_CHARACTERS:  # rule S03 reports names that are only a little too long
             message = (
                 f"the generated name {name[:40]!r}... is too long (limit {limits.NAME_CHARACTERS} characters)"
@@ -524,7 +524,9 @@ class _Builder:
         if "{" in name and (unknown := _WORD.search(name)):
             message = f"the placeholder {unknown[0]} is not available in this naming pattern"
             hint = f"use {' and '.join(f'{{{word}}}' for word in words)}"
-            self._collector.add(findings.Pointed("S03", "error", pattern[1], message, hint, word=unknown[0]))
+            self._collector.add(
+                findings.WordFinding("S03", "error", pattern[1], message, hint, word=unknown[0])
+            )
         return name
 
     def _add(self, role: Role) -> None:
@@ -540,7 +542,7 @@ class _Builder:
         self._collector.error(
             "S03",
             paths[0],
-            f"the generated {thing} name {name} is already used by {findings.dotted(paths[1])}",
+            f"the generated {thing} name {name} is already used by {findings.format_path(paths[1])}",
             f"rename one of the two {thing}s, or choose a naming pattern that gives each {thing} a unique name",
             subject=findings.Subject(site.name if site else ""),
         )

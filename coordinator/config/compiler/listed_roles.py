@@ -38,7 +38,7 @@ def place(
             core[site.name, type_names.CORE_TYPES[key]].append((server, path))
         else:
             known = [*site.roles, *document.roles, *type_names.CORE_TYPES]
-            hint = collector.near(key, known, "define the role under `roles`")
+            hint = collector.suggest(key, known, "define the role under `roles`")
             collector.error("S05", path, f"there is no role named {key!r}", hint)
     for role, places in listings.items():
         _place(role, places, generated, system, collector)
@@ -75,7 +75,7 @@ def _place(
     per_site = collections.Counter(server.site for server, _path in places)
     for server, path in places:
         assert server.site is not None
-        name = layout.named(layout.SELECTED_PATTERN, server=server.name, role=key)
+        name = layout.format_name(layout.SELECTED_PATTERN, server=server.name, role=key)
         is_copy = len(places) > 1 or (name in system.server_of and name not in generated.roles)
         if not is_copy or system.server_of.get(role.name) == server.name:
             name = role.name
@@ -85,6 +85,6 @@ def _place(
         if per_site[server.site] == 1:
             server.site.roles[key] = placed
         if (other := generated.roles.setdefault(name, placed)) is not placed:
-            used_by = findings.dotted(other.definition.layers[0][0])
+            used_by = findings.format_path(other.definition.layers[0][0])
             message = f"the generated role name {name} is already used by {used_by}"
             collector.error("S03", path, message, "rename one of the two roles")

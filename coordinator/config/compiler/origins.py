@@ -27,11 +27,11 @@ class Origins:
         self.templates: dict[str, Path] = {}
         """The role definitions from which the compiler has created role templates."""
 
-    def dissolve(self) -> None:
+    def clear(self) -> None:
         """Free the memory of the mapping, which must not be used afterwards."""
-        self._layout.dissolve()
+        self._layout.break_cycles()
 
-    def of(self, path: Path) -> Path:
+    def source_path(self, path: Path) -> Path:
         """Return the source path for a path of the flat document."""
         section, name, below = path[:1], str(path[1]) if len(path) > 1 else "", path[2:]
         if section == ("roles",) and name in self._layout.roles:

@@ -53,7 +53,7 @@ def with_file_templates(params: Params) -> Params:
         return params
     return {
         **params,
-        "files": {name: _marked(file) if _is_template(file) else file for name, file in files.items()},
+        "files": {name: _mark_template(file) if _is_template(file) else file for name, file in files.items()},
     }
 
 
@@ -61,19 +61,19 @@ def _is_template(file: object) -> bool:
     return isinstance(file, dict) and isinstance(file.get("template"), str) and "text" not in file
 
 
-def _marked(file: Params) -> object:
+def _mark_template(file: Params) -> object:
     others = {key: value for key, value in file.items() if key != "template"}
     return {**others, "text": FileTemplate(file["template"])} if others else FileTemplate(file["template"])
 
 
-def layered(base: Params, over: Params) -> Params:
-    """Merge the parameters `over` into `base`. Unlike `expansion.merged`, keep `None` values, because they are
+def overlay(base: Params, over: Params) -> Params:
+    """Merge the parameters `over` into `base`. Unlike `expansion.merge_params`, keep `None` values, because they are
     needed later to remove keys that the role inherits from its role template.
     """
     result = dict(base)
     for key, value in over.items():
         below = result.get(key)
-        result[key] = layered(below, value) if isinstance(value, dict) and isinstance(below, dict) else value
+        result[key] = overlay(below, value) if isinstance(value, dict) and isinstance(below, dict) else value
     return result
 
 
@@ -88,7 +88,7 @@ def walk(params: Params, keys: Keys = ()) -> Iterator[tuple[Keys, Any]]:
             yield (*keys, key), value
 
 
-def contains(value: object, path: findings.Path) -> int:
+def matching_depth(value: object, path: findings.Path) -> int:
     """Return how many leading components of `path` exist in the nested maps of `value`."""
     for depth, step in enumerate(path):
         if not isinstance(value, dict) or step not in value:
@@ -97,12 +97,12 @@ def contains(value: object, path: findings.Path) -> int:
     return len(path)
 
 
-def assigned(params: Params, keys: Keys, value: object) -> dict[str, Any]:
+def with_value(params: Params, keys: Keys, value: object) -> dict[str, Any]:
     """Return a copy of the parameters with a value set, or removed if the value is `msgspec.UNSET`."""
     result = dict(params)
     if len(keys) > 1:
         below = result.get(keys[0])
-        result[keys[0]] = assigned(below if isinstance(below, dict) else {}, keys[1:], value)
+        result[keys[0]] = with_value(below if isinstance(below, dict) else {}, keys[1:], value)
     elif value is msgspec.UNSET:
         result.pop(keys[0], None)
     else:
@@ -158,8 +158,8 @@ class Scanner:
         - a program's `start_after`, `follows` and `standby_on`
         """
         return tuple(
-            Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))
-            for keys, value, filler in fillers(kind, expansion.merged(template, own))
+            Leaf(keys, value, filler, inherited=matching_depth(own, keys) < len(keys))
+            for keys, value, filler in fillers(kind, expansion.merge_params(template, own))
             if self.varies(value, filler)
             or (kind in PROGRAM_TYPES and keys in {(ROLE_NAMES,), (ROLE_NAME,), (SERVER_NAME,)})
         )

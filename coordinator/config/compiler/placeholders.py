@@ -96,7 +96,7 @@ def matches(text: str, filler: Filler) -> Iterator[re.Match[str]]:
         yield match
 
 
-def known() -> tuple[str, ...]:
+def known_names() -> tuple[str, ...]:
     """Return the names of all known placeholders. A placeholder that takes an argument is listed with a trailing
     colon, such as `var:`.
     """

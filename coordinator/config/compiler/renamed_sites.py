@@ -23,7 +23,7 @@ def with_former_names(document: source.SourceDocument, system: running.System) -
     """Return the document with `former` set for each site that continues a site of the running system."""
     if not any(site.like or site.servers for site in document.sites.values()):
         return document
-    old = system.known
+    old = system.known_document
     stated = {name for site in document.sites.values() for name in site.former}
     removed = sorted(old.sites.keys() - document.sites.keys() - stated)
     added = {name: site for name, site in document.sites.items() if name not in old.sites}
@@ -72,10 +72,10 @@ def _addresses(
 ) -> dict[names.SiteName, frozenset[str]]:
     """Return the addresses of each site whose servers are all unknown to the system. Errors are left to the compilation."""
     collector = findings.Findings()
-    servers = system.known.servers
+    servers = system.known_document.servers
     try:
-        generated = layout.of(document, collector)
-        shared = values.Shared(document, generated, collector)
+        generated = layout.build(document, collector)
+        shared = values.SharedState(document, generated, collector)
         return {
             names.SiteName(name): _fingerprint(
                 values.server_context(shared, one).value(

@@ -23,14 +23,14 @@ def lineage(templates: Templates, name: str | None) -> Iterator[str]:
         name = templates[name].like
 
 
-def resolved(document: source.SourceDocument, collector: findings.Findings) -> source.SourceDocument:
+def resolve(document: source.SourceDocument, collector: findings.Findings) -> source.SourceDocument:
     """Return the document with everything that a template inherits written into that template."""
     written, result = document.templates, {}
     for name, template in written.items():
         *derived, base = lineage(written, name)
         result[name] = written[base]
         for other in reversed(derived):
-            result[name] = _extended(result[name], written[other])
+            result[name] = _extend(result[name], written[other])
         if written[base].like is not None:
             _report_chain(document, (*derived, base), collector)
         elif template.like is None and not template.type:
@@ -41,7 +41,7 @@ def resolved(document: source.SourceDocument, collector: findings.Findings) -> s
     return msgspec.structs.replace(document, templates=result)
 
 
-def flat(template: source.SourceTemplate) -> model.Template:
+def to_flat(template: source.SourceTemplate) -> model.Template:
     """Return a resolved template without `like`, and with its file templates marked."""
     settings = {name: getattr(template, name) for name in _SETTINGS}
     return model.Template(template.type, params=parameters.with_file_templates(template.params), **settings)
@@ -58,7 +58,7 @@ def _report_chain(
             "S08", path, f"templates extend each other in a cycle: {' -> '.join((*chain, missing))}"
         )
     elif missing not in templates and len(chain) == 1:
-        hint = collector.near(missing, templates, "define the template under `templates`")
+        hint = collector.suggest(missing, templates, "define the template under `templates`")
         collector.error("S08", path, f"there is no template named {missing!r}", hint)
     elif missing in templates and missing not in chain:
         collector.error(
@@ -66,9 +66,9 @@ def _report_chain(
         )
 
 
-def _extended(base: source.SourceTemplate, own: source.SourceTemplate) -> source.SourceTemplate:
+def _extend(base: source.SourceTemplate, own: source.SourceTemplate) -> source.SourceTemplate:
     inherited = {name: getattr(base, name) for name in _SETTINGS if getattr(own, name) is None}
-    params = expansion.merged(_without_replaced_texts(base.params, own.params), own.params)
+    params = expansion.merge_params(_without_replaced_texts(base.params, own.params), own.params)
     return msgspec.structs.replace(own, type=own.type or base.type, params=params, **inherited)
 
 
@@ -79,6 +79,6 @@ def _without_replaced_texts(base: parameters.Params, own: parameters.Params) -> 
         for key in (
             ("text", "template") if isinstance(file, dict) and file.keys() & {"text", "template"} else ()
         ):
-            if parameters.contains(base, path := ("files", name, key)) == len(path):
-                base = parameters.assigned(base, path, msgspec.UNSET)
+            if parameters.matching_depth(base, path := ("files", name, key)) == len(path):
+                base = parameters.with_value(base, path, msgspec.UNSET)
     return base

@@ -16,7 +16,7 @@ from coordinator.config.compiler import source, upgrade
 _NOTHING = model.Document(schema=model.SCHEMA, general=model.General(master_domain=""))
 
 
-class Running(msgspec.Struct, frozen=True):
+class RunningSystem(msgspec.Struct, frozen=True):
     """The system for which a document is compiled. The default stands for no system."""
 
     body: bytes = b""
@@ -29,7 +29,7 @@ class Running(msgspec.Struct, frozen=True):
     """Whether file templates treat numbers as release 0.5.0 did."""
 
 
-NONE = Running()
+NONE = RunningSystem()
 
 
 class CoreRole(msgspec.Struct, frozen=True):
@@ -45,7 +45,7 @@ class CoreRole(msgspec.Struct, frozen=True):
 class System:
     """Answers questions about the running system. The document is decoded for the first question."""
 
-    def __init__(self, running: Running) -> None:
+    def __init__(self, running: RunningSystem) -> None:
         self._body = running.body
         self.absent = running.absent
         self.is_mode_0_3 = running.is_mode_0_3
@@ -59,10 +59,10 @@ class System:
     @functools.cached_property
     def document(self) -> model.Document:
         self.is_consulted = True
-        return self.known
+        return self.known_document
 
     @functools.cached_property
-    def known(self) -> model.Document:
+    def known_document(self) -> model.Document:
         """The same document, for looking up renames. The caller must set `is_consulted` if it finds one."""
         return model.decode_by_parts(self._body) if self._body else _NOTHING
 
@@ -106,7 +106,7 @@ class System:
         expanded = expansion.expand(msgspec.structs.replace(document, roles=roles), referring=False)
         running = {name: placed for name, placed in sorted(expanded.roles.items()) if placed.running}
         alone = {name: _self_contained(document, placed) for name, placed in running.items()}
-        definitions = upgrade.upgraded(msgspec.structs.replace(_NOTHING, roles=alone)).roles
+        definitions = upgrade.to_source(msgspec.structs.replace(_NOTHING, roles=alone)).roles
         result: dict[tuple[str, str], list[CoreRole]] = {}
         for name, placed in running.items():
             role = CoreRole(name, placed.site or "", placed.server or "", definitions[name])

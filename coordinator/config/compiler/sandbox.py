@@ -35,7 +35,7 @@ _LARGEST_NUMBER = 2**63
 _WIDE_FORMAT = re.compile(r"%(\([^%]*\))?[-+ #0]*(\d{0,3}\.)?(\*|\d{4})")
 
 
-class ExceededError(Exception):
+class LimitExceededError(Exception):
     """A template has used more than its limit of steps or has built too large a value."""
 
 
@@ -46,12 +46,14 @@ class Meter:
         self.steps = 0
 
     def spend(self, steps: int) -> None:
-        """Count `steps` more evaluation steps for the template being rendered. Raises `ExceededError` if the total
+        """Count `steps` more evaluation steps for the template being rendered. Raises `LimitExceededError` if the total
         exceeds the limit.
         """
         self.steps += steps
         if self.steps > STEPS:
-            raise ExceededError(f"the file template needs too many evaluation steps (limit {STEPS:,} steps)")
+            raise LimitExceededError(
+                f"the file template needs too many evaluation steps (limit {STEPS:,} steps)"
+            )
 
 
 METER: contextvars.ContextVar[Meter] = contextvars.ContextVar("meter")
@@ -72,14 +74,14 @@ class Function:
 
 def _check_size(size: int) -> None:
     if size > limits.STRING_BYTES:
-        raise ExceededError(
+        raise LimitExceededError(
             f"the file template builds a value that is too large (limit {limits.STRING_BYTES:,} characters)"
         )
 
 
-def _weighed(value: Any) -> Any:  # noqa: ANN401 any value of a template
+def _charge_size(value: Any) -> Any:  # noqa: ANN401 any value of a template
     """Count the size of a value towards the file template's limit on evaluation steps, and return the value. Raises
-    `ExceededError` if the value is too large.
+    `LimitExceededError` if the value is too large.
     """
     if isinstance(value, Iterator):
         value = list(value)
@@ -92,7 +94,7 @@ def _weighed(value: Any) -> Any:  # noqa: ANN401 any value of a template
         elif isinstance(item, list | tuple | dict | type({}.items()) | type({}.values()) | type({}.keys())):
             waiting += item.items() if isinstance(item, dict) else item
         elif isinstance(item, int) and abs(item) > _LARGEST_NUMBER:
-            raise ExceededError("the file template computes a number that does not fit into 64 bits")
+            raise LimitExceededError("the file template computes a number that does not fit into 64 bits")
         _check_size(characters + items - 1)
     METER.get().spend(items + characters // _CHARACTERS_PER_STEP)
     return value
@@ -104,14 +106,14 @@ def _weigh_search(text: str, arguments: Iterable[object]) -> None:
     """
     for argument in arguments:
         if isinstance(argument, tuple):
-            _weighed(argument)
+            _charge_size(argument)
         elif isinstance(argument, str):
             METER.get().spend(
                 len(text) * len(argument) // _CHARACTERS_PER_STEP**2 + len(argument) // _CHARACTERS_PER_STEP
             )
 
 
-def _looped(items: Iterable[object], steps: int) -> Iterator[object]:
+def _metered_loop(items: Iterable[object], steps: int) -> Iterator[object]:
     meter = METER.get()
     if isinstance(items, str):
         items = str(late_values.fill_placement(items))
@@ -124,7 +126,7 @@ def _looped(items: Iterable[object], steps: int) -> Iterator[object]:
 def _check_format(text: object, values: object) -> None:
     if isinstance(text, str):
         if _WIDE_FORMAT.search(text):
-            raise ExceededError(
+            raise LimitExceededError(
                 "a format string in the file template has a field width that is too large (limit 999)"
             )
         _check_size(text.count("%(") * len(str(values)))
@@ -160,9 +162,9 @@ def _metered(name: str, function: Any) -> Callable[..., Any]:  # noqa: ANN401 a 
 
     @functools.wraps(function)
     def metered(*args: Any, **kwargs: Any) -> object:  # noqa: ANN401 any value of a template
-        _weighed((args[skipped:], kwargs))
+        _charge_size((args[skipped:], kwargs))
         _check_growth(name, args[skipped:], kwargs)
-        return _weighed(function(*args, **kwargs))
+        return _charge_size(function(*args, **kwargs))
 
     return metered
 
@@ -194,17 +196,17 @@ class _Metering(visitor.NodeTransformer):
             )
         node = super().generic_visit(node, *args, **kwargs)
         if isinstance(node, nodes.For):
-            node.iter = template_dialect.through("_looped", node.iter, nodes.Const(_weight(node)))
+            node.iter = template_dialect.apply_filter("_looped", node.iter, nodes.Const(_weight(node)))
         elif isinstance(node, nodes.Macro | nodes.CallBlock):
             node.body.insert(
-                0, nodes.ExprStmt(template_dialect.through("_spend", nodes.Const(_weight(node))))
+                0, nodes.ExprStmt(template_dialect.apply_filter("_spend", nodes.Const(_weight(node))))
             )
         elif isinstance(node, nodes.Output | nodes.Concat):
-            node.nodes = [template_dialect.through("_weighed", child) for child in node.nodes]
+            node.nodes = [template_dialect.apply_filter("_weighed", child) for child in node.nodes]
         elif isinstance(node, nodes.Operand | nodes.Compare):
-            node.expr = template_dialect.through("_weighed", node.expr)
+            node.expr = template_dialect.apply_filter("_weighed", node.expr)
         if isinstance(node, nodes.Concat | nodes.Literal | nodes.Getitem) and _builds_a_value(node):
-            return template_dialect.through("_weighed", node)
+            return template_dialect.apply_filter("_weighed", node)
         return node
 
 
@@ -230,12 +232,12 @@ class _Environment(template_dialect.Environment):
         if operator == "%":
             _check_format(left, right)
         elif operator == "**" and isinstance(right, int) and right > 64:
-            raise ExceededError("the file template computes a number that does not fit into 64 bits")
+            raise LimitExceededError("the file template computes a number that does not fit into 64 bits")
         elif operator == "*":
             for sequence, times in ((left, right), (right, left)):
                 if isinstance(sequence, str | list | tuple) and isinstance(times, int):
                     _check_size(len(sequence) * times)
-        return _weighed(super().call_binop(context, operator, _weighed(left), _weighed(right)))
+        return _charge_size(super().call_binop(context, operator, _charge_size(left), _charge_size(right)))
 
     def is_safe_callable(self, obj: object) -> bool:
         if isinstance(obj, Function | runtime.Macro | runtime.Undefined):
@@ -253,11 +255,11 @@ class _Environment(template_dialect.Environment):
     def call(__self, __context: runtime.Context, __obj: Any, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401, N805, PYI063 Jinja's signature
         owner = getattr(__obj, "__self__", None)
         if isinstance(owner, str):
-            _weighed(owner)
+            _charge_size(owner)
             _weigh_search(owner, (*args, kwargs.get("sep")))
         else:
-            _weighed(args)
-        return _weighed(super().call(__context, __obj, *args, **kwargs))
+            _charge_size(args)
+        return _charge_size(super().call(__context, __obj, *args, **kwargs))
 
 
 @functools.cache
@@ -268,7 +270,7 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
         undefined=jinja2.StrictUndefined,
         keep_trailing_newline=True,
         optimized=False,
-        finalize=template_values.printed,
+        finalize=template_values.to_output,
     )
     environment.filters = {
         name: _metered(name, template_filters.adapted_filter(environment, name)) for name in FILTERS
@@ -277,8 +279,8 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
         name: jinja2.pass_context(function) for name, function in template_dialect.FILTERS.items()
     }
     environment.filters |= {
-        "_weighed": _at_run_time(_weighed),
-        "_looped": _at_run_time(_looped),
+        "_weighed": _at_run_time(_charge_size),
+        "_looped": _at_run_time(_metered_loop),
         "_spend": _at_run_time(lambda steps: METER.get().spend(steps)),
     }
     environment.tests = {
@@ -289,17 +291,17 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
     return environment
 
 
-def compiled(text: str, *, is_mode_0_3: bool = False) -> jinja2.Template:
-    """Compile a template. Raises `jinja2.TemplateSyntaxError` for invalid syntax, and `ExceededError` if the
+def compile_template(text: str, *, is_mode_0_3: bool = False) -> jinja2.Template:
+    """Compile a template. Raises `jinja2.TemplateSyntaxError` for invalid syntax, and `LimitExceededError` if the
     template is too complex.
     """
     _check_size(len(text))
     environment = _environment(is_mode_0_3=is_mode_0_3)
     try:
-        tree = template_dialect.Checking().visit(_Metering().visit(environment.parse(text)))
+        tree = template_dialect.CheckInserter().visit(_Metering().visit(environment.parse(text)))
         code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
     except (RecursionError, SyntaxError, MemoryError, ValueError):  # the limits of Python's own compiler
-        raise ExceededError(
+        raise LimitExceededError(
             "the file template is nested too deeply or contains an expression that is too long"
         ) from None
     return environment.template_class.from_code(environment, code, environment.globals)
@@ -334,8 +336,8 @@ def spacing_depends_on_mode(text: str) -> bool:
     return first != second
 
 
-def rendered(template: jinja2.Template, names: Mapping[str, object], meter: Meter) -> str:
-    """Render a template. Raises `ExceededError` and whatever the template's expressions raise."""
+def render(template: jinja2.Template, names: Mapping[str, object], meter: Meter) -> str:
+    """Render a template. Raises `LimitExceededError` and whatever the template's expressions raise."""
     token = METER.set(meter)
     try:
         pieces, size = [], 0
@@ -345,6 +347,6 @@ def rendered(template: jinja2.Template, names: Mapping[str, object], meter: Mete
             pieces.append(piece)
         return "".join(pieces)
     except RecursionError:
-        raise ExceededError("the macro calls in the file template are nested too deeply") from None
+        raise LimitExceededError("the macro calls in the file template are nested too deeply") from None
     finally:
         METER.reset(token)

@@ -15,12 +15,12 @@ import msgspec
 from coordinator.config.compiler import layout, source, unused_variables, values
 
 
-class Work(msgspec.Struct, eq=False):
+class SiteResult(msgspec.Struct, eq=False):
     """The result of filling in the roles of one site."""
 
     roles: list[Any] = []
     """The filled-in roles, in the order of the layout."""
-    account: values.Account = msgspec.field(default_factory=values.Account)
+    account: values.SiteUsage = msgspec.field(default_factory=values.SiteUsage)
     usage: unused_variables.Usage = msgspec.field(default_factory=unused_variables.Usage)
     has_findings: bool = False
 
@@ -40,9 +40,9 @@ class Memo:
     """The work of the last compilation that had no errors."""
 
     def __init__(self) -> None:
-        self._last: tuple[Fingerprints, Mapping[str | None, Work]] = (Fingerprints(), {})
+        self._last: tuple[Fingerprints, Mapping[str | None, SiteResult]] = (Fingerprints(), {})
 
-    def reusable(self, now: Fingerprints) -> dict[str | None, Work]:
+    def reusable_results(self, now: Fingerprints) -> dict[str | None, SiteResult]:
         """Return the work of each site whose inputs are unchanged."""
         before, sites = self._last
         return {
@@ -57,13 +57,13 @@ class Memo:
         last, self._last = self._last, (Fingerprints(), {})
         return bool(last[1])
 
-    def keep(self, now: Fingerprints, sites: Mapping[str | None, Work]) -> None:
+    def keep(self, now: Fingerprints, sites: Mapping[str | None, SiteResult]) -> None:
         """Remember a compilation. A site with warnings is left out, so that its warnings are reported again."""
         kept = {name: work for name, work in sites.items() if name in now.sites and not work.has_findings}
         self._last = (now, kept)
 
 
-def fingerprints(shared: values.Shared, others: object) -> Fingerprints:
+def fingerprints(shared: values.SharedState, others: object) -> Fingerprints:
     """Compute the digests of a compilation's inputs. `others` holds further inputs that all sites share."""
     document, generated = shared.document, shared.layout
     by_site: dict[layout.Site | None, list[layout.Role]] = collections.defaultdict(list)

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import exec_policy, model, receivers
-from coordinator.config.model import described
+from coordinator.config.model import describe
 from coordinator.support import units
 
 Variables = Mapping[str, Any]
@@ -31,17 +31,17 @@ class _Struct(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
 class Selection(_Struct, frozen=True):
     """Selects the servers that have all of the listed labels."""
 
-    site_labels: Annotated[Labels, described("Labels that the server's site must have.")] = {}
-    server_labels: Annotated[Labels, described("Labels that the server must have.")] = {}
+    site_labels: Annotated[Labels, describe("Labels that the server's site must have.")] = {}
+    server_labels: Annotated[Labels, describe("Labels that the server must have.")] = {}
 
 
 class Names(_Struct, frozen=True):
     """Patterns for the names of the servers and roles that a site generates."""
 
     server: Annotated[
-        str | None, described("The pattern for server names. The default is `{site}-{server}`.")
+        str | None, describe("The pattern for server names. The default is `{site}-{server}`.")
     ] = None
-    role: Annotated[str | None, described("The pattern for role names. The default is `{site}-{role}`.")] = (
+    role: Annotated[str | None, describe("The pattern for role names. The default is `{site}-{role}`.")] = (
         None
     )
 
@@ -52,40 +52,40 @@ class Exec(_Struct, frozen=True):
     user: Annotated[
         str,
         msgspec.Meta(pattern=exec_policy.USER, examples=["support"]),
-        described("The user that commands run as. The user must exist on each server."),
+        describe("The user that commands run as. The user must exist on each server."),
     ]
     roles: Annotated[
         tuple[str, ...],
-        described(
+        describe(
             "The roles that `tiercast exec --as` may run as, by their full names or by their names within the site."
         ),
     ] = ()
     upload: Annotated[
-        bool, described("Whether `tiercast cp` may write to the state directories of roles.")
+        bool, describe("Whether `tiercast cp` may write to the state directories of roles.")
     ] = False
     ports: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=1, le=65535)], ...],
-        described("The TCP ports of the site's servers that `tiercast port-forward` may reach."),
+        describe("The TCP ports of the site's servers that `tiercast port-forward` may reach."),
     ] = ()
 
 
 class SourceRole(model.Role, frozen=True):
     """A role in a `tiercast/2` document."""
 
-    variables: Annotated[Variables, described("Variables for this role.")] = {}
+    variables: Annotated[Variables, describe("Variables for this role.")] = {}
     run_on: Annotated[
         Literal["all"] | Selection | None,
-        described(
+        describe(
             "Runs one copy of the role on every selected server. Use this field instead of listing the role in `structure`."
         ),
     ] = None
     name: Annotated[
         str | None,
-        described("The pattern for the generated name of a role that belongs to a site or has `run_on`."),
+        describe("The pattern for the generated name of a role that belongs to a site or has `run_on`."),
     ] = None
     count: Annotated[
         Annotated[int, msgspec.Meta(ge=1, le=COPIES)] | None,
-        described(
+        describe(
             "Runs this many copies on the role's server. Their names end in `-1`, `-2` and so on, and `{index}` is that number."
         ),
     ] = None
@@ -94,10 +94,10 @@ class SourceRole(model.Role, frozen=True):
 class SourceTemplate(model.Template, frozen=True):
     """A role template in a `tiercast/2` document."""
 
-    type: Annotated[names.RoleTypeName, described("The role type. A template with `like` inherits it.")] = (
+    type: Annotated[names.RoleTypeName, describe("The role type. A template with `like` inherits it.")] = (
         names.RoleTypeName("")
     )
-    like: Annotated[str | None, described("The template to extend.")] = None
+    like: Annotated[str | None, describe("The template to extend.")] = None
 
 
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
@@ -106,17 +106,17 @@ Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 class PublicPorts(_Struct, frozen=True):
     """The outside ports of a port forward. A port that is not listed is the same outside and inside."""
 
-    mic: Annotated[Port | None, described("The outside port of the coordinator.")] = None
-    ic: Annotated[Port | None, described("The outside port of the site relay.")] = None
-    ws: Annotated[Port | None, described("The outside port of the web role.")] = None
-    agent: Annotated[Port | None, described("The outside port of the server agent.")] = None
+    mic: Annotated[Port | None, describe("The outside port of the coordinator.")] = None
+    ic: Annotated[Port | None, describe("The outside port of the site relay.")] = None
+    ws: Annotated[Port | None, describe("The outside port of the web role.")] = None
+    agent: Annotated[Port | None, describe("The outside port of the server agent.")] = None
 
 
 class PublicAddress(_Struct, frozen=True):
     """The name or address under which other sites reach a server, with its forwarded ports."""
 
-    address: Annotated[str, described("A DNS name or an IP address.")]
-    ports: Annotated[PublicPorts, described("The forwarded ports that have another number outside.")] = (
+    address: Annotated[str, describe("A DNS name or an IP address.")]
+    ports: Annotated[PublicPorts, describe("The forwarded ports that have another number outside.")] = (
         PublicPorts()
     )
 
@@ -126,27 +126,27 @@ class SourceServer(model.Server, frozen=True):
 
     interfaces: Annotated[
         Mapping[str, str],
-        described("The server's IP addresses, by interface name. The addresses may contain variables."),
+        describe("The server's IP addresses, by interface name. The addresses may contain variables."),
     ] = {}
     address: Annotated[
-        str | None, described("The server's IP address. It is short for `interfaces: {lan: ADDRESS}`.")
+        str | None, describe("The server's IP address. It is short for `interfaces: {lan: ADDRESS}`.")
     ] = None
     public: Annotated[
         str | PublicAddress | None,
-        described(
+        describe(
             "The DNS name or IP address under which other sites reach this server. In the form `HOST:PORT`, the port is the outside port of the coordinator."
         ),
     ] = None
-    variables: Annotated[Variables, described("Variables for the roles on this server.")] = {}
+    variables: Annotated[Variables, describe("Variables for the roles on this server.")] = {}
 
 
 class SiteServer(SourceServer, frozen=True):
     """A server of a site or site template. An address alone is short for `{interfaces: {lan: ADDRESS}}`."""
 
-    name: Annotated[str | None, described("The pattern for the generated name of this server.")] = None
+    name: Annotated[str | None, describe("The pattern for the generated name of this server.")] = None
     roles: Annotated[
         tuple[str, ...] | None,
-        described(
+        describe(
             "The roles that run on the server: roles of the site, top-level roles, or `coordinator`, `relay` and `web`. The list replaces an inherited list."
         ),
     ] = None
@@ -155,80 +155,80 @@ class SiteServer(SourceServer, frozen=True):
 class SiteTemplate(_Struct, frozen=True):
     """The servers, roles and settings that several sites share. A site accepts the same fields."""
 
-    like: Annotated[str | None, described("The site template to inherit from.")] = None
+    like: Annotated[str | None, describe("The site template to inherit from.")] = None
     type: Annotated[
         model.SiteType | None,
-        described(
+        describe(
             "The type of the site. By default, the site of the coordinator is the master site, and every other site is a `communication` site."
         ),
     ] = None
-    domains: Annotated[tuple[str, ...] | None, described("The domains that the site serves.")] = None
+    domains: Annotated[tuple[str, ...] | None, describe("The domains that the site serves.")] = None
     description: Annotated[
         str | None,
-        described("A description for people who read the document. Tiercast does not interpret it."),
+        describe("A description for people who read the document. Tiercast does not interpret it."),
     ] = None
     labels: Annotated[
         Labels,
-        described(
+        describe(
             "The site's labels. They are merged with the labels of the site template, and the site's values take precedence."
         ),
     ] = {}
     timezone: Annotated[
-        str | None, described("The IANA time zone of the site, such as `Europe/Berlin`. The default is UTC.")
+        str | None, describe("The IANA time zone of the site, such as `Europe/Berlin`. The default is UTC.")
     ] = None
     window: Annotated[
         str | tuple[str, ...] | None,
-        described(
+        describe(
             "The site's maintenance window, such as `Sun 02:00-06:00`, or a list of such periods. It replaces the window in the `rollout` section."
         ),
     ] = None
     bandwidth: Annotated[
         str | None,
-        described(
+        describe(
             "The maximum bandwidth for all transfers to and from the site together, in each direction, such as `256kbit` or `2Mbit`. The default is no limit."
         ),
     ] = None
     uplink: Annotated[
         str | None,
-        described(
+        describe(
             "For the master site: the maximum bandwidth for its transfers to all other sites together, such as `10Mbit`. The default is no limit."
         ),
     ] = None
     heartbeat: Annotated[
         str | None,
-        described(
+        describe(
             "How often the coordinator and the site exchange heartbeats while the site is idle, from `2s` (the default) to `30s`. A longer interval saves traffic, but the coordinator takes longer to notice that the site is offline."
         ),
     ] = None
     exec: Annotated[
         Exec | bool | None,
-        described(
+        describe(
             "Allows `tiercast exec` and `tiercast cp` at the site. `false` or `null` forbids both. With `true`, the site inherits the setting from its site template or from the top of the document."
         ),
     ] = True
     network: Annotated[
         Literal["routed", "private"] | None,
-        described(
+        describe(
             "The site's kind of network. Use `private` if the site is behind NAT. The default is `routed`."
         ),
     ] = None
-    names: Annotated[
-        Names, described("Patterns for the names of the site's generated servers and roles.")
-    ] = Names()
-    variables: Annotated[Variables, described("Variables for the roles of the site.")] = {}
+    names: Annotated[Names, describe("Patterns for the names of the site's generated servers and roles.")] = (
+        Names()
+    )
+    variables: Annotated[Variables, describe("Variables for the roles of the site.")] = {}
     servers: Annotated[
         Mapping[str, str | SiteServer | None],
-        described("The site's servers, by short name. The value `null` removes an inherited server."),
+        describe("The site's servers, by short name. The value `null` removes an inherited server."),
     ] = {}
     roles: Annotated[
         Mapping[str, SourceRole | None],
-        described(
+        describe(
             "The site's roles, by short name. Each role is merged with the inherited role of the same name. The value `null` removes an inherited role."
         ),
     ] = {}
     structure: Annotated[
         Mapping[str, tuple[str, ...]],
-        described(
+        describe(
             "Lists the roles that run on each server, using short names. An inherited role that is not listed stays on the server on which the site template places it."
         ),
     ] = {}
@@ -238,10 +238,10 @@ class SourceSite(SiteTemplate, frozen=True):
     """A site in a `tiercast/2` document."""
 
     former: Annotated[
-        tuple[names.SiteName, ...], described("The site's previous names, which state a rename.")
+        tuple[names.SiteName, ...], describe("The site's previous names, which state a rename.")
     ] = ()
     new: Annotated[
-        bool, described("States that the site is not a renamed one, so that no rename is inferred.")
+        bool, describe("States that the site is not a renamed one, so that no rename is inferred.")
     ] = False
 
 
@@ -250,56 +250,56 @@ class SourceDomain(model.Domain, frozen=True):
 
     fqdn: Annotated[
         str | msgspec.UnsetType,
-        described("The fully qualified domain name. The default is a subdomain of the master domain."),
+        describe("The fully qualified domain name. The default is a subdomain of the master domain."),
     ] = msgspec.UNSET  # type: ignore[assignment]  # compiled to the base's type
 
 
 class ApplicationRollout(_Struct, frozen=True):
     """The rollout settings of an application. A setting that is missing comes from the document's `rollout`."""
 
-    stages: Annotated[tuple[model.Stage, ...] | msgspec.UnsetType, described("The stages, in order.")] = (
+    stages: Annotated[tuple[model.Stage, ...] | msgspec.UnsetType, describe("The stages, in order.")] = (
         msgspec.UNSET
     )
     stage_time: Annotated[
         Annotated[str, msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["30s", "2m"])]
         | msgspec.UnsetType,
-        described("How long a stage must stay healthy."),
+        describe("How long a stage must stay healthy."),
     ] = msgspec.UNSET
     keep: Annotated[
-        Annotated[int, msgspec.Meta(ge=0)] | msgspec.UnsetType, described("How many replicas keep running.")
+        Annotated[int, msgspec.Meta(ge=0)] | msgspec.UnsetType, describe("How many replicas keep running.")
     ] = msgspec.UNSET
-    by: Annotated[Literal["server", "site"] | msgspec.UnsetType, described("What the stages consist of.")] = (
+    by: Annotated[Literal["server", "site"] | msgspec.UnsetType, describe("What the stages consist of.")] = (
         msgspec.UNSET
     )
     keep_per: Annotated[
-        Literal["system", "site"] | msgspec.UnsetType | None, described("Where `keep` counts the replicas.")
+        Literal["system", "site"] | msgspec.UnsetType | None, describe("Where `keep` counts the replicas.")
     ] = msgspec.UNSET
-    window: Annotated[str | tuple[str, ...], described("The same as the application's `window`.")] = ""
+    window: Annotated[str | tuple[str, ...], describe("The same as the application's `window`.")] = ""
     auto_revert: Annotated[
-        bool | msgspec.UnsetType, described("Whether a failed change is reverted automatically.")
+        bool | msgspec.UnsetType, describe("Whether a failed change is reverted automatically.")
     ] = msgspec.UNSET
 
 
 class ApplicationSite(_Struct, frozen=True):
     """The settings of an application for one site."""
 
-    variables: Annotated[Variables, described("Variables for the application's roles at the site.")] = {}
+    variables: Annotated[Variables, describe("Variables for the application's roles at the site.")] = {}
 
 
 class SourceApplication(_Struct, frozen=True):
     """Role templates whose roles are released together, and independently of all other roles."""
 
-    variables: Annotated[Variables, described("Variables for the application's roles.")] = {}
+    variables: Annotated[Variables, describe("Variables for the application's roles.")] = {}
     sites: Annotated[
-        Mapping[names.SiteName, ApplicationSite], described("The settings for single sites, by site name.")
+        Mapping[names.SiteName, ApplicationSite], describe("The settings for single sites, by site name.")
     ] = {}
-    rollout: Annotated[ApplicationRollout | None, described("The application's rollout settings.")] = None
+    rollout: Annotated[ApplicationRollout | None, describe("The application's rollout settings.")] = None
     window: Annotated[
         str | tuple[str, ...],
-        described("The application's maintenance window. The default is the window of each site."),
+        describe("The application's maintenance window. The default is the window of each site."),
     ] = ""
     templates: Annotated[
-        Mapping[str, SourceTemplate], described("The application's role templates, by name.")
+        Mapping[str, SourceTemplate], describe("The application's role templates, by name.")
     ] = {}
 
 
@@ -308,7 +308,7 @@ class _WithApplications(model.Document, frozen=True, kw_only=True):
 
     applications: Annotated[
         Mapping[str, SourceApplication],
-        described("The applications, which are released independently, by name."),
+        describe("The applications, which are released independently, by name."),
     ] = {}  # type: ignore[assignment]  # compiled to the base's type
 
 
@@ -317,29 +317,29 @@ class SourceDocument(_WithApplications, frozen=True):
 
     general: Annotated[
         model.General | msgspec.UnsetType,
-        described(
+        describe(
             "Settings that identify the system. The default is the master domain of the running system."
         ),
     ] = msgspec.UNSET  # type: ignore[assignment]  # compiled to the base's type
-    domains: Annotated[Mapping[str, SourceDomain], described("The administrative domains, by name.")] = {}
-    templates: Annotated[Mapping[str, SourceTemplate], described("The role templates, by name.")] = {}
-    sites: Annotated[Mapping[names.SiteName, SourceSite], described("The sites, by name.")] = {}  # type: ignore[assignment]  # compiled to the base's type
-    servers: Annotated[Mapping[names.ServerName, SourceServer], described("The servers, by name.")] = {}
-    roles: Annotated[Mapping[names.RoleName, SourceRole], described("The roles, by name.")] = {}
-    variables: Annotated[Variables, described("Variables for the whole system.")] = {}
+    domains: Annotated[Mapping[str, SourceDomain], describe("The administrative domains, by name.")] = {}
+    templates: Annotated[Mapping[str, SourceTemplate], describe("The role templates, by name.")] = {}
+    sites: Annotated[Mapping[names.SiteName, SourceSite], describe("The sites, by name.")] = {}  # type: ignore[assignment]  # compiled to the base's type
+    servers: Annotated[Mapping[names.ServerName, SourceServer], describe("The servers, by name.")] = {}
+    roles: Annotated[Mapping[names.RoleName, SourceRole], describe("The roles, by name.")] = {}
+    variables: Annotated[Variables, describe("Variables for the whole system.")] = {}
     exec: Annotated[
         Exec | None,
-        described(
+        describe(
             "Allows `tiercast exec` and `tiercast cp` at every site that has no `exec` of its own. By default, both are forbidden."
         ),
     ] = None
     notify: Annotated[
-        receivers.Receivers, described("The receivers of notifications about problems, by name.")
+        receivers.Receivers, describe("The receivers of notifications about problems, by name.")
     ] = {}
-    site_templates: Annotated[Mapping[str, SiteTemplate], described("The site templates, by name.")] = {}
+    site_templates: Annotated[Mapping[str, SiteTemplate], describe("The site templates, by name.")] = {}
 
 
-@model.derived
+@model.cached_on_argument
 def template_owners(document: SourceDocument) -> Mapping[str | None, str]:
     """Return the application of each template that is defined in one."""
     ordered = sorted(document.applications.items(), reverse=True)

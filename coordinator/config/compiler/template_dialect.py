@@ -70,7 +70,7 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
         return super().getattr(owner, name)
 
     def call_binop(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:
-        return super().call_binop(context, operator, *template_filters.operands(operator, left, right))
+        return super().call_binop(context, operator, *template_filters.check_operands(operator, left, right))
 
     def call(__self, __context: runtime.Context, __obj: Any, *args: Any, **kwargs: Any) -> Any:  # noqa: N805, PYI063 Jinja's signature
         owner = getattr(__obj, "__self__", None)
@@ -79,15 +79,15 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
         named = {name: value for name, value in kwargs.items() if name not in {"_loop_vars", "_block_vars"}}
         if args and (isinstance(owner, str) or (__obj.__name__ == "get" and args[0] not in owner)):
             args = (late_values.fill_placement(template_values.spelling_of(args[0])), *args[1:])
-        return template_filters.method(owner, __obj.__name__, (*args, *named.values()))(*args, **named)
+        return template_filters.check_method(owner, __obj.__name__, (*args, *named.values()))(*args, **named)
 
 
-def through(name: str, value: nodes.Node, *args: nodes.Expr) -> nodes.Expr:
+def apply_filter(name: str, value: nodes.Node, *args: nodes.Expr) -> nodes.Expr:
     """Return an expression that passes `value` through the filter `name`."""
     return nodes.Filter(value, name, list(args), [], None, None, lineno=value.lineno)
 
 
-class Checking(visitor.NodeTransformer):
+class CheckInserter(visitor.NodeTransformer):
     """Rewrites a template's syntax tree, so that the operations that Jinja leaves to Python pass through `FILTERS`."""
 
     def generic_visit(self, node: nodes.Node, *args: object, **kwargs: object) -> nodes.Node:
@@ -95,11 +95,11 @@ class Checking(visitor.NodeTransformer):
         if isinstance(node, nodes.Compare):
             operators = nodes.Const(tuple(operand.op for operand in node.ops))
             others = (operand.expr for operand in node.ops)
-            return through("_compared", node.expr, operators, *others)
+            return apply_filter("_compared", node.expr, operators, *others)
         if isinstance(node, nodes.Call | nodes.Getattr | nodes.Getitem):
             node.node = _subject(node)
         elif isinstance(node, nodes.Concat):
-            node.nodes = [through("_converted", child) for child in node.nodes]
+            node.nodes = [apply_filter("_converted", child) for child in node.nodes]
         elif isinstance(node, nodes.Not):
             node.node = _condition(node.node)
         elif isinstance(node, nodes.And):
@@ -110,26 +110,26 @@ class Checking(visitor.NodeTransformer):
 
 
 def _condition(node: Any) -> nodes.Expr:
-    return through("_tested", node)
+    return apply_filter("_tested", node)
 
 
 def _subject(node: nodes.Call | nodes.Getattr | nodes.Getitem) -> nodes.Expr:
     """Return the rewritten expression that a call, an attribute or an index applies to."""
     subject = node.node
     if isinstance(node, nodes.Getitem) and isinstance(node.arg, nodes.Slice):
-        return through("_sliced", subject)
+        return apply_filter("_sliced", subject)
     if isinstance(node, nodes.Call) and isinstance(subject, nodes.Getattr):
-        return through("_method", subject.node, nodes.Const(subject.attr))
+        return apply_filter("_method", subject.node, nodes.Const(subject.attr))
     if isinstance(subject, nodes.Name) and subject.name in OWN_NAMES:
         key = (
             node.attr if isinstance(node, nodes.Getattr) else getattr(getattr(node, "arg", None), "value", "")
         )
         if isinstance(node, nodes.Call) or key:
-            return through("_unhidden", subject, nodes.Const(subject.name), nodes.Const(key))
+            return apply_filter("_unhidden", subject, nodes.Const(subject.name), nodes.Const(key))
     return subject
 
 
-def _unhidden(context: runtime.Context, value: Any, name: str, key: Any) -> Any:
+def _resolve_shadowed(context: runtime.Context, value: Any, name: str, key: Any) -> Any:
     """Return Tiercast's value for a name such as `site` if the variable of that name cannot be meant, as in
     `site.labels` if the variable is text. `key` is empty for a call.
     """
@@ -140,14 +140,14 @@ def _unhidden(context: runtime.Context, value: Any, name: str, key: Any) -> Any:
     return own if is_own else value
 
 
-def _compared(_context: runtime.Context, left: Any, operators: tuple[str, ...], *others: Any) -> bool:
+def _compare(_context: runtime.Context, left: Any, operators: tuple[str, ...], *others: Any) -> bool:
     return all(
-        _COMPARISONS[operator](*template_filters.compared(operator, first, second))
+        _COMPARISONS[operator](*template_filters.check_comparison(operator, first, second))
         for operator, first, second in zip(operators, (left, *others), others, strict=False)
     )
 
 
-def _sliced(_context: runtime.Context, value: Any) -> Any:
+def _check_slice(_context: runtime.Context, value: Any) -> Any:
     value = late_values.fill_placement(template_values.spelling_of(value))
     if isinstance(value, str):
         late_values.require_known("a slice", value)
@@ -155,12 +155,12 @@ def _sliced(_context: runtime.Context, value: Any) -> Any:
 
 
 FILTERS: Mapping[str, Callable[..., Any]] = {
-    "_compared": _compared,
+    "_compared": _compare,
     "_method": lambda context, owner, name: context.environment.method(owner, name),
-    "_converted": lambda _context, value: template_values.converted(value),
-    "_sliced": _sliced,
+    "_converted": lambda _context, value: template_values.to_text(value),
+    "_sliced": _check_slice,
     "_spelled": lambda _context, number, spelling: template_values.literal(number, spelling),
-    "_tested": lambda _context, value: template_filters.tested(value),
-    "_unhidden": _unhidden,
+    "_tested": lambda _context, value: template_filters.check_condition(value),
+    "_unhidden": _resolve_shadowed,
 }
 """The filters that rewritten templates use. Each takes the template's context first."""

@@ -43,7 +43,7 @@ _EQUALITY = frozenset({"eq", "ne", "==", "!=", "equalto"})
 _FIELD = re.compile(r"%(?:\((?P<name>[^()%]*)\))?(?P<form>[-+ #0-9.]*[a-zA-Z%])")
 
 
-def tested(value: Any, line: int = 0) -> Any:  # noqa: ARG001, PT028 a released parameter
+def check_condition(value: Any, line: int = 0) -> Any:  # noqa: ARG001, PT028 a released parameter
     """Return a value that is used as a condition, and record a warning if the value only looks false."""
     if template_values.reads_as_false(value):
         _warn_boolean(value)
@@ -57,7 +57,7 @@ def _warn_boolean(text: str) -> None:
     )
 
 
-def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, Any]:  # noqa: ARG001 a released parameter
+def check_comparison(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, Any]:  # noqa: ARG001 a released parameter
     """Check the operands of a comparison or of `in`, and return them in the form in which they are compared."""
     if type(left) is int and type(right) is int:  # the common case in loops needs no checks
         return left, right
@@ -71,7 +71,7 @@ def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, 
         late_values.require_known("a comparison", left, right)
         if isinstance(left, str) or isinstance(right, str):
             left, right = template_values.spelling_of(left), template_values.spelling_of(right)
-    elif isinstance(right, str | template_values.Spelled):
+    elif isinstance(right, str | template_values.SpelledNumber):
         left, right = template_values.spelling_of(left), template_values.spelling_of(right)
         late_values.check_search("`in`", right, left)
     elif isinstance(right, list | tuple | dict):
@@ -81,7 +81,7 @@ def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, 
     return left, right
 
 
-def operands(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
+def check_operands(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
     """Check the operands of an arithmetic operator, and return them in the form in which they are used."""
     spelling_of = template_values.spelling_of
     if operator == "%" and isinstance(left, str):
@@ -95,7 +95,7 @@ def operands(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
             return spelling_of(left), spelling_of(right)
     if not isinstance(left, list | tuple):
         for port in filter(late_values.is_port, (left, right)):
-            raise late_values.rejection("a calculation", late_values.found(port)[0])
+            raise late_values.rejection("a calculation", late_values.find_placeholders(port)[0])
         late_values.require_known("a calculation", left, right)
     return left, right
 
@@ -105,7 +105,7 @@ def _fields(text: str, values: Any) -> Any:
     fields = [match for match in _FIELD.finditer(text) if match["form"] != "%"]
 
     def checked(value: Any, forms: set[str]) -> Any:
-        printed = late_values.fill_placement(template_values.converted(value))
+        printed = late_values.fill_placement(template_values.to_text(value))
         if forms == {"s"}:
             return printed
         late_values.require_known("a format other than %s", printed)
@@ -122,11 +122,11 @@ def _fields(text: str, values: Any) -> Any:
     return tuple(checked(item, {match["form"]}) for item, match in zip(items, fields, strict=True))
 
 
-def method(owner: Any, name: str, args: tuple[Any, ...]) -> Callable[..., Any]:
+def check_method(owner: Any, name: str, args: tuple[Any, ...]) -> Callable[..., Any]:
     """Check the call of a method of a text or a map, and return the method."""
     owner, operation = late_values.fill_placement(owner), f"`{name}`"
     if name == "lower":
-        return functools.partial(late_values.lowered, owner)
+        return functools.partial(late_values.to_lower, owner)
     if name in {"startswith", "endswith"} and len(args) == 1:
         late_values.check_affix(operation, owner, args[0], at_end=name == "endswith")
     elif name == "split":
@@ -140,7 +140,7 @@ def method(owner: Any, name: str, args: tuple[Any, ...]) -> Callable[..., Any]:
 
 def _check_trim(operation: str, text: str, args: Iterable[Any]) -> None:
     characters = next(iter(args), None)
-    for match in late_values.found(text):
+    for match in late_values.find_placeholders(text):
         before, after = text[: match.start()], text[match.end() :]
         if characters is None and match[0] == text:
             late_values.require_no_secret(operation, text)
@@ -150,10 +150,10 @@ def _check_trim(operation: str, text: str, args: Iterable[Any]) -> None:
 
 
 def _checked_text(name: str, value: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-    text, operation = template_values.converted(value), f"`{name}`"
+    text, operation = template_values.to_text(value), f"`{name}`"
     if name == "replace":
         for other in (*args[:2], *kwargs.values()):
-            template_values.converted(other)
+            template_values.to_text(other)
         late_values.check_search(operation, text, str(args[0] if args else kwargs.get("old")))
     elif name == "trim":
         _check_trim(operation, text, (*args, *kwargs.values()))
@@ -177,19 +177,19 @@ def _checked_input(
     if name in _ORDERING and not isinstance(value, str):
         attribute = kwargs.get("attribute", next(iter(args[2 if name == "sort" else 1 :]), None))
         keys = map(filters.make_multi_attrgetter(environment, attribute), value)
-        late_values.require_known(operation, *_deciding(list(keys)))
+        late_values.require_known(operation, *_deciding_keys(list(keys)))
     elif name == "dictsort" and "value" in (*args, *kwargs.values()) and isinstance(value, dict):
         late_values.require_known(operation, *value.values())
     elif name not in _PASSING_ON and isinstance(value, str):
         late_values.require_known(operation, value)
     elif name in _SELECTING and len(args) == name.endswith("attr"):
         for item in map(filters.make_attrgetter(environment, args[0] if args else None), value):
-            tested(item)
+            check_condition(item)
     has_base = name == "int" and (len(args) > 1 or "base" in kwargs)
     return template_values.spelling_of(value) if name in _OF_ITEMS or has_base else value
 
 
-def _deciding(keys: list[Any]) -> list[Any]:
+def _deciding_keys(keys: list[Any]) -> list[Any]:
     """Return the parts of sort keys that can decide the order. For the items of a map, these are the names."""
     names = [key[0][0] for key in keys if isinstance(key[0], tuple) and key[0] and isinstance(key[0][0], str)]
     return names if len({name.lower() for name in names}) == len(keys) else keys
@@ -216,7 +216,7 @@ def adapted_test(name: str, function: Any) -> Callable[..., Any]:
 
     def adapted(value: Any, *args: Any, **kwargs: Any) -> object:
         if (name in _EQUALITY or name == "in") and len(args) == 1:
-            return function(*compared(name, value, args[0]))
+            return function(*check_comparison(name, value, args[0]))
         if name not in _KIND_TESTS or late_values.is_port(value):
             value = late_values.fill_placement(value)
             late_values.require_known(f"the test `{name}`", value, args)
@@ -228,7 +228,7 @@ def adapted_test(name: str, function: Any) -> Callable[..., Any]:
 @jinja2.pass_environment
 def _join(environment: jinja2.Environment, value: Any, d: Any = "", attribute: Any = None) -> str:
     items: Iterator[Any] = map(filters.make_attrgetter(environment, attribute), value)
-    return template_values.converted(d).join(map(template_values.converted, items))
+    return template_values.to_text(d).join(map(template_values.to_text, items))
 
 
 def _format(value: str, *args: Any, **kwargs: Any) -> str:
@@ -239,8 +239,8 @@ def _format(value: str, *args: Any, **kwargs: Any) -> str:
 
 def _urlencode(value: Any) -> str:
     def encoded(item: Any, *, in_query: bool) -> str:
-        text = str(late_values.fill_placement(template_values.converted(item)))
-        return late_values.url_encoded(text, functools.partial(utils.url_quote, for_qs=in_query))
+        text = str(late_values.fill_placement(template_values.to_text(item)))
+        return late_values.url_encode(text, functools.partial(utils.url_quote, for_qs=in_query))
 
     if isinstance(value, str) or not isinstance(value, Iterable):
         return encoded(value, in_query=False)
@@ -256,8 +256,8 @@ _OWN: Mapping[str, Callable[..., Any]] = {
     "bool": template_values.boolean,
     "format": _format,
     "join": _join,
-    "lower": late_values.lowered,
-    "round": template_values.rounded,
+    "lower": late_values.to_lower,
+    "round": template_values.round_half_up,
     "tojson": _tojson,
     "urlencode": _urlencode,
 }

@@ -28,9 +28,9 @@ class Lexer(lexer.Lexer):
     ) -> Iterator[Token]:
         source = _SHELL_LENGTH.sub(_HIDDEN, lexer.newline_re.sub("\n", source))
         tokens = list(super().tokeniter(source, name, filename, state))
-        for line, kind, text in tokens if self.lstrip_blocks else template_spacing.adjusted(source, tokens):
+        for line, kind, text in tokens if self.lstrip_blocks else template_spacing.adjust(source, tokens):
             if kind == lexer.TOKEN_FLOAT:
-                yield from _spelled(line, text)
+                yield from _number_tokens(line, text)
             elif text or kind != lexer.TOKEN_DATA:
                 yield line, kind, text.replace(_HIDDEN, "${#")
 
@@ -43,7 +43,7 @@ class Lexer(lexer.Lexer):
                 yield line
 
 
-def _spelled(line: int, text: str) -> Iterator[Token]:
+def _number_tokens(line: int, text: str) -> Iterator[Token]:
     """Yield the tokens of an expression that passes a number and its text to the filter that combines them."""
     operator = lexer.TOKEN_OPERATOR
     yield from ((line, operator, "("), (line, lexer.TOKEN_FLOAT, text), (line, operator, "|"))

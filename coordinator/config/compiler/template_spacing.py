@@ -35,11 +35,11 @@ class _Tag(msgspec.Struct, eq=False):
     """For the first tag of a complete block, the block's other tags: each `elif` and `else`, and the end."""
 
 
-def adjusted(source: str, tokens: Sequence[Token]) -> Iterator[Token]:
+def adjust(source: str, tokens: Sequence[Token]) -> Iterator[Token]:
     """Yield the tokens of a template, with the spaces around its tags removed or moved."""
     starts = list(_starts(source, tokens))
     tags = _tags(tokens, starts)
-    masked = _masked(source, ((tag.start, tag.end) for tag in tags))
+    masked = _mask(source, ((tag.start, tag.end) for tag in tags))
     dropped = bytearray(len(source))
     _drop_tag_lines(source, masked, dropped)
     inserted = dict(_moved_indentation(source, masked, tags, dropped))
@@ -47,7 +47,7 @@ def adjusted(source: str, tokens: Sequence[Token]) -> Iterator[Token]:
         (tag.start, tag.block[-1].end) for tag in tags if tag.block and tag.name in {"macro", "set"}
     ]
     if definitions:
-        _drop_tag_lines(source, _masked(masked, definitions, has_tags=True), dropped)
+        _drop_tag_lines(source, _mask(masked, definitions, has_tags=True), dropped)
     for index, ((line, kind, text), start) in enumerate(zip(tokens, starts, strict=True)):
         if kind != lexer.TOKEN_DATA:
             yield line, kind, text
@@ -102,7 +102,7 @@ def _link_blocks(tags: Iterable[_Tag]) -> None:
             first.block = [*others, tag]
 
 
-def _masked(text: str, spans: Iterable[tuple[int, int]], *, has_tags: bool = False) -> str:
+def _mask(text: str, spans: Iterable[tuple[int, int]], *, has_tags: bool = False) -> str:
     characters, covered = list(text if has_tags else text.replace(_TAG, "x")), 0
     for start, end in spans:
         if end > covered:

@@ -43,7 +43,7 @@ class HintedError(jinja2.TemplateRuntimeError):
         self.hint = hint
 
 
-class Spelled:
+class SpelledNumber:
     """A number that is printed as its author spelled it, such as `1.50` or `007`.
 
     The number may also be a version or a postal code. It therefore acts as its spelling in operations with text.
@@ -105,11 +105,11 @@ class _Decimal(float):
         return super().__hash__()
 
 
-class _SpelledInt(Spelled, int):
+class _SpelledInt(SpelledNumber, int):
     pass
 
 
-class _SpelledFloat(Spelled, _Decimal):
+class _SpelledFloat(SpelledNumber, _Decimal):
     pass
 
 
@@ -117,10 +117,10 @@ def _assignment(path: findings.Path, value: str) -> str:
     """Return, for a hint, the text that gives `value` to the variable or list item at `path`."""
     if path and isinstance(path[-1], str):
         return f"`{path[-1]}: {value}`"
-    return f"`{value}` at {findings.dotted(path)}"
+    return f"`{value}` at {findings.format_path(path)}"
 
 
-def spelled(number: float, spelling: str) -> Spelled:
+def with_spelling(number: float, spelling: str) -> SpelledNumber:
     """Return a number that is printed as `spelling`."""
     result = _SpelledInt(number) if isinstance(number, int) else _SpelledFloat(number)
     result.spelling = spelling
@@ -130,13 +130,13 @@ def spelled(number: float, spelling: str) -> Spelled:
 def of_variable(value: object, number: float | None, path: findings.Path = ()) -> object:
     """Return a scalar of a variable as a template sees it. `number` is given if `value` is that number's spelling."""
     if number is not None and not template_warnings.follows_0_3():
-        value = spelled(number, str(value))
+        value = with_spelling(number, str(value))
     elif isinstance(value, float):
         value = _Decimal(value)
         value.spelling = str(value)
     if isinstance(value, _Decimal):
         value.is_variable = True
-    if isinstance(value, Spelled | _Decimal):
+    if isinstance(value, SpelledNumber | _Decimal):
         value.path = path
     return value
 
@@ -146,15 +146,15 @@ def literal(number: float, spelling: str) -> object:
     rendering = template_warnings.CURRENT.get()
     if spelling != str(number):
         rendering.note_dependence()
-    return number if rendering.is_mode_0_3 else spelled(number, spelling)
+    return number if rendering.is_mode_0_3 else with_spelling(number, spelling)
 
 
 def spelling_of(value: Any) -> Any:  # noqa: ANN401 any value of a template
-    """Return the spelling of a `Spelled` number, and any other value unchanged."""
-    return value.spelling if isinstance(value, Spelled) else value
+    """Return the spelling of a `SpelledNumber` number, and any other value unchanged."""
+    return value.spelling if isinstance(value, SpelledNumber) else value
 
 
-def printed(value: object) -> str:
+def to_output(value: object) -> str:
     """Return the text that a value has in a file. Raises a Jinja error if the value cannot be printed."""
     if isinstance(value, bool):
         return str(value).lower()
@@ -186,18 +186,18 @@ def _in_python(value: Any) -> object:  # noqa: ANN401 any value of a template
     if isinstance(value, _SpelledFloat) and not value.is_variable:
         return float(value)
     if value is not None:
-        printed(value)  # rejects what is not data
+        to_output(value)  # rejects what is not data
     return spelling_of(value)
 
 
-def converted(value: object) -> str:
+def to_text(value: object) -> str:
     """Return the text that a filter or an operator makes of a value."""
     if value is None:
         template_warnings.record(
             'converts a missing value to the text "None"', "give the value a default, as in `get(NAME, '')`"
         )
         return str(value)
-    return str(value) if isinstance(value, bool) and template_warnings.follows_0_3() else printed(value)
+    return str(value) if isinstance(value, bool) and template_warnings.follows_0_3() else to_output(value)
 
 
 def reads_as_false(value: object) -> bool:
@@ -214,7 +214,7 @@ def boolean(value: object) -> bool:
     """Implement the filter `bool`, which reads the usual words for true and false, and rejects any other text."""
     if isinstance(value, int | float):
         return bool(value)
-    text = printed(value).strip().lower()
+    text = to_output(value).strip().lower()
     if text and text not in _TRUE | _FALSE:
         raise HintedError(
             f"the filter `bool` cannot convert {text[:40]!r}", "use true, false, yes, no, on, off, 1 or 0"
@@ -222,7 +222,7 @@ def boolean(value: object) -> bool:
     return text in _TRUE
 
 
-def rounded(value: float, precision: int = 0, method: str = "common") -> float:
+def round_half_up(value: float, precision: int = 0, method: str = "common") -> float:
     """Implement the filter `round`. Unlike Python, the filter rounds the decimal number, and rounds a half up."""
     if method not in _ROUNDINGS:
         raise jinja2.TemplateRuntimeError("the method of `round` must be common, ceil or floor")
@@ -233,7 +233,7 @@ def rounded(value: float, precision: int = 0, method: str = "common") -> float:
     return int(result) if isinstance(value, int) else float(result) + 0.0
 
 
-def _is_json_text(number: Spelled) -> bool:
+def _is_json_text(number: SpelledNumber) -> bool:
     """Return whether JSON gets a number as text. Releases differ on a short number with a plus sign, such as `+49`."""
     if _DIGITS_AS_TEXT.fullmatch(number.spelling):
         return True
@@ -252,7 +252,7 @@ def to_json(value: object, indent: int | str | None, escape: Callable[[str], str
     """Implement the filter `tojson`. `escape` is applied to every text before the text is encoded."""
 
     def plain(item: Any) -> object:  # noqa: ANN401 any value of a template
-        if isinstance(item, Spelled):
+        if isinstance(item, SpelledNumber):
             if _JSON_NUMBER.fullmatch(item.spelling):
                 return _NUMBER_MARK + item.spelling
             return item.spelling if _is_json_text(item) else item

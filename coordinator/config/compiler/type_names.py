@@ -23,11 +23,11 @@ _Typed = TypeVar("_Typed", source.SourceTemplate, source.SourceRole)
 _Site = TypeVar("_Site", bound=source.SiteTemplate)
 
 
-def resolved(
+def resolve(
     document: source.SourceDocument, catalogue: role_api.Catalogue, system: running.System
 ) -> source.SourceDocument:
     """Return the document with the core types in place of their other names."""
-    users = [item for item in _typed(document) if item.type in CORE_TYPES]
+    users = [item for item in _typed_entries(document) if item.type in CORE_TYPES]
     required = document.requirements.every_communication_site
     words = ({item.type for item in users} | set(required)).intersection(CORE_TYPES).difference(catalogue)
     if document.general is not msgspec.UNSET:  # the document may be older than the names, and mean a plug-in
@@ -39,25 +39,25 @@ def resolved(
     types = {str(word): CORE_TYPES[str(word)] for word in words}
     return msgspec.structs.replace(
         document,
-        templates={name: _renamed(template, types) for name, template in document.templates.items()},
-        roles={name: _renamed(role, types) for name, role in document.roles.items()},
+        templates={name: _rename_type(template, types) for name, template in document.templates.items()},
+        roles={name: _rename_type(role, types) for name, role in document.roles.items()},
         sites={name: _site(site, types) for name, site in document.sites.items()},
         site_templates={name: _site(site, types) for name, site in document.site_templates.items()},
         requirements=model.Requirements(tuple(types.get(kind, kind) for kind in required)),
     )
 
 
-def _typed(document: source.SourceDocument) -> Iterator[model.Template | source.SourceRole]:
+def _typed_entries(document: source.SourceDocument) -> Iterator[model.Template | source.SourceRole]:
     yield from document.templates.values()
     yield from document.roles.values()
     for site in (*document.site_templates.values(), *document.sites.values()):
         yield from (role for role in site.roles.values() if role is not None)
 
 
-def _renamed(item: _Typed, types: Mapping[Any, str]) -> _Typed:
+def _rename_type(item: _Typed, types: Mapping[Any, str]) -> _Typed:
     return msgspec.structs.replace(item, type=types[item.type]) if item.type in types else item
 
 
 def _site(site: _Site, types: Mapping[str, str]) -> _Site:
-    roles = {key: role and _renamed(role, types) for key, role in site.roles.items()}
+    roles = {key: role and _rename_type(role, types) for key, role in site.roles.items()}
     return msgspec.structs.replace(site, roles=roles)

@@ -43,7 +43,7 @@ class Usage:
             if scopes[path][name] is None and " " in name:
                 hint = "inside braces, a comma starts the next variable; put a value that contains a comma in quotes"
             else:
-                hint = findings.near(
+                hint = findings.suggest(
                     name, sorted(self.names[path]), f"use the variable as {{var:{name}}}, or remove it"
                 )
             collector.warn("S06", (*path, name), f"nothing uses the variable {name!r}", hint)

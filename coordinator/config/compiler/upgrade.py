@@ -19,7 +19,7 @@ _ROLLOUT_DEFAULTS = {
 }
 
 
-def upgraded(document: model.Document) -> source.SourceDocument:
+def to_source(document: model.Document) -> source.SourceDocument:
     """Convert a document to `schema: tiercast/2`. Braces that are meant as plain text are escaped, so that the
     compiler does not treat them as placeholders.
     """
@@ -41,9 +41,9 @@ def upgraded(document: model.Document) -> source.SourceDocument:
     return msgspec.convert(with_nested_templates(msgspec.to_builtins(escaped)), source.SourceDocument)
 
 
-def printable(document: model.Document) -> model.Document:
+def make_printable(document: model.Document) -> model.Document:
     """Prepare a flat document for printing, so that parsing the printed text yields the same document."""
-    return upgraded(document) if document.schema == model.SOURCE_SCHEMA else document
+    return to_source(document) if document.schema == model.SOURCE_SCHEMA else document
 
 
 def with_nested_templates(document: dict[str, Any]) -> dict[str, Any]:
@@ -79,16 +79,16 @@ def _params(
 ) -> parameters.Params:
     written = dict(parameters.walk(own))
     for keys, _value, filler in parameters.fillers(kind, merged) if own else ():
-        if keys in written and (escaped := _escaped(document, written[keys], filler)) != written[keys]:
-            own = parameters.assigned(own, keys, escaped)
+        if keys in written and (escaped := _escape(document, written[keys], filler)) != written[keys]:
+            own = parameters.with_value(own, keys, escaped)
     return own
 
 
-def _escaped(document: model.Document, value: Any, filler: placeholders.Filler) -> Any:  # noqa: ANN401 plain data
+def _escape(document: model.Document, value: Any, filler: placeholders.Filler) -> Any:  # noqa: ANN401 plain data
     if isinstance(value, list | tuple):
-        return [_escaped(document, item, filler) for item in value]
+        return [_escape(document, item, filler) for item in value]
     if isinstance(value, dict):
-        return {key: _escaped(document, item, filler) for key, item in value.items()}
+        return {key: _escape(document, item, filler) for key, item in value.items()}
     if not isinstance(value, str):
         return value
     pieces, end = [], 0
@@ -109,4 +109,4 @@ def _literal(document: model.Document, match: re.Match[str], filler: placeholder
     inside = match[0][1:]
     if match["kind"] and "{" not in inside and len(inside) < limits.NAME_CHARACTERS:
         return f"{{{placeholders.LITERAL}:{inside}"
-    return f"{{{placeholders.LITERAL}:(}}{_escaped(document, inside, filler)}"
+    return f"{{{placeholders.LITERAL}:(}}{_escape(document, inside, filler)}"

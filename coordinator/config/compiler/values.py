@@ -21,7 +21,7 @@ VALUES = 5_000_000  # fifty for each of the most roles that a document may have
 _ESCAPE = "to pass the braces to the program, write {{literal:{0}}}"
 
 
-class Account(msgspec.Struct, eq=False):
+class SiteUsage(msgspec.Struct, eq=False):
     """What the roles of one site have used up of the compiler's limits, and the sites on which they depend."""
 
     values: int = 0
@@ -31,7 +31,7 @@ class Account(msgspec.Struct, eq=False):
     """The sites on which the roles have looked something up. None stands for the whole system."""
 
 
-class Shared:
+class SharedState:
     """The state that all roles of one compilation share."""
 
     def __init__(
@@ -49,14 +49,14 @@ class Shared:
         self.collector = collector
         self.has_counts = any(role.index for role in generated.roles.values())
         self.scanner = parameters.Scanner()
-        self.account = Account()
+        self.account = SiteUsage()
         """The account of the site whose roles are being filled in."""
         self._texts: dict[Hashable, str] = {}
         self._characters = 0
         self._values = 0
         self.template_steps = 0
 
-    def add(self, account: Account) -> None:
+    def add(self, account: SiteUsage) -> None:
         """Count the work of an earlier compilation against the limits. A text may then be counted twice."""
         self._values += account.values
         self.template_steps += account.template_steps
@@ -113,10 +113,10 @@ class Shared:
         if (
             self._characters > 2 * limits.DOCUMENT_BYTES
         ):  # a text may be counted before and after it is filled in
-            raise too_large(path())
+            raise too_large_error(path())
 
 
-def too_large(path: Path) -> layout.LimitError:
+def too_large_error(path: Path) -> layout.LimitError:
     """Return the error for a document that expands beyond the size limit."""
     return layout.LimitError(
         path,
@@ -135,7 +135,7 @@ class Context:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SharedState,
         role: layout.Role,
         params: parameters.Params,
         kind: str = "",
@@ -206,11 +206,11 @@ class Context:
         for scope, variables in self.scopes:
             if name in variables:
                 path = self.used[name] = (*scope, name)
-                result = self._variables[name, filler] = self._evaluated(name, variables[name], path, filler)
+                result = self._variables[name, filler] = self._evaluate(name, variables[name], path, filler)
                 return result
         return msgspec.UNSET
 
-    def _evaluated(self, name: str, value: Any, path: Path, filler: Filler) -> Any:  # noqa: ANN401 plain data
+    def _evaluate(self, name: str, value: Any, path: Path, filler: Filler) -> Any:  # noqa: ANN401 plain data
         if not isinstance(value, list | dict) and not self.shared.scanner.varies(value, filler):
             return value
         if name in self._evaluating:
@@ -258,10 +258,10 @@ class Context:
         """Return the full name of a role, or those of all its copies if it has a `count`."""
         if not isinstance(name, str):
             return [name]
-        first = self.find_role(counted_roles.numbered(name, 1)) if self.shared.has_counts else None
+        first = self.find_role(counted_roles.copy_name(name, 1)) if self.shared.has_counts else None
         if first is not None and first.index:
             base, count = first.name.rpartition("-")[0], first.definition.field("count")
-            return [counted_roles.numbered(base, index) for index in range(1, count + 1)]
+            return [counted_roles.copy_name(base, index) for index in range(1, count + 1)]
         return [role.name if (role := self.find_role(name)) else name]
 
     def error(self, word: str, message: str, hint: str = "", *, severity: str = "error") -> str:
@@ -269,7 +269,7 @@ class Context:
         so that the caller can leave the faulty placeholder unchanged.
         """
         if not self.quiet:
-            finding = findings.Pointed("S08", severity, self.path(), message, hint, word=word)
+            finding = findings.WordFinding("S08", severity, self.path(), message, hint, word=word)
             self.shared.collector.add(finding, subject_of(self.role))
         return word
 
@@ -316,7 +316,7 @@ class Context:
         if self._kind and self._kind not in parameters.PROGRAM_TYPES:
             types = " or ".join(sorted(parameters.PROGRAM_TYPES - {references.BUILTIN_JOB}))
             message = f"{slot.word} can be used only in a role of type {types}, but this role has the type {self._kind!r}"
-            hint = findings.near(self._kind, parameters.PROGRAM_TYPES, _ESCAPE.format(slot.word[1:-1]))
+            hint = findings.suggest(self._kind, parameters.PROGRAM_TYPES, _ESCAPE.format(slot.word[1:-1]))
             return self.error(slot.word, message, hint)
         message = f"{slot.word} can be used only in the commands, environment and files of a program"
         return self.error(slot.word, message, _ESCAPE.format(slot.word[1:-1]))
@@ -342,7 +342,7 @@ class Context:
             hint = 'set the variable for the site, server or role, or write "" for an empty string'
             return self.error(slot.word, f"the variable {name!r} has no value", hint)
         if value is msgspec.UNSET:
-            hint = self.shared.collector.near(
+            hint = self.shared.collector.suggest(
                 name, self.variable_names, "define the variable under `variables`"
             )
             return self.error(slot.word, f"there is no variable named {name!r}", hint)
@@ -354,7 +354,7 @@ class Context:
         if target is None:
             if "{" in name:  # the placeholder inside has been reported
                 return slot.word
-            hint = self.shared.collector.near(name, self._role_names, _ESCAPE.format(slot.word[1:-1]))
+            hint = self.shared.collector.suggest(name, self._role_names, _ESCAPE.format(slot.word[1:-1]))
             return self.error(
                 slot.word, f"{slot.word} refers to the role {name!r}, which does not exist", hint
             )
@@ -387,7 +387,7 @@ class Context:
         declared = self.params.get(parameter)
         known = list(declared) if isinstance(declared, dict) else []
         if name not in known:
-            hint = self.shared.collector.near(
+            hint = self.shared.collector.suggest(
                 name, known, f"add {name} to `{parameter}` in the role's `params`"
             )
             return self.error(
@@ -396,7 +396,7 @@ class Context:
         return f"{{{slot.kind}:{name}}}"
 
 
-def server_context(shared: Shared, server: layout.Server) -> Context:
+def server_context(shared: SharedState, server: layout.Server) -> Context:
     """Return the context in which the settings of a server itself are filled in."""
     return Context(shared, layout.Role("", layout.Definition("", ()), server.site, server), {})
 
@@ -413,5 +413,5 @@ def subject_of(role: layout.Role) -> findings.Subject:
 @functools.lru_cache(1024)
 def _similar_placeholder(name: str) -> str:
     return findings.nearest(
-        name, [known for known in placeholders.known() if known.endswith(":") == name.endswith(":")]
+        name, [known for known in placeholders.known_names() if known.endswith(":") == name.endswith(":")]
     )

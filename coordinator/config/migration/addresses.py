@@ -21,7 +21,7 @@ _Servers = Mapping[names.ServerName, model.Server]
 _Former = Mapping[str, tuple[str, ...]]
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the migration step that changes the addresses of the next batch of servers. Each old address stays in
     the server's `former` field as long as any server's document uses that address.
     """
@@ -45,10 +45,14 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             for alias, address in old_addresses
             if owners.get((private.get(name), address), name) == name
         ]
-        former_addresses = _grouped(free) if changing else _grouped(_addresses_in_use(turn, name, free))
+        former_addresses = (
+            _group_by_interface(free)
+            if changing
+            else _group_by_interface(_addresses_in_use(turn, name, free))
+        )
         if former_addresses:
             server = msgspec.structs.replace(
-                servers[name], former=_joined(servers[name].former, former_addresses)
+                servers[name], former=_merge_former(servers[name].former, former_addresses)
             )
             servers[name] = active[name] if server == active[name] else server
         if name in changing:
@@ -59,7 +63,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         old_addresses and name not in changing for name, old_addresses in old.items()
     ):  # the migration is in progress
         moved = [name for name, old_addresses in old.items() if old_addresses]
-        gates += kinds.running(turn.observed) if changing else kinds.settled(turn.observed.about(moved))
+        gates += (
+            kinds.require_ready(turn.observed)
+            if changing
+            else kinds.require_settled(turn.observed.restrict_to(moved))
+        )
     if servers != draft.servers:
         draft = msgspec.structs.replace(draft, servers=servers)
     return kinds.Proposal(draft, tuple(gates), notes=tuple(notes))
@@ -79,7 +87,7 @@ def _old_addresses(
 
 
 def _given_up(active: model.Server, goal: model.Server) -> tuple[Sequence[tuple[str, str]], bool]:
-    """Return the old addresses of a server (see `_old`), and whether the server still uses one of them. `active` and
+    """Return the old addresses of a server (see `_released_addresses`), and whether the server still uses one of them. `active` and
     `goal` are the server's definitions in the active document and in the migration's goal.
 
     If the server keeps an address in the goal, that address counts as used only while the server agent listens on
@@ -87,7 +95,7 @@ def _given_up(active: model.Server, goal: model.Server) -> tuple[Sequence[tuple[
     """
     stays, control = goal.interfaces.values(), expansion.control_address(active)
     old, is_in_use = [], False
-    for alias, address in _old(active, goal, control):
+    for alias, address in _released_addresses(active, goal, control):
         if model.AUTO not in (address, goal.interfaces.get(alias)):  # no server connects to `auto`
             old.append((alias, address))
             is_in_use |= address == control or (
@@ -97,7 +105,7 @@ def _given_up(active: model.Server, goal: model.Server) -> tuple[Sequence[tuple[
 
 
 def _next_batch(
-    changing: Sequence[names.ServerName], total: int, turn: kinds.Turn
+    changing: Sequence[names.ServerName], total: int, turn: kinds.PlanInput
 ) -> frozenset[names.ServerName]:
     """Choose the servers whose address changes in the next step. The batch is spread over as many sites as
     possible.
@@ -122,7 +130,7 @@ def _next_batch(
     return frozenset(name for _, name in sorted(ranked)[:size])
 
 
-def _old(active: model.Server, goal: model.Server, before: str) -> Iterator[tuple[str, str]]:
+def _released_addresses(active: model.Server, goal: model.Server, before: str) -> Iterator[tuple[str, str]]:
     """Yield the addresses that a server gives up in a migration, as `(interface, address)` pairs. `interface` names
     the interface that provides the replacement address. `active` and `goal` are the server's definitions before and
     after the migration, and `before` is the address on which the server agent listens in `active`.
@@ -143,14 +151,14 @@ def _old(active: model.Server, goal: model.Server, before: str) -> Iterator[tupl
 
 
 def _addresses_in_use(
-    turn: kinds.Turn, name: names.ServerName, old: Iterable[tuple[str, str]]
+    turn: kinds.PlanInput, name: names.ServerName, old: Iterable[tuple[str, str]]
 ) -> Iterator[tuple[str, str]]:
     """Yield the old addresses of the server `name` that other servers may still connect to. For example, another
     server may still have an older document. `old` and the result consist of `(interface, address)` pairs.
     """
     known = {
         address
-        for live in turn.observed.about([name]).live
+        for live in turn.observed.restrict_to([name]).live
         if name in live.document.servers
         for address in _contact_addresses(live.document.servers[name], turn.active.document.servers[name])
     }
@@ -166,7 +174,7 @@ def _contact_addresses(before: model.Server, active: model.Server) -> Iterator[s
     yield from {*before.interfaces.values()} - {*active.interfaces.values()}
 
 
-def _of_store(observed: kinds.Observed, name: names.ServerName) -> Iterator[str]:
+def _of_store(observed: kinds.ObservedState, name: names.ServerName) -> Iterator[str]:
     """If the server `name` is a member of the coordinator's store, yield the address that the other members connect
     to. The module `mic` plans changes to that address.
     """
@@ -175,14 +183,14 @@ def _of_store(observed: kinds.Observed, name: names.ServerName) -> Iterator[str]
         yield from (address for server, address in members if server == name and address)
 
 
-def _grouped(old: Iterable[tuple[str, str]]) -> _Former:
+def _group_by_interface(old: Iterable[tuple[str, str]]) -> _Former:
     result: dict[str, tuple[str, ...]] = {}
     for alias, address in old:
         result[alias] = (*result.get(alias, ()), address)
     return result
 
 
-def _joined(first: _Former, second: _Former) -> _Former:
+def _merge_former(first: _Former, second: _Former) -> _Former:
     if not first and len(second) == 1 and all(len(addresses) == 1 for addresses in second.values()):
         return second
     return {

@@ -29,14 +29,14 @@ _KNOWN = "waiting clients have learned"
 AdminEndpoints = tuple[admin_access.AdminEndpoint, ...]
 
 
-def fact(place: tuple[str, int]) -> str:
+def fact_key(place: tuple[str, int]) -> str:
     """Return a key for `Observed.facts`. The value under this key shows whether an administrator has reached the
     API at the address and port `place`.
     """
     return f"ways_in.{place[0]}:{place[1]}"
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step of moving the admin API. A working admin endpoint is kept until an administrator has
     used another endpoint. A web server also keeps listening on its former address for as long as clients may still
     be using that address.
@@ -56,7 +56,7 @@ def is_waited_for(gates: Iterable[kinds.Precondition]) -> bool:
     return any(gate.text.startswith(_KNOWN) for gate in gates)
 
 
-def _leaves_former(turn: kinds.Turn, draft: model.Document) -> bool:
+def _leaves_former(turn: kinds.PlanInput, draft: model.Document) -> bool:
     before, after = (
         admin_access.listen_addresses(admin_access.endpoints(expanded))
         for expanded in (turn.active, expansion.expand(draft))
@@ -64,7 +64,7 @@ def _leaves_former(turn: kinds.Turn, draft: model.Document) -> bool:
     return not before <= after
 
 
-def _keep_endpoint(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def _keep_endpoint(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     old = admin_access.endpoints(turn.active)
     if not old or old == admin_access.endpoints(turn.goal):
         return kinds.Proposal(draft)
@@ -78,18 +78,20 @@ def _keep_endpoint(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         return _remove_endpoints(
             turn, draft, staying, tuple(endpoint for endpoint in old if endpoint not in staying)
         )
-    return _add_endpoint(turn, after, admin_access.linked(old, turn.observed.absent), new)
+    return _add_endpoint(turn, after, admin_access.prefer_connected(old, turn.observed.absent), new)
 
 
 def _remove_endpoints(
-    turn: kinds.Turn, draft: model.Document, staying: AdminEndpoints, going: AdminEndpoints
+    turn: kinds.PlanInput, draft: model.Document, staying: AdminEndpoints, going: AdminEndpoints
 ) -> kinds.Proposal:
     """Propose the step that removes the admin endpoints in `going`. The step waits until an administrator has
     used one of the endpoints in `staying`.
     """
     notes = tuple(f"{endpoint.role} stops listening on {endpoint.url}" for endpoint in going)
     reachable = (endpoint for endpoint in staying if endpoint.server not in turn.observed.absent)
-    if any(turn.observed.facts.get(fact(endpoint.address_and_port)) == ANSWERED for endpoint in reachable):
+    if any(
+        turn.observed.facts.get(fact_key(endpoint.address_and_port)) == ANSWERED for endpoint in reachable
+    ):
         return kinds.Proposal(draft, notes=notes)
     urls = tuple(endpoint.url for endpoint in staying)
     gate = kinds.Precondition(
@@ -102,13 +104,13 @@ def _remove_endpoints(
 
 
 def _add_endpoint(
-    turn: kinds.Turn, after: expansion.Expanded, old: AdminEndpoints, new: AdminEndpoints
+    turn: kinds.PlanInput, after: expansion.Expanded, old: AdminEndpoints, new: AdminEndpoints
 ) -> kinds.Proposal:
     """Propose a migration step that keeps the old admin endpoints and adds a new endpoint at one of the new
     addresses.
     """
     draft = after.document
-    target = admin_access.linked(new, turn.observed.absent)[0]
+    target = admin_access.prefer_connected(new, turn.observed.absent)[0]
     sites, wanted = topology.site_by_server(draft), draft.roles[target.role]
     next_draft = draft
     for endpoint in old:
@@ -119,13 +121,13 @@ def _add_endpoint(
         alone = msgspec.structs.replace(wanted, node=None, separate=True)  # it restarts no other role
         temporary_role = msgspec.structs.replace(alone, id=None, order=edits.next_order(next_draft))
         next_draft = edits.with_role(next_draft, added_name, temporary_role)
-        next_draft = edits.role_at(next_draft, added_name, (sites[target.server], target.server), draft)
+        next_draft = edits.place_role(next_draft, added_name, (sites[target.server], target.server), draft)
     note = f"{added_name} listens on {target.url} in addition to {_urls(old)}"
     return kinds.Proposal(next_draft, notes=(note,))
 
 
 def _restore_web_role(
-    turn: kinds.Turn, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
+    turn: kinds.PlanInput, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
 ) -> model.Document:
     """Put the web role `old` back into the draft of the next migration step, with its current settings. The
     restored role always serves the admin API. `after` is the expanded draft before this edit.
@@ -145,14 +147,14 @@ def _restore_web_role(
     draft = edits.with_role(draft, old.name, role)
     if old.name in draft.structure.get(site, {}).get(old.server, ()):
         return draft
-    return edits.role_at(draft, old.name, (site, old.server), active)
+    return edits.place_role(draft, old.name, (site, old.server), active)
 
 
 def _urls(endpoints: AdminEndpoints) -> str:
     return ", ".join(endpoint.url for endpoint in endpoints)
 
 
-def entry_address(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:
+def entry_address(expanded: expansion.Expanded, through: document_pair.EntryRole) -> tuple[str, int] | None:
     """Return the address and port of the web role that forwarded a request (`through`). Return None if the document
     does not place that web role on the forwarding server.
     """

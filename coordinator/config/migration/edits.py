@@ -13,12 +13,14 @@ SUFFIX = "-next"
 _Servers = Mapping[names.ServerName, tuple[names.RoleName, ...]]
 
 
-def unplaced(document: model.Document, server: names.ServerName) -> model.Document:
+def unplace_server(document: model.Document, server: names.ServerName) -> model.Document:
     """Remove a server from the document's structure."""
     return _structure(document, lambda servers: {name: at for name, at in servers.items() if name != server})
 
 
-def emptied(document: model.Document, server: names.ServerName, active: expansion.Expanded) -> model.Document:
+def evacuate_server(
+    document: model.Document, server: names.ServerName, active: expansion.Expanded
+) -> model.Document:
     """Remove a server from the document's `structure` section. If a role was going to move to that server, the role
     stays on the server where it runs in the `active` document.
     """
@@ -26,18 +28,18 @@ def emptied(document: model.Document, server: names.ServerName, active: expansio
     if server not in sites:
         return document
     roles = document.structure[sites[server]][server]
-    document = unplaced(document, server)
+    document = unplace_server(document, server)
     for name in roles:
         placed = active.roles.get(name)
         if placed is None:
             if server not in active.document.servers:
                 document = without_role(document, name)
         elif placed.server is not None and placed.server != server and placed.server in sites:
-            document = role_at(document, name, (sites[placed.server], placed.server), active.document)
+            document = place_role(document, name, (sites[placed.server], placed.server), active.document)
     return document
 
 
-def role_at(
+def place_role(
     document: model.Document,
     name: names.RoleName,
     spot: tuple[names.SiteName, names.ServerName],
@@ -68,7 +70,7 @@ def role_at(
     return msgspec.structs.replace(document, structure=structure, servers=servers_, roles=roles)
 
 
-def placed(
+def place_server(
     document: model.Document, spot: tuple[names.SiteName, names.ServerName], source: model.Document
 ) -> model.Document:
     """Add a server to the document's `structure` section. `spot` gives the site and the server, and the server's
@@ -97,7 +99,7 @@ def with_site(document: model.Document, site: names.SiteName, active: expansion.
     document = msgspec.structs.replace(document, sites=sites)
     for placed in topology.instances(active, core_params.IC):
         if placed.site == site and placed.server is not None:
-            document = role_at(document, placed.name, (site, placed.server), active.document)
+            document = place_role(document, placed.name, (site, placed.server), active.document)
     return document
 
 

@@ -17,14 +17,14 @@ from coordinator.support import endpoints
 Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 
 
-def fact(server: names.ServerName, place: endpoints.Endpoint) -> str:
+def fact_key(server: names.ServerName, place: endpoints.Endpoint) -> str:
     """Return a key for `Observed.facts`. The value under this key explains why the server cannot listen on the
     address and port `place`.
     """
     return f"ports.{server}={place}"
 
 
-def needed(active: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Places:
+def needed_ports(active: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Places:
     """Return, for each server, the addresses and ports on which its new roles will listen. Ports that an existing
     role on that server already uses are omitted.
 
@@ -60,12 +60,12 @@ def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterato
         yield endpoints.Endpoint(placed.address, port)
 
 
-def preconditions(places: Places, observed: kinds.Observed) -> tuple[kinds.Precondition, ...]:
+def preconditions(places: Places, observed: kinds.ObservedState) -> tuple[kinds.Precondition, ...]:
     """Return an unmet precondition for each port that a migration step needs but that is in use. The result
     reflects the last check of the servers.
     """
     observations = (
-        (server, place, observed.facts.get(fact(server, place), ""))
+        (server, place, observed.facts.get(fact_key(server, place), ""))
         for server, server_places in sorted(places.items())
         for place in sorted(server_places, key=str)
     )

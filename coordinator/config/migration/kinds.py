@@ -24,11 +24,11 @@ from coordinator.config.rules import versions
 Servers = frozenset[names.ServerName]
 
 
-class Observed(msgspec.Struct, frozen=True):
+class ObservedState(msgspec.Struct, frozen=True):
     """The state of the system that preconditions and change rules evaluate."""
 
     catalogue: role.Catalogue
-    live: tuple[transition.Live, ...]
+    live: tuple[transition.LiveDocument, ...]
     """The active document, followed by older ones that a server may still hold. Skipped offline servers are
     ignored.
     """
@@ -43,7 +43,7 @@ class Observed(msgspec.Struct, frozen=True):
     """The offline servers that the administrator has chosen to skip, even though they will then have to join the
     system again.
     """
-    abandoned: tuple[transition.Live, ...] = ()
+    abandoned: tuple[transition.LiveDocument, ...] = ()
     """The documents that the skipped offline servers (`stranded`) may still have."""
     facts: Mapping[str, str] = {}
     """Further observations. Each key starts with the kind of change that uses the observation. For example, the
@@ -52,25 +52,25 @@ class Observed(msgspec.Struct, frozen=True):
     older: versions.Older = {}
     """The servers that use an older protocol."""
     today: dt.date | None = None
-    entry: document_pair.Entry = document_pair.Entry()
+    entry: document_pair.RequestOrigin = document_pair.RequestOrigin()
     """How the request for the migration reached the coordinator."""
     is_just_aborted: bool = False
     """Whether the migration undoes an aborted change, and has not taken its first step back yet."""
-    skipped: tuple[transition.Live, ...] = ()
+    skipped: tuple[transition.LiveDocument, ...] = ()
     """The older documents of the servers in `stranded`, connected or not. The rules about data still apply to them."""
 
     @property
-    def holders(self) -> Servers:
+    def outdated_servers(self) -> Servers:
         """Return the servers that may still have a document older than the active one."""
         return frozenset(server for live in self.live[1:] for server in live.servers)
 
-    def about(self, targets: Collection[names.ServerName]) -> "Observed":
+    def restrict_to(self, targets: Collection[names.ServerName]) -> "ObservedState":
         """Return the state of only those servers that may connect to the interface addresses of `targets`."""
         if len(self.live) == 1 and not self.unready:
             return self
 
         def relevant(document: model.Document, servers: Collection[names.ServerName]) -> Servers:
-            dialling = networks.dialling(document, targets)
+            dialling = networks.dialling_servers(document, targets)
             return frozenset(servers) if dialling is None else dialling.intersection(servers)
 
         older = [(live, relevant(live.document, live.servers)) for live in self.live[1:]]
@@ -104,7 +104,7 @@ class Precondition(msgspec.Struct, frozen=True):
     """Whether data depends on the precondition, so that `--strand` does not lift it."""
 
     @property
-    def is_open(self) -> bool:
+    def is_met(self) -> bool:
         return not self.servers and not self.closed
 
 
@@ -121,19 +121,19 @@ class Action(msgspec.Struct, frozen=True):
     """A description for users, such as `the store is copied to c2`."""
     arguments: Mapping[str, Any] = {}
     effects: Mapping[str, Any] = {}
-    """The values that the fields of `Observed` will have after the action succeeds. The planner uses these values
+    """The values that the fields of `ObservedState` will have after the action succeeds. The planner uses these values
     to plan later steps.
     """
 
 
-class Turn(msgspec.Struct, frozen=True):
+class PlanInput(msgspec.Struct, frozen=True):
     """The input from which the next migration step is derived: the active document, the goal document and the
     observed state of the system. Each `propose` function receives it.
     """
 
     active: expansion.Expanded
     goal: expansion.Expanded
-    observed: Observed
+    observed: ObservedState
     renamed: Mapping[names.SiteName, names.SiteName] = {}
     """The new name of each renamed site, by its old name."""
 
@@ -163,18 +163,18 @@ class Proposal(msgspec.Struct, frozen=True):
 class Kind(Protocol):
     """A kind of change that needs a migration, such as an address change."""
 
-    def __call__(self, turn: Turn, draft: model.Document) -> Proposal: ...
+    def __call__(self, turn: PlanInput, draft: model.Document) -> Proposal: ...
 
 
-def settled(observed: Observed) -> tuple[Precondition, ...]:
+def require_settled(observed: ObservedState) -> tuple[Precondition, ...]:
     """Return the usual precondition for a migration step that depends on the previous step: every server must have
     the active document, and every connected server must be ready on it.
     """
-    waited = sorted(observed.holders | observed.unready.keys())
+    waited = sorted(observed.outdated_servers | observed.unready.keys())
     return (Precondition("every server has applied the previous step", tuple(waited)),)
 
 
-def running(observed: Observed) -> tuple[Precondition, ...]:
+def require_ready(observed: ObservedState) -> tuple[Precondition, ...]:
     """Return the precondition for starting the next batch of servers in a migration: every connected server must be
     ready on the active document.
     """

@@ -19,7 +19,7 @@ SETS: Final = frozenset({"structure"})
 """The document sections whose lists are merged as sets of names."""
 
 
-class Merged(msgspec.Struct, frozen=True):
+class MergeResult(msgspec.Struct, frozen=True):
     """The active document and the migration's goal after a change has been merged into both."""
 
     active: model.Document
@@ -35,21 +35,23 @@ class DisagreementError(Exception):
         self.paths = places
 
 
-def merge(active: model.Document, goal: model.Document, base: model.Document, new: model.Document) -> Merged:
+def merge(
+    active: model.Document, goal: model.Document, base: model.Document, new: model.Document
+) -> MergeResult:
     """Apply the change in the document `new` to both the active document and the migration's goal.
 
     Raises `DisagreementError` if the change conflicts with the migration, and `msgspec.ValidationError` if a merged
     result does not have the shape of a document.
     """
-    result, conflicts = merged(active, goal, base, new)
+    result, conflicts = merge_with_conflicts(active, goal, base, new)
     if conflicts:
         raise DisagreementError(conflicts)
     return result
 
 
-def merged(
+def merge_with_conflicts(
     active: model.Document, goal: model.Document, base: model.Document, new: model.Document
-) -> tuple[Merged, tuple[str, ...]]:
+) -> tuple[MergeResult, tuple[str, ...]]:
     """Apply the change in the document `new` to both the active document and the migration's goal. Return the
     result and the paths at which the change conflicts with the migration.
 
@@ -58,10 +60,10 @@ def merged(
     """
     plain = [_plain(document) for document in (active, goal, base, new)]
     conflicts: list[str] = []
-    new_active = _onto(plain[1], plain[3], plain[0], "", conflicts)
-    new_goal = _onto(plain[0], plain[3], plain[1], "", conflicts)
-    new_base = _onto(plain[0], new_active, plain[2], "", [])
-    result = Merged(*(msgspec.convert(one, model.Document) for one in (new_active, new_goal, new_base)))
+    new_active = _merge_value(plain[1], plain[3], plain[0], "", conflicts)
+    new_goal = _merge_value(plain[0], plain[3], plain[1], "", conflicts)
+    new_base = _merge_value(plain[0], new_active, plain[2], "", [])
+    result = MergeResult(*(msgspec.convert(one, model.Document) for one in (new_active, new_goal, new_base)))
     return result, tuple(dict.fromkeys(conflicts))
 
 
@@ -69,7 +71,7 @@ def _plain(document: model.Document) -> Any:  # noqa: ANN401 JSON
     return msgspec.json.decode(model.canonical(document))
 
 
-def _onto(old: Any, new: Any, other: Any, path: str, conflicts: list[str]) -> Any:  # noqa: ANN401 JSON
+def _merge_value(old: Any, new: Any, other: Any, path: str, conflicts: list[str]) -> Any:  # noqa: ANN401 JSON
     """Do a three-way merge: apply the change from `old` to `new` to the value `other`. If all three values differ,
     keep `other` and record the path as a conflict in `conflicts`.
     """
@@ -82,7 +84,7 @@ def _onto(old: Any, new: Any, other: Any, path: str, conflicts: list[str]) -> An
         before = {} if old is _MISSING else old
         keys = dict.fromkeys((*other, *new, *before))
         result = {
-            key: _onto(
+            key: _merge_value(
                 before.get(key, _MISSING),
                 new.get(key, _MISSING),
                 other.get(key, _MISSING),

@@ -26,7 +26,7 @@ MASTERS = frozenset({"master", "master_communication"})
 Places = Mapping[names.ServerName, str]
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step of moving the coordinator. The coordinator stays on its old servers until the store's
     new members have all data.
     """
@@ -58,7 +58,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     return kinds.Proposal(interim_document, gates, actions=(action,))
 
 
-def _connection_gates(turn: kinds.Turn, new: Places) -> tuple[kinds.Precondition, ...]:
+def _connection_gates(turn: kinds.PlanInput, new: Places) -> tuple[kinds.Precondition, ...]:
     """Return the precondition for copying the store: every new member is connected."""
     away = new.keys() & turn.observed.absent - (turn.observed.members or frozenset())
     return (
@@ -83,7 +83,7 @@ def format_members(members: Places) -> str:
     )
 
 
-def _has_members(observed: kinds.Observed, wanted: Places) -> bool:
+def _has_members(observed: kinds.ObservedState, wanted: Places) -> bool:
     """Return whether the coordinator's store already runs on the `wanted` servers and addresses, or is ready to
     switch to them. If the store has only one member, its address is ignored, because that member does not listen
     for peers.
@@ -94,7 +94,7 @@ def _has_members(observed: kinds.Observed, wanted: Places) -> bool:
     return fact == format_members(wanted)
 
 
-def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document:
+def _keep_coordinator(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
     """Keep the coordinator on its current servers, and return the updated draft of the next migration step. If the
     goal document has another master site, the current master site and its `dc` and `ws` roles are kept too.
     """
@@ -119,7 +119,7 @@ def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document
             site = sites.get(placed.server, renamed.get(placed.site, placed.site))
             draft = edits.with_role(draft, name, active.document.roles[name])
             if name not in draft.structure.get(site, {}).get(placed.server, ()):
-                draft = edits.role_at(draft, name, (site, placed.server), active.document)
+                draft = edits.place_role(draft, name, (site, placed.server), active.document)
     return _keep_old_addresses(_resolve_order_conflicts(draft, active), active)
 
 

@@ -12,7 +12,7 @@ from coordinator.config import core_params, document_pair, expansion, model
 from coordinator.config.migration import edits, kinds
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each site relay or domain centre that moves. The role stays on its old server until
     a temporary instance runs on the new server.
     """
@@ -32,11 +32,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             site = turn.renamed.get(old.site, old.site)
             assert new.site is not None
             if new.server not in draft.structure.get(new.site, {}):  # it changes its site first
-                draft = edits.role_at(draft, name, (site, old.server), turn.active.document)
+                draft = edits.place_role(draft, name, (site, old.server), turn.active.document)
                 continue
             draft, temporary_name = _add_temporary_instance(turn, draft, (old.name, site, old.server), new)
             notes.append(f"{temporary_name} runs on {new.server} in addition to {name} on {old.server}")
-    gates = kinds.settled(turn.observed) if has_takeover else ()
+    gates = kinds.require_settled(turn.observed) if has_takeover else ()
     return kinds.Proposal(draft, gates, notes=tuple(notes))
 
 
@@ -47,7 +47,7 @@ def _roles_at_destination(
 
 
 def _add_temporary_instance(
-    turn: kinds.Turn,
+    turn: kinds.PlanInput,
     draft: model.Document,
     old: tuple[names.RoleName, names.SiteName, names.ServerName],
     new: expansion.PlacedRole,
@@ -58,10 +58,10 @@ def _add_temporary_instance(
     assert new.server is not None
     assert new.site is not None
     name, site, server = old
-    with_old_role = edits.role_at(draft, name, (site, server), turn.active.document)
+    with_old_role = edits.place_role(draft, name, (site, server), turn.active.document)
     temporary_name = edits.free_name(draft, name)
     temporary_role = msgspec.structs.replace(draft.roles[name], id=None, order=edits.next_order(draft))
     with_both = edits.with_role(with_old_role, temporary_name, temporary_role)
-    return edits.role_at(
+    return edits.place_role(
         with_both, temporary_name, (new.site, new.server), turn.goal.document
     ), temporary_name

@@ -23,9 +23,9 @@ def plan_migration(
     connected and ready.
     """
     members = mic.member_addresses(expansion.expand(old))
-    observed = kinds.Observed(
+    observed = kinds.ObservedState(
         catalogue,
-        (transition.Live(None, old),),
+        (transition.LiveDocument(None, old),),
         members=frozenset(members),
         facts={mic.FACT: mic.format_members(members)},
         today=today,
@@ -33,7 +33,7 @@ def plan_migration(
     return steps.plan_migration(old, new, observed)
 
 
-def refused(made: transition.Plan, found: steps.MigrationPlan) -> transition.Plan:
+def update_refusals(made: transition.Plan, found: steps.MigrationPlan) -> transition.Plan:
     """Update the rule violations in the plan `made` for a change that runs as a migration. Violations that the
     migration resolves are dropped. `found` is the planned migration.
     """

@@ -14,9 +14,12 @@ from coordinator.support import endpoints
 _CLIENT_FACING = frozenset({core_params.MIC, core_params.WS})
 
 
-def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
+def context_commands(old: model.Document, new: model.Document) -> Iterator[str]:
     """For each admin API address that is removed, yield the command that points a CLI context to the new address."""
-    before, after = admin_access.endpoints(_bare(old)), admin_access.endpoints(_bare(new))
+    before, after = (
+        admin_access.endpoints(_expand_client_facing(old)),
+        admin_access.endpoints(_expand_client_facing(new)),
+    )
     known = {endpoint.url for endpoint in after}
     for endpoint in before:
         if endpoint.url in known or not after:
@@ -35,16 +38,20 @@ def join_address(old: model.Document, new: model.Document) -> str:
     join tokens. A joining server must then use the new address. Return an empty string if the existing join tokens
     still work.
     """
-    before = [_written(parent) for parent in topology.coordinators_from(_bare(old), None)]
-    after = [_written(parent) for parent in topology.coordinators_from(_bare(new), None)]
+    before = [
+        _format_address(parent) for parent in topology.coordinators_from(_expand_client_facing(old), None)
+    ]
+    after = [
+        _format_address(parent) for parent in topology.coordinators_from(_expand_client_facing(new), None)
+    ]
     return after[0] if after and not {*before} & {*after} else ""
 
 
-def _written(parent: topology.Parent) -> str:
+def _format_address(parent: topology.Parent) -> str:
     return str(endpoints.Endpoint(parent.address, parent.port))
 
 
-def _bare(document: model.Document) -> expansion.Expanded:
+def _expand_client_facing(document: model.Document) -> expansion.Expanded:
     """Expand only the coordinator and web roles, which are the roles that outside clients connect to. This is much
     cheaper than expanding the whole document.
     """

@@ -35,7 +35,7 @@ def document(active: expansion.Expanded, goal: expansion.Expanded) -> model.Docu
         elif _STANDBY not in wanted.params and wanted.server and wanted.site == places.get(wanted.server):
             assert wanted.site is not None
             draft = edits.with_role(draft, name, goal.document.roles[name])
-            draft = edits.role_at(draft, name, (wanted.site, wanted.server), goal.document)
+            draft = edits.place_role(draft, name, (wanted.site, wanted.server), goal.document)
     return draft
 
 

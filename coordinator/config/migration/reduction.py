@@ -32,7 +32,7 @@ class _References(msgspec.Struct):
     plain: set[int] = msgspec.field(default_factory=set)
     """The identities of the parameter maps that contain no reference. Equal roles share their map."""
 
-    def take(self, name: names.RoleName, params: Mapping[str, Any]) -> None:
+    def add(self, name: names.RoleName, params: Mapping[str, Any]) -> None:
         if not params or id(params) in self.plain:
             return
         text = msgspec.json.encode(params)
@@ -40,7 +40,7 @@ class _References(msgspec.Struct):
             self.plain.add(id(params))
             return
         self.by.add(name)
-        self.roles.update(references.role_of(reference) for reference in references.of(params))
+        self.roles.update(references.role_of(reference) for reference in references.in_params(params))
         start_after, standby_on = params.get("start_after"), params.get("standby_on")
         self.roles.update(
             one
@@ -63,7 +63,7 @@ class Reduction(msgspec.Struct, frozen=True):
     places: Mapping[names.ServerName, names.SiteName] = {}
     """The sites of the removed servers."""
 
-    def reduced(self, document: model.Document) -> model.Document:
+    def reduce(self, document: model.Document) -> model.Document:
         """Return the document without the roles and servers that the migration does not affect."""
         if not self.lists:
             return document
@@ -72,8 +72,8 @@ class Reduction(msgspec.Struct, frozen=True):
         structure = _lists(document, self._bare, self.servers)
         return msgspec.structs.replace(document, roles=roles, servers=servers, structure=structure)
 
-    def restored(self, document: model.Document) -> model.Document:
-        """Add the unaffected roles and servers back to a document, and return the result. This reverses `reduced`."""
+    def restore(self, document: model.Document) -> model.Document:
+        """Add the unaffected roles and servers back to a document, and return the result. This reverses `reduce`."""
         if not self.lists:
             return document
         structure = _lists(document, self._whole)
@@ -118,7 +118,7 @@ def _lists(
     }
 
 
-def of(documents: Sequence[model.Document], *, servers_too: bool = False) -> Reduction:
+def build(documents: Sequence[model.Document], *, servers_too: bool = False) -> Reduction:
     """Find the roles and servers that are the same in all these documents and can be left out during planning.
     Their definitions are taken from the first document.
 
@@ -158,12 +158,12 @@ def _collect_references(documents: Sequence[model.Document]) -> _References:
     first, *others = documents
     referenced = _References()
     for name, template in first.templates.items():
-        referenced.take(names.RoleName(name), template.params)
+        referenced.add(names.RoleName(name), template.params)
     for name, role in first.roles.items():
-        referenced.take(name, role.params)
+        referenced.add(name, role.params)
     for other in others:
-        for name in model.differing(first.roles, other.roles) & other.roles.keys():
-            referenced.take(name, other.roles[name].params)
+        for name in model.changed_names(first.roles, other.roles) & other.roles.keys():
+            referenced.add(name, other.roles[name].params)
     return referenced
 
 

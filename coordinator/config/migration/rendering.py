@@ -18,9 +18,9 @@ def page(way: steps.MigrationPlan, *, full: bool, room: int = rendering.UNBOUNDE
         rendered = difference(step, full=full, room=room // len(way.steps))
         left_out += rendered.left_out
         lines.append(f"step {number}: {text(step)}")
-        lines += [f"{INDENT}waits until {wait}" for wait in waits(step)]
+        lines += [f"{INDENT}waits until {wait}" for wait in precondition_texts(step)]
         lines += [textwrap.indent(rendered.text, INDENT)] if rendered.text else []
-    return rendering.Rendered("\n".join((*lines, back(way))), left_out)
+    return rendering.Rendered("\n".join((*lines, undo_text(way))), left_out)
 
 
 def text(step: steps.Step) -> str:
@@ -28,7 +28,7 @@ def text(step: steps.Step) -> str:
     return wording.listing(step.notes, 10, separator="; ") or "all changes without preconditions"
 
 
-def waits(step: steps.Step) -> tuple[str, ...]:
+def precondition_texts(step: steps.Step) -> tuple[str, ...]:
     """Describe each precondition of a step, with the servers that it is currently waiting for."""
     return tuple(
         gate.text + (f" (waits for {servers(gate.servers)})" if gate.servers else "")
@@ -51,7 +51,7 @@ def difference(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered
     return rendering.plan_page(step.plan, full=full, room=room)
 
 
-def back(way: steps.MigrationPlan) -> str:
+def undo_text(way: steps.MigrationPlan) -> str:
     """Describe how to undo the migration, or name the first step that cannot be undone."""
     last = next((number for number, step in enumerate(way.steps, 1) if step.final), 0)
     if last:

@@ -16,7 +16,7 @@ from coordinator.config import expansion, model, references, topology
 from coordinator.config.migration import kinds
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Adjust the next migration step for servers that temporarily belong to no site.
 
     - If a reference does not resolve in the step's draft, the reference is replaced with a fixed value.
@@ -25,17 +25,17 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     has_references = any(map(operator.attrgetter("references"), turn.goal.roles.values()))
     if not (has_references or expansion.has_parameter(turn.goal, "standby_on")):
         return kinds.Proposal(draft)
-    draft = model.normalised(draft, turn.active.document)
+    draft = model.normalise(draft, turn.active.document)
     expanded, sites = expansion.expand(draft, earlier=turn.active.document), topology.site_by_server(draft)
     roles: dict[names.RoleName, model.Role] = {}
     for placed in expansion.with_unresolved_references(draft):
-        unresolved = references.of(placed.params) - placed.references.keys()
+        unresolved = references.in_params(placed.params) - placed.references.keys()
         known = {
             reference: value for reference in sorted(unresolved) if (value := _value(turn, placed, reference))
         }
         if known:
-            filled = references.filled(placed.params, known)
-            roles[placed.name] = _written(draft.roles[placed.name], placed.params, filled)
+            filled = references.fill(placed.params, known)
+            roles[placed.name] = _write_params(draft.roles[placed.name], placed.params, filled)
     for name, placed in expanded.roles.items():
         second_server = placed.params.get("standby_on", "")
         if second_server != "" and second_server not in sites and placed.type in references.PROGRAMS:
@@ -45,7 +45,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     return kinds.Proposal(msgspec.structs.replace(draft, roles={**draft.roles, **roles}) if roles else draft)
 
 
-def _value(turn: kinds.Turn, placed: expansion.PlacedRole, reference: str) -> str:
+def _value(turn: kinds.PlanInput, placed: expansion.PlacedRole, reference: str) -> str:
     """Return the address or port that a reference such as `address:redis1` resolves to in the active document. If
     the reference does not resolve there, use the migration's goal document.
     """
@@ -56,7 +56,7 @@ def _value(turn: kinds.Turn, placed: expansion.PlacedRole, reference: str) -> st
     return next((value for value in values if value), "")
 
 
-def _written(role: model.Role, before: Mapping[str, Any], after: Mapping[str, Any]) -> model.Role:
+def _write_params(role: model.Role, before: Mapping[str, Any], after: Mapping[str, Any]) -> model.Role:
     """Return the role with its parameters changed from `before` to `after`. The changed values are written into the
     role's own `params`, so that they override the role's template.
     """

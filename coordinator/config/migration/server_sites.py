@@ -12,7 +12,7 @@ from coordinator.config import core_params, document_pair, expansion, model, top
 from coordinator.config.migration import edits, kinds
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each server that changes its site. One step removes the server from its old site,
     and a later step places the server on the new site.
     """
@@ -25,7 +25,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     for server, site in sorted(after.items()):
         old = before.get(server)
         if old is not None and turn.renamed.get(old, old) != site:
-            draft = edits.emptied(draft, server, turn.active)
+            draft = edits.evacuate_server(draft, server, turn.active)
             leaves[server] = f"{server} leaves {old} and stops its roles"
         elif old is None and server in turn.active.document.servers:
             places_a_server = True
@@ -46,7 +46,7 @@ def _sites_with_relay(draft: model.Document) -> frozenset[names.SiteName]:
     return document_pair.sites_with_ic(expansion.expand(draft))
 
 
-def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
+def _with_old_ics(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
     """Keep a site's current relays in the next migration step if the site would otherwise have no relay. Return the
     updated draft of that step.
     """
@@ -56,16 +56,16 @@ def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
         assert placed.site is not None
         site = turn.renamed.get(placed.site, placed.site)
         if site not in sites_with_relay and placed.server in draft.structure.get(site, {}):
-            draft = edits.role_at(draft, placed.name, (site, placed.server), turn.active.document)
+            draft = edits.place_role(draft, placed.name, (site, placed.server), turn.active.document)
     return draft
 
 
-def _drop_sites_without_relay(turn: kinds.Turn, draft: model.Document) -> model.Document:
+def _drop_sites_without_relay(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
     """Leave a new site out of the next migration step if the site has no relay yet. A later step adds the site."""
     existing_sites = turn.active.document.sites.keys() | set(turn.renamed.values())
     for site in sorted(draft.sites.keys() - existing_sites - _sites_with_relay(draft)):
         for server in draft.structure.get(site, {}):
-            draft = edits.emptied(draft, server, turn.active)
+            draft = edits.evacuate_server(draft, server, turn.active)
         sites = {name: entry for name, entry in draft.sites.items() if name != site}
         structure = {name: entry for name, entry in draft.structure.items() if name != site}
         draft = msgspec.structs.replace(draft, sites=sites, structure=structure)

@@ -9,7 +9,7 @@ from coordinator.config import expansion, identities, model
 from coordinator.config.migration import kinds
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step of renaming a site. The old name stays in the site's `former` field as long as one
     of the site's servers has a document that uses that name.
     """
@@ -32,18 +32,18 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             notes.append(f"the former name {', '.join(old_names)} is removed")
     if notes:
         draft = msgspec.structs.replace(draft, sites=sites)
-    behind = awaited & (turn.observed.holders | turn.observed.unready.keys())
+    behind = awaited & (turn.observed.outdated_servers | turn.observed.unready.keys())
     gate = kinds.Precondition(
         "every server of the renamed site has applied the previous step", tuple(sorted(behind))
     )
     return kinds.Proposal(draft, (gate,) if in_progress else (), notes=tuple(notes))
 
 
-def _is_in_use(observed: kinds.Observed, site: names.SiteName) -> bool:
+def _is_in_use(observed: kinds.ObservedState, site: names.SiteName) -> bool:
     return site in observed.live[0].document.sites or bool(_holders(observed, site))
 
 
-def _holders(observed: kinds.Observed, site: names.SiteName) -> set[names.ServerName]:
+def _holders(observed: kinds.ObservedState, site: names.SiteName) -> set[names.ServerName]:
     """Return the servers that may still have an older document which places them on a site of this name."""
     return {
         server

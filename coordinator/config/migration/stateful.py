@@ -16,28 +16,28 @@ from coordinator.config.migration import edits, kinds
 ACTIVE, SYNCED = "active", "synced"
 
 
-def fact(role: names.RoleName, server: names.ServerName) -> str:
+def state_key(role: names.RoleName, server: names.ServerName) -> str:
     """Return the key for looking up the state of a role's instance in `Observed.facts`. The state is a word such as
     `active` or `synced`.
     """
     return f"stateful.{role}@{server}"
 
 
-def reason(contest: str) -> str:
+def reason_key(contest: str) -> str:
     """Return a key for `Observed.facts`. The value under this key explains why a handover in the standby set
     `contest` has not completed yet.
     """
     return f"stateful.{contest}"
 
 
-def failure(contest: str) -> str:
+def failure_key(contest: str) -> str:
     """Return a key for `Observed.facts`. The value under this key explains why the last handover in the standby set
     `contest` was abandoned.
     """
     return f"stateful.{contest}!"
 
 
-def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each moving role that has a `standby` command. Such a move takes three steps."""
     if not expansion.has_parameter(turn.goal, "standby"):
         return kinds.Proposal(draft)
@@ -65,7 +65,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             draft = _restore_placement(turn, draft, old)
         elif standby_server != new.server:
             draft = _at_old_place(turn, draft, old, new.server)
-            followed = "the active instance" if _others(turn, old) else old.server
+            followed = "the active instance" if _other_instances(turn, old) else old.server
             notes.append(f"{name} runs on {new.server} as standby of {followed}")
         else:
             draft = edits.with_role(draft, name, _with_standby_on(draft.roles[name], old.server))
@@ -75,7 +75,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     return kinds.Proposal(draft, tuple(gates), notes=tuple(notes))
 
 
-def _others(turn: kinds.Turn, placed: expansion.PlacedRole) -> list[standby.Instance]:
+def _other_instances(turn: kinds.PlanInput, placed: expansion.PlacedRole) -> list[standby.Instance]:
     """Return the instances in the standby set of the role `placed`, except for that role's own instances."""
     standby_group = standby.group_of(turn.active, placed)
     return (
@@ -83,38 +83,45 @@ def _others(turn: kinds.Turn, placed: expansion.PlacedRole) -> list[standby.Inst
     )
 
 
-def _other_active(turn: kinds.Turn, placed: expansion.PlacedRole) -> standby.Instance | None:
+def _other_active(turn: kinds.PlanInput, placed: expansion.PlacedRole) -> standby.Instance | None:
     facts = turn.observed.facts
     return next(
-        (one for one in _others(turn, placed) if facts.get(fact(one.role, one.server)) == ACTIVE), None
+        (
+            one
+            for one in _other_instances(turn, placed)
+            if facts.get(state_key(one.role, one.server)) == ACTIVE
+        ),
+        None,
     )
 
 
-def _waits_for_its_group(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> bool:
+def _waits_for_its_group(turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> bool:
     """Return whether the move of a role must be postponed, because all other roles of its standby group are already
     moving.
 
     A moving role temporarily has `standby_on`. If every role of a group had `standby_on`, the group would split
     into independent pairs, so at least one role must stay in place.
     """
-    others = [one.role for one in _others(turn, old) if one.role in draft.roles]
+    others = [one.role for one in _other_instances(turn, old) if one.role in draft.roles]
     return bool(others) and all(
         turn.active.roles[name].params.get("standby_on") or draft.roles[name].params.get("standby_on")
         for name in others
     )
 
 
-def _handover_note(turn: kinds.Turn, old: expansion.PlacedRole, server: names.ServerName) -> str:
+def _handover_note(turn: kinds.PlanInput, old: expansion.PlacedRole, server: names.ServerName) -> str:
     active = _other_active(turn, old)
     if active is not None:
         return f"{old.name} stays a standby on {server}, and {active} stays active"
     note = f"{old.name} becomes active on {server} once it has stopped on {old.server}"
     assert old.server is not None
-    is_certain = not _others(turn, old) or turn.observed.facts.get(fact(old.name, old.server)) == ACTIVE
+    is_certain = (
+        not _other_instances(turn, old) or turn.observed.facts.get(state_key(old.name, old.server)) == ACTIVE
+    )
     return note if is_certain else f"{note}, if it is the active instance of its group"
 
 
-def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Precondition:
+def _has_taken_over(turn: kinds.PlanInput, placed: expansion.PlacedRole) -> kinds.Precondition:
     """Return the precondition for removing a role's second instance, which runs on the `standby_on` server. The
     last step of a move is one such removal.
 
@@ -122,7 +129,7 @@ def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Pre
     active, the first instance only needs to be synced.
     """
     assert placed.server is not None
-    if not _others(turn, placed):
+    if not _other_instances(turn, placed):
         return _precondition(turn, placed, placed.server, (ACTIVE,), "is active")
     states = (ACTIVE,) if _other_active(turn, placed) is None else (ACTIVE, SYNCED)
     return _precondition(
@@ -131,7 +138,7 @@ def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Pre
 
 
 def _precondition(
-    turn: kinds.Turn,
+    turn: kinds.PlanInput,
     placed: expansion.PlacedRole,
     server: names.ServerName,
     states: tuple[str, ...],
@@ -139,17 +146,17 @@ def _precondition(
 ) -> kinds.Precondition:
     text, state = (
         f"{placed.name} on {server} {condition}",
-        turn.observed.facts.get(fact(placed.name, server), ""),
+        turn.observed.facts.get(state_key(placed.name, server), ""),
     )
     if state in states:
         return kinds.Precondition(text)
     problem = f"its state is {state}" if state else "not yet"
-    if state == SYNCED and _others(turn, placed):
+    if state == SYNCED and _other_instances(turn, placed):
         problem = "it is still a standby, and no other role of its group is active"
     standby_group = standby.name_of(placed) if placed.lease else placed.name
-    if SYNCED not in states and (abandoned := turn.observed.facts.get(failure(standby_group), "")):
+    if SYNCED not in states and (abandoned := turn.observed.facts.get(failure_key(standby_group), "")):
         return kinds.Precondition(text, closed=abandoned, halts=True)
-    if explanation := turn.observed.facts.get(reason(standby_group), ""):
+    if explanation := turn.observed.facts.get(reason_key(standby_group), ""):
         problem += f"; {explanation}"
     others = {placed.server, placed.params.get("standby_on")} - {server}
     offline = tuple(sorted(one for one in turn.observed.absent if one in others))
@@ -162,7 +169,7 @@ def _precondition(
 
 
 def _at_old_place(
-    turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole, other: names.ServerName
+    turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole, other: names.ServerName
 ) -> model.Document:
     """Keep a moving role on its old server, and give the role a standby on the new server `other`. Return the
     updated draft of the next migration step.
@@ -171,17 +178,19 @@ def _at_old_place(
     return edits.with_role(document, old.name, _with_standby_on(document.roles[old.name], other))
 
 
-def _restore_placement(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
+def _restore_placement(
+    turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole
+) -> model.Document:
     """Put a moving role back on its old server, and return the updated draft of the next migration step. If the
     draft lacks that server's site, the site is added.
     """
     assert old.server is not None
     site = _old_site(turn, draft, old)
     draft = edits.with_site(draft, site, turn.active)
-    return edits.role_at(draft, old.name, (site, old.server), turn.active.document)
+    return edits.place_role(draft, old.name, (site, old.server), turn.active.document)
 
 
-def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
+def _with_server(turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
     """Keep a moving role's old server in the next migration step, even if the goal document removes that server.
     Return the updated draft of the step.
     """
@@ -190,10 +199,10 @@ def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedR
         return draft
     site = _old_site(turn, draft, old)
     draft = edits.with_site(draft, site, turn.active)
-    return edits.placed(draft, (site, old.server), turn.active.document)
+    return edits.place_server(draft, (site, old.server), turn.active.document)
 
 
-def _old_site(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:
+def _old_site(turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:
     """Return the site of a moving role's old server, according to the draft of the next migration step."""
     assert old.server is not None
     assert old.site is not None

@@ -102,7 +102,7 @@ class MigrationPlan(msgspec.Struct, frozen=True):
 def next_step(
     active: model.Document,
     goal: model.Document,
-    observed: kinds.Observed,
+    observed: kinds.ObservedState,
     table: Mapping[str, kinds.Kind] = KINDS,
 ) -> Outcome:
     """Return the next migration step from the active document towards the `goal` document, or the reason why there
@@ -110,36 +110,36 @@ def next_step(
     """
     if active == goal:
         return Done()
-    left_out, observed = _reduced(active, goal, observed)
-    pair, observed = _pair(left_out.reduced(active), left_out.reduced(goal), observed)
+    left_out, observed = _reduce(active, goal, observed)
+    pair, observed = _pair(left_out.reduce(active), left_out.reduce(goal), observed)
     outcome = _next_or_partial_undo(pair, observed, table)
-    return _restored(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
+    return _restore_step(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
 
 
 def plan_migration(
     active: model.Document,
     goal: model.Document,
-    observed: kinds.Observed,
+    observed: kinds.ObservedState,
     table: Mapping[str, kinds.Kind] = KINDS,
 ) -> MigrationPlan:
     """Plan a migration: return all steps from the active document to the `goal` document."""
-    left_out, observed = _reduced(active, goal, observed)
-    reduced_plan = _plan_steps(left_out.reduced(active), left_out.reduced(goal), observed, table)
-    steps = tuple(_restored(step, left_out, goal) for step in reduced_plan.steps)
+    left_out, observed = _reduce(active, goal, observed)
+    reduced_plan = _plan_steps(left_out.reduce(active), left_out.reduce(goal), observed, table)
+    steps = tuple(_restore_step(step, left_out, goal) for step in reduced_plan.steps)
     return MigrationPlan(steps, reduced_plan.refusals)
 
 
-def _reduced(
-    active: model.Document, goal: model.Document, observed: kinds.Observed
-) -> tuple[reduction.Reduction, kinds.Observed]:
+def _reduce(
+    active: model.Document, goal: model.Document, observed: kinds.ObservedState
+) -> tuple[reduction.Reduction, kinds.ObservedState]:
     """Speed up planning by leaving out the roles and servers that are the same in all documents of the migration.
     Return the omitted parts, and a copy of the observed state without those parts.
     """
     document_lists = (observed.live, observed.abandoned, observed.skipped)
     documents = (active, goal, *(live.document for some in document_lists for live in some))
-    left_out = reduction.of(documents, servers_too=not observed.absent)
+    left_out = reduction.build(documents, servers_too=not observed.absent)
     live, abandoned, skipped = (
-        tuple(msgspec.structs.replace(item, document=left_out.reduced(item.document)) for item in some)
+        tuple(msgspec.structs.replace(item, document=left_out.reduce(item.document)) for item in some)
         for some in document_lists
     )
     return left_out, msgspec.structs.replace(observed, live=live, abandoned=abandoned, skipped=skipped)
@@ -160,8 +160,8 @@ def permanent_obstacles(
     return (*unsolved, *(refusal for refusal in way.refusals if refusal.rule not in known))
 
 
-def _restored(step: Step, left_out: reduction.Reduction, goal: model.Document) -> Step:
-    document = msgspec.structs.replace(left_out.restored(step.document))  # a copy keeps no derived values
+def _restore_step(step: Step, left_out: reduction.Reduction, goal: model.Document) -> Step:
+    document = msgspec.structs.replace(left_out.restore(step.document))  # a copy keeps no derived values
     plan = step.plan
     if plan is not None:
         unchanged = plan.difference.unchanged + len(left_out.roles)
@@ -172,7 +172,10 @@ def _restored(step: Step, left_out: reduction.Reduction, goal: model.Document) -
 
 
 def _plan_steps(
-    active: model.Document, goal: model.Document, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
+    active: model.Document,
+    goal: model.Document,
+    observed: kinds.ObservedState,
+    table: Mapping[str, kinds.Kind],
 ) -> MigrationPlan:
     steps: list[Step] = []
     pair, observed = _pair(active, goal, observed)
@@ -180,7 +183,7 @@ def _plan_steps(
         outcome = _next_or_partial_undo(pair, observed, table)
         observed = msgspec.structs.replace(observed, is_just_aborted=False)
         if isinstance(outcome, Wait):
-            observed = _settled(observed)
+            observed = _predict_settled(observed)
             outcome = _add_wait_gates(_next(pair, observed, table, ideal=True), outcome)
         if isinstance(outcome, Refused):
             return MigrationPlan(tuple(steps), outcome.refusals)
@@ -188,13 +191,13 @@ def _plan_steps(
         if len(steps) == STEPS:
             return MigrationPlan(tuple(steps), (_too_many_steps(),))
         steps.append(outcome)
-        observed = _after(outcome, observed)
+        observed = _predict_after(outcome, observed)
         if outcome.action is None:
             pair = _Pair(expansion.expand(outcome.document), pair.goal, pair.validated)
     return MigrationPlan(tuple(steps))
 
 
-def _settled(observed: kinds.Observed) -> kinds.Observed:
+def _predict_settled(observed: kinds.ObservedState) -> kinds.ObservedState:
     """Predict the system state after every server has reconnected and applied the active document. The planner uses
     this prediction for the steps that follow a wait.
     """
@@ -221,11 +224,11 @@ class _Pair(msgspec.Struct, frozen=True):
 
 
 def _pair(
-    active: model.Document, goal: model.Document, observed: kinds.Observed
-) -> tuple[_Pair, kinds.Observed]:
+    active: model.Document, goal: model.Document, observed: kinds.ObservedState
+) -> tuple[_Pair, kinds.ObservedState]:
     """Expand both ends of a migration, so that they and all steps between them share their equal parts."""
-    active = model.normalised(active)
-    goal = model.normalised(goal, active)
+    active = model.normalise(active)
+    goal = model.normalise(goal, active)
     pair = _Pair(expansion.expand(active), expansion.expand(goal, earlier=active), validation.Memo())
     live = (
         msgspec.structs.replace(one, document=active) if one.document == active else one
@@ -234,7 +237,7 @@ def _pair(
     return pair, msgspec.structs.replace(observed, live=tuple(live))
 
 
-def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
+def _predict_after(step: Step, observed: kinds.ObservedState) -> kinds.ObservedState:
     """Predict the system state after every connected server has applied `step`. The planner uses this prediction
     for the following steps.
     """
@@ -245,19 +248,25 @@ def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
         observed.absent
         & topology.site_by_server(before.document).keys() - observed.unenrolled - observed.stranded
     )
-    live = [transition.Live(None, step.document, attached=before.attached, inhabited=before.inhabited)]
+    live = [
+        transition.LiveDocument(None, step.document, attached=before.attached, inhabited=before.inhabited)
+    ]
     if away:
-        live.append(transition.Live(None, before.document, away))
-    entry = document_pair.Entry(local=observed.entry.local)  # by then, clients may use another endpoint
+        live.append(transition.LiveDocument(None, before.document, away))
+    entry = document_pair.RequestOrigin(
+        local=observed.entry.local
+    )  # by then, clients may use another endpoint
     return msgspec.structs.replace(observed, live=tuple(live), unready={}, entry=entry)
 
 
-def _next_or_partial_undo(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]) -> Outcome:
+def _next_or_partial_undo(
+    pair: _Pair, observed: kinds.ObservedState, table: Mapping[str, kinds.Kind]
+) -> Outcome:
     """Compute the next step. If the first step back after an abort has to wait, undo the rest of the change first."""
     outcome = _next(pair, observed, table, ideal=False)
     if not (isinstance(outcome, Wait) and observed.is_just_aborted):
         return outcome
-    draft = model.normalised(partial_undo.document(pair.active, pair.goal), pair.active.document)
+    draft = model.normalise(partial_undo.document(pair.active, pair.goal), pair.active.document)
     if draft == pair.active.document or _findings(draft, pair, observed):
         return outcome
     plan = _plan(draft, observed)
@@ -268,19 +277,21 @@ def _next_or_partial_undo(pair: _Pair, observed: kinds.Observed, table: Mapping[
     )
 
 
-def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind], *, ideal: bool) -> Outcome:
+def _next(
+    pair: _Pair, observed: kinds.ObservedState, table: Mapping[str, kinds.Kind], *, ideal: bool
+) -> Outcome:
     """Compute the next migration step, or the reason why the migration must wait or cannot continue. If `ideal` is
     set, assume that all preconditions are met.
     """
     places = (topology.site_by_server(pair.active.document), topology.site_by_server(pair.goal.document))
     renamed = document_pair.renamed_sites(pair.active, pair.goal, *places)
-    turn = kinds.Turn(pair.active, pair.goal, observed, renamed)
+    turn = kinds.PlanInput(pair.active, pair.goal, observed, renamed)
     draft, proposals = pair.goal.document, []
     for propose in table.values():
         proposals.append(propose(turn, draft))
         draft = proposals[-1].document
     gates = tuple(dict.fromkeys(gate for proposal in proposals for gate in proposal.gates))
-    unmet = tuple(gate for gate in gates if not gate.is_open)
+    unmet = tuple(gate for gate in gates if not gate.is_met)
     notes = tuple(_notes(proposals, draft))
     final = "; ".join(proposal.final for proposal in proposals if proposal.final)
     if unmet and not ideal:
@@ -294,13 +305,13 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
             return Refused((transition.Refusal("steps", message, (LESS,)),))
         return Step(draft, (actions[0].text,), gates, actions[0], final=final)
     if draft is not pair.goal.document:
-        draft = model.normalised(draft, pair.active.document)
+        draft = model.normalise(draft, pair.active.document)
         expansion.expand(draft, earlier=pair.active.document)
     invalid = _findings(draft, pair, observed)
     if invalid:
         return Refused(invalid)
     port_gates = free_ports.preconditions(
-        free_ports.needed(pair.active, expansion.expand(draft), observed.catalogue), observed
+        free_ports.needed_ports(pair.active, expansion.expand(draft), observed.catalogue), observed
     )
     if port_gates and not ideal:
         return Wait(port_gates)
@@ -320,7 +331,7 @@ def _notes(proposals: Sequence[kinds.Proposal], draft: model.Document) -> Iterat
         yield from proposal.notes
 
 
-def _plan(draft: model.Document, observed: kinds.Observed) -> transition.Plan:
+def _plan(draft: model.Document, observed: kinds.ObservedState) -> transition.Plan:
     return transition.plan(
         observed.live,
         draft,
@@ -337,7 +348,9 @@ def _plan(draft: model.Document, observed: kinds.Observed) -> transition.Plan:
     )
 
 
-def _findings(draft: model.Document, pair: _Pair, observed: kinds.Observed) -> tuple[transition.Refusal, ...]:
+def _findings(
+    draft: model.Document, pair: _Pair, observed: kinds.ObservedState
+) -> tuple[transition.Refusal, ...]:
     """Validate an intermediate document of a migration, and return its errors as rejections. The goal document is
     skipped, because it was validated when it was read.
     """
@@ -347,7 +360,7 @@ def _findings(draft: model.Document, pair: _Pair, observed: kinds.Observed) -> t
     result = validation.validate(draft, observed.catalogue, memo=pair.validated)
     errors = [item for item in result if item.severity == "error"]
     shared = tuple(_address_conflicts(draft, goal)) if any(item.rule == "S14" for item in errors) else ()
-    return shared or tuple(_invalid(item) for item in errors)
+    return shared or tuple(_to_refusal(item) for item in errors)
 
 
 def _address_conflicts(draft: model.Document, goal: model.Document) -> Iterator[transition.Refusal]:
@@ -378,7 +391,7 @@ def _address_conflicts(draft: model.Document, goal: model.Document) -> Iterator[
             )
 
 
-def _invalid(finding: findings.Finding) -> transition.Refusal:
+def _to_refusal(finding: findings.Finding) -> transition.Refusal:
     steps = (LESS, *([finding.hint] if finding.hint else []))
     return transition.Refusal(
         finding.rule, f"an intermediate document would be invalid: {finding.message}", steps

@@ -2,7 +2,7 @@
 package.
 """
 
-from coordinator.config.reading.document import Memo, Reading, Source, Traced, check, read, traced
+from coordinator.config.reading.document import Memo, Reading, Source, TracedReading, check, read, read_traced
 from coordinator.config.reading.files import ENDINGS, files
 
-__all__ = ["ENDINGS", "Memo", "Reading", "Source", "Traced", "check", "files", "read", "traced"]
+__all__ = ["ENDINGS", "Memo", "Reading", "Source", "TracedReading", "check", "files", "read", "read_traced"]

@@ -22,22 +22,22 @@ _Files = Sequence[tuple[str, str]]
 _MARGIN = 2
 
 
-def declared(files: _Files) -> frozenset[str]:
+def declared_applications(files: _Files) -> frozenset[str]:
     """Return the applications that have a section."""
-    return frozenset(section_index.of(tuple(files)).sections)
+    return frozenset(section_index.build(tuple(files)).sections)
 
 
-def differing(one: _Files, other: _Files) -> frozenset[str]:
+def changed_applications(one: _Files, other: _Files) -> frozenset[str]:
     """Return the applications whose sections differ in content, and `default` if anything else differs in content."""
-    old, new = section_index.of(tuple(one)), section_index.of(tuple(other))
+    old, new = section_index.build(tuple(one)), section_index.build(tuple(other))
     rest = () if old.rest == new.rest else (applications.DEFAULT,)
-    return frozenset((*model.differing(old.sections, new.sections), *rest))
+    return frozenset((*model.changed_names(old.sections, new.sections), *rest))
 
 
 def has_shared_part(files: _Files) -> bool:
     """Return whether the files have any content besides `schema` and the sections of applications."""
     bare = (f"{KEY}: {{}}", f"schema: {model.SOURCE_SCHEMA}")
-    return all(applications.DEFAULT in differing(files, (("", text),)) for text in bare)
+    return all(applications.DEFAULT in changed_applications(files, (("", text),)) for text in bare)
 
 
 def with_sections(base: _Files, other: _Files, wanted: Collection[str]) -> Files:
@@ -45,9 +45,9 @@ def with_sections(base: _Files, other: _Files, wanted: Collection[str]) -> Files
     lacks is removed. `other` may be a whole document, or only its key `applications`.
     """
     result, given = tuple(base), tuple(other)
-    offered = section_index.of(given)
+    offered = section_index.build(given)
     for name in sorted(set(wanted) - {applications.DEFAULT}):
-        index = section_index.of(result)
+        index = section_index.build(result)
         sections = {key: digest for key, digest in index.sections.items() if key != name}
         if name in offered.sections:
             sections[name] = offered.sections[name]
@@ -62,10 +62,10 @@ def as_yaml(name: str, text: str) -> str:
     files = ((name, text),)
     piece = _target(files, applications.DEFAULT)
     lines = _written_piece(piece, _content(files, piece))
-    return _replaced(files, piece.file, piece.start, piece.end, lines)[0][1]
+    return _replace_lines(files, piece.file, piece.start, piece.end, lines)[0][1]
 
 
-def located(
+def relocate_findings(
     reported: Iterable[findings.Finding],
     combined: _Files,
     base: _Files,
@@ -82,7 +82,7 @@ def located(
     moved = []
     for finding in reported:
         is_given = finding.path[:1] == (KEY,) and any(name in wanted for name in finding.path[1:2])
-        place = (new if is_given else old).like(finding, result)
+        place = (new if is_given else old).corresponding(finding, result)
         file = place.file if is_given else f"{place.file} (active document)"
         moved.append(msgspec.structs.replace(finding, file=file, line=place.line, column=place.column))
     return tuple(moved)
@@ -95,7 +95,7 @@ class _Positions:
         self._parts = [part for _, _, part in section_index.parts(files)]
         self._lines = {file[0]: section_index.lines(file) for file in files}
 
-    def like(self, finding: findings.Finding, other: "_Positions") -> positions.Position:
+    def corresponding(self, finding: findings.Finding, other: "_Positions") -> positions.Position:
         """Return the position that corresponds to that of a finding in the files of `other`."""
         if not self._parts:
             return positions.Position(finding.file, finding.line, finding.column)
@@ -115,42 +115,42 @@ class _Positions:
 
 def _has(files: Files, sections: dict[str, bytes], rest: bytes) -> bool:
     with contextlib.suppress(errors.UsageError):
-        index = section_index.of(files)
+        index = section_index.build(files)
         return (index.sections, index.rest) == (sections, rest)
     return False
 
 
 def _attempts(base: Files, other: Files, name: str) -> Iterator[Files]:
     """Yield versions of `base` with one section from `other`, starting with the one that keeps most of the text."""
-    if not section_index.of(base).pieces:
+    if not section_index.build(base).pieces:
         base = (*base, (f"{name}.yaml", f"{KEY}:\n"))
-    for files in _rewritten(base, name):
+    for files in _restyled_variants(base, name):
         piece = _target(files, name)
         if None not in (*piece.keys.values(), *piece.sections.values()):
-            yield from (_spliced(files, piece, name, section) for section in _section_texts(other, name))
+            yield from (_splice(files, piece, name, section) for section in _section_texts(other, name))
     piece = _target(base, name)
     whole = _content(base, piece)
     sections = {key: value for key, value in (whole.pop(KEY, None) or {}).items() if key != name}
     sections |= _section(other, name)
     whole |= {KEY: sections} if sections else {}
-    yield _replaced(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
+    yield _replace_lines(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
 
 
-def _rewritten(base: Files, name: str) -> Iterator[Files]:
+def _restyled_variants(base: Files, name: str) -> Iterator[Files]:
     """Yield the files unchanged, then with `applications` in block style, and then with its whole YAML document so."""
     yield base
     piece = _target(base, name)
     whole = _content(base, piece)
     if (block := piece.keys.get(KEY)) is not None:
-        lines = _shifted(_written({KEY: whole[KEY] or None}), block.margin)
-        yield _replaced(base, piece.file, block.key, block.end, lines)
-    yield _replaced(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
+        lines = _shift_lines(_to_yaml_lines({KEY: whole[KEY] or None}), block.margin)
+        yield _replace_lines(base, piece.file, block.key, block.end, lines)
+    yield _replace_lines(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
 
 
 def _target(files: Files, name: str) -> section_index.Piece:
     """Return the YAML document that has the section of an application, or that is the best place for it."""
     return max(
-        section_index.of(files).pieces,
+        section_index.build(files).pieces,
         key=lambda one: (name in one.sections, KEY in one.keys, "schema" in one.keys),
     )
 
@@ -161,37 +161,39 @@ def _content(files: Files, piece: section_index.Piece) -> dict[str, Any]:
 
 
 def _section(files: Files, name: str) -> dict[str, Any]:
-    piece = section_index.of(files).piece_of(name)
+    piece = section_index.build(files).piece_of(name)
     return {} if piece is None else {name: _content(files, piece)[KEY][name]}
 
 
 def _section_texts(files: Files, name: str) -> Iterator[list[str]]:
     """Yield the lines of a section without indentation: first as its author wrote them, and then written anew."""
-    piece = section_index.of(files).piece_of(name)
+    piece = section_index.build(files).piece_of(name)
     if piece is not None and (block := piece.sections[name]) is not None:
-        yield _shifted(section_index.lines(files[piece.file])[block.start : block.end], -block.margin)
-    yield _written(_section(files, name))
+        yield _shift_lines(section_index.lines(files[piece.file])[block.start : block.end], -block.margin)
+    yield _to_yaml_lines(_section(files, name))
 
 
-def _spliced(files: Files, piece: section_index.Piece, name: str, section: list[str]) -> Files:
+def _splice(files: Files, piece: section_index.Piece, name: str, section: list[str]) -> Files:
     """Put the lines of a section in place of the current ones. Without lines, the section is removed."""
     outer, own = piece.keys.get(KEY), piece.sections.get(name)
     if own is not None and outer is not None:
         if not section and len(piece.sections) == 1:
-            return _replaced(files, piece.file, outer.key, outer.end, [])
+            return _replace_lines(files, piece.file, outer.key, outer.end, [])
         keeps_comment = section and not section[0].startswith("#")
         start = own.key if keeps_comment else own.start
-        return _replaced(files, piece.file, start, own.end, _shifted(section, own.margin))
+        return _replace_lines(files, piece.file, start, own.end, _shift_lines(section, own.margin))
     if last := [block for block in piece.sections.values() if block][-1:]:
-        return _replaced(files, piece.file, last[0].end, last[0].end, _shifted(section, last[0].margin))
-    lines = [f"{KEY}:", *_shifted(section, _MARGIN)]
+        return _replace_lines(
+            files, piece.file, last[0].end, last[0].end, _shift_lines(section, last[0].margin)
+        )
+    lines = [f"{KEY}:", *_shift_lines(section, _MARGIN)]
     if outer is not None:
-        return _replaced(files, piece.file, outer.key, outer.key + 1, _shifted(lines, outer.margin))
+        return _replace_lines(files, piece.file, outer.key, outer.key + 1, _shift_lines(lines, outer.margin))
     end, margin = max(((one.end, one.margin) for one in piece.keys.values() if one), default=(piece.end, 0))
-    return _replaced(files, piece.file, end, end, _shifted(lines, margin))
+    return _replace_lines(files, piece.file, end, end, _shift_lines(lines, margin))
 
 
-def _replaced(files: Files, number: int, start: int, end: int, new: Sequence[str]) -> Files:
+def _replace_lines(files: Files, number: int, start: int, end: int, new: Sequence[str]) -> Files:
     """Replace some lines of one file. A file that becomes empty is left out."""
     lines = section_index.lines(files[number])
     lines[start:end] = new if end < len(lines) or not new else [*new, ""]
@@ -199,15 +201,15 @@ def _replaced(files: Files, number: int, start: int, end: int, new: Sequence[str
     return (*files[:number], *([(files[number][0], text)] if text.strip() else ()), *files[number + 1 :])
 
 
-def _written(value: dict[str, Any]) -> list[str]:
-    return yaml_output.formatted(value).split("\n")[:-1]
+def _to_yaml_lines(value: dict[str, Any]) -> list[str]:
+    return yaml_output.dump(value).split("\n")[:-1]
 
 
 def _written_piece(piece: section_index.Piece, value: dict[str, Any]) -> list[str]:
-    return [*(["---"] if piece.start else []), *(_written(value) or ["{}"])]
+    return [*(["---"] if piece.start else []), *(_to_yaml_lines(value) or ["{}"])]
 
 
-def _shifted(lines: Iterable[str], columns: int) -> list[str]:
+def _shift_lines(lines: Iterable[str], columns: int) -> list[str]:
     if columns >= 0:
         return [line and " " * columns + line for line in lines]
     return [line[:-columns].lstrip(" ") + line[-columns:] for line in lines]

@@ -61,7 +61,7 @@ class Reading(msgspec.Struct, frozen=True):
     @property
     def valid(self) -> bool:
         """Return whether a document was read and has no errors."""
-        return self.document is not None and not findings.invalid(self.findings)
+        return self.document is not None and not findings.has_errors(self.findings)
 
     @property
     def text(self) -> str:
@@ -71,7 +71,7 @@ class Reading(msgspec.Struct, frozen=True):
         return notation.stream(tuple(self.texts.items()))
 
 
-class Traced(msgspec.Struct, frozen=True):
+class TracedReading(msgspec.Struct, frozen=True):
     """A `Reading` with the mapping back to source positions. Unlike a `Reading`, it cannot be sent to another
     process.
     """
@@ -103,40 +103,40 @@ class _Setting(msgspec.Struct, frozen=True):
     memo: Memo | None
 
 
-def read(sources: Sequence[Source], basis: running.Running = running.NONE) -> Reading:
+def read(sources: Sequence[Source], basis: running.RunningSystem = running.NONE) -> Reading:
     """Parse and compile the document in these files, without checking the static rules."""
-    return traced(sources, None, basis).reading
+    return read_traced(sources, None, basis).reading
 
 
 def check(
     sources: Sequence[Source],
     catalogue: role.Catalogue,
-    basis: running.Running = running.NONE,
+    basis: running.RunningSystem = running.NONE,
     memo: Memo | None = None,
 ) -> Reading:
     """Parse and compile the document in these files, and check all static rules. Every error and warning has a
     file, line and column. With a `memo`, the result is equal, but the keys of its document are sorted.
     """
     with _without_collections():
-        result = traced(sources, catalogue, basis, memo)
+        result = read_traced(sources, catalogue, basis, memo)
         reading = result.reading
         if result.compiled is not None:
-            result.compiled.origins.dissolve()
+            result.compiled.origins.clear()
         del result  # the first collection after the pause would examine all of it
     return reading
 
 
-def traced(
+def read_traced(
     sources: Sequence[Source],
     catalogue: role.Catalogue | None = None,
-    basis: running.Running = running.NONE,
+    basis: running.RunningSystem = running.NONE,
     memo: Memo | None = None,
-) -> Traced:
+) -> TracedReading:
     """Parse and compile a document, and keep the mapping from its values to their source positions. The static
     rules are checked only if `catalogue` is given. `basis` is the system from which the defaults come.
     """
     system = running.System(basis)
-    collector, lost = findings.Findings(), document_stream.Lost([], [])
+    collector, lost = findings.Findings(), document_stream.RejectedPaths([], [])
     with _without_collections():
         texts = _texts(sources, collector)
         with_content = {name: text for name, text in texts.items() if not document_stream.is_blank(text)}
@@ -149,20 +149,20 @@ def traced(
         if len(texts) < len(sources) or len(parts) < len(parsed):
             lost.parts.append(())
         written, compiled, document = (
-            _checked(parts, collector, lost, _Setting(catalogue, system, memo))
+            _check_parts(parts, collector, lost, _Setting(catalogue, system, memo))
             if parts
             else (None, None, None)
         )
         has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
-        document = None if document is None else rollout_settings.portable(document, has_keep=has_keep)
-        is_valid = catalogue is not None and not findings.invalid(collector.result())
+        document = None if document is None else rollout_settings.to_portable(document, has_keep=has_keep)
+        is_valid = catalogue is not None and not findings.has_errors(collector.result())
         if (
             is_valid
             and document is not None
             and (warning := rollouts.unstated_keep(document, is_flat=compiled is None))
         ):
             collector.add(_add_position(parts, warning, key=True))
-        return Traced(
+        return TracedReading(
             Reading(document, _by_place(collector.result()), texts, system.is_consulted, _former(written)),
             parts,
             written,
@@ -215,21 +215,21 @@ def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str,
     return texts
 
 
-def _checked(
+def _check_parts(
     parts: Sequence[merge.Part],
     collector: findings.Findings,
-    lost: document_stream.Lost,
+    lost: document_stream.RejectedPaths,
     setting: _Setting,
 ) -> tuple[model.Document | None, flatten.Compiled | None, model.Document | None]:
     """Merge, compile and validate the parsed files, and report all errors to `collector`. Return the document as
     written, the compiler's result and the flat document. Each of the three is None if it could not be built.
     """
-    value = merge.joined(parts, collector, lost)
+    value = merge.join(parts, collector, lost)
     is_source = value.get("schema") == model.SOURCE_SCHEMA
     spelling = functools.partial(_spelling, parts)
     numbers = variable_numbers.keep_spelling(value, spelling) if is_source else {}
     program_texts.keep_spelling(value, spelling, is_source=is_source)
-    repaired = _fitted(value, is_source=is_source)
+    repaired = _convert(value, is_source=is_source)
     whole = () not in lost.parts
     _report_shape(parts, repaired.faults, collector, lost, is_source=is_source)
     missing = (*lost.paths, *repaired.lost)
@@ -237,19 +237,19 @@ def _checked(
         return None, None, None
     if not is_source and any(fault.at_key and source.has_key(fault.path) for fault in repaired.faults):
         return None, None, None
-    broken = findings.invalid(collector.result())
+    broken = findings.has_errors(collector.result())
     faulty = [*missing, *(fault.path for fault in repaired.faults if not fault.at_key and not fault.missing)]
     document, compiled = repaired.document, None
     if isinstance(document, source.SourceDocument):
-        compiled, errors = _compiled(parts, document, numbers, collector, setting)
+        compiled, errors = _compile_source(parts, document, numbers, collector, setting)
         if compiled is None:
             return repaired.document, None, None
         document, broken, faulty = compiled.document, broken or bool(errors), [*faulty, *errors]
-    origin = compiled.origins.of if compiled else None
+    origin = compiled.origins.source_path if compiled else None
     catalogue, memo = setting.catalogue, setting.memo.validated if setting.memo else None
     if memo is not None:
         with contextlib.suppress(RecursionError, ValueError):  # rule S19 reports the cause
-            document = model.normalised(document, memo.last.document)
+            document = model.normalise(document, memo.last.document)
     for finding in (
         ()
         if catalogue is None
@@ -264,19 +264,19 @@ def _checked(
     return repaired.document, compiled, None if broken else document
 
 
-def _fitted(value: dict[str, Any], *, is_source: bool) -> repair.RepairResult:
+def _convert(value: dict[str, Any], *, is_source: bool) -> repair.RepairResult:
     if is_source:
-        return repair.fitted(upgrade.with_nested_templates(value), source.SourceDocument)
+        return repair.convert(upgrade.with_nested_templates(value), source.SourceDocument)
     if "applications" in value:  # its content has the shape of a source, so further errors would mislead
         return repair.RepairResult(None, [shape.Fault(("applications",), "", at_key=True)], ())
-    return repair.fitted(value, model.Document)
+    return repair.convert(value, model.Document)
 
 
 def _report_shape(
     parts: Sequence[merge.Part],
     faults: Sequence[shape.Fault],
     collector: findings.Findings,
-    lost: document_stream.Lost,
+    lost: document_stream.RejectedPaths,
     *,
     is_source: bool,
 ) -> None:
@@ -297,7 +297,7 @@ def _report_shape(
             collector.add(_add_position(parts, finding, key=fault.at_key))
 
 
-def _compiled(
+def _compile_source(
     parts: Sequence[merge.Part],
     document: source.SourceDocument,
     numbers: source.Numbers,
@@ -309,10 +309,10 @@ def _compiled(
     """
     catalogue, memo = setting.catalogue or {}, setting.memo.compiled if setting.memo else None
     of_compiler = findings.Findings()
-    compiled = flatten.compiled(document, of_compiler, catalogue, numbers, setting.system, memo)
+    compiled = flatten.compile_source(document, of_compiler, catalogue, numbers, setting.system, memo)
     if compiled is None and memo is not None and memo.forget():
         # Only a full compilation shows whether and where a limit is exceeded.
-        return _compiled(parts, document, numbers, collector, setting)
+        return _compile_source(parts, document, numbers, collector, setting)
     for finding in _unwritten_removals(parts, document):
         collector.add(_add_position(parts, finding, key=True))
     reported = of_compiler.result()
@@ -339,7 +339,7 @@ def _unwritten_removals(
 
 
 def _spelling(parts: Sequence[merge.Part], path: findings.Path) -> str:
-    return _part_with(parts, path).written(path)
+    return _part_with(parts, path).spelling(path)
 
 
 def _part_with(parts: Sequence[merge.Part], path: findings.Path) -> merge.Part:
@@ -362,15 +362,15 @@ def _add_position(
     part = _part_with(parts, finding.path)
     place = (
         part.word_position(finding.path, finding.word)
-        if isinstance(finding, findings.Pointed)
+        if isinstance(finding, findings.WordFinding)
         else part.position(finding.path, key=key)
     )
     message, hint = finding.message, finding.hint
     if not hint and _TYPOGRAPHIC.search(message):
         hint = "typographic quotes count as part of the text; use straight quotes"
-    written = part.written(finding.path)
+    written = part.spelling(finding.path)
     if written:
-        parsed = notation.shown(scalars.resolve(written))
+        parsed = notation.format_value(scalars.resolve(written))
         message = re.sub(rf"\bfound {re.escape(parsed)}(?![\w.])", lambda _: f"found {written}", message)
         hint = hint.replace(f'"{parsed}"', f'"{written}"')
     return findings.Finding(

@@ -15,7 +15,7 @@ _CONTENT = re.compile(r"^(?!%|(?:---|\.\.\.)?[ \t]*(?:#|$))", re.MULTILINE)
 """The start of a line that contains more than a comment, a directive or a document separator."""
 
 
-class Lost(msgspec.Struct):
+class RejectedPaths(msgspec.Struct):
     """The paths at which the parser rejected part of the source text, so that the parsed data is incomplete there."""
 
     stand_ins: list[findings.Path]
@@ -39,27 +39,27 @@ class Text:
         file: str,
         text: str,
         collector: findings.Findings | None = None,
-        lost: Lost | None = None,
+        lost: RejectedPaths | None = None,
         lines_before: int = 0,
     ) -> None:
         self.file = file
         self.text = text
         self.findings = collector or findings.Findings()
-        self.lost = lost or Lost([], [])
+        self.lost = lost or RejectedPaths([], [])
         self.lines_before = lines_before
 
-    def again(self) -> "Text":
+    def fresh_copy(self) -> "Text":
         """Return a copy of this text with no errors or warnings recorded, for parsing it again."""
         return Text(self.file, self.text, lines_before=self.lines_before)
 
-    def take(self, other: "Text") -> None:
+    def copy_findings(self, other: "Text") -> None:
         """Copy the errors and warnings from `other`, which is another attempt to parse the same text."""
         for finding in other.findings.result():
             self.findings.add(finding)
         self.lost.stand_ins += other.lost.stand_ins
         self.lost.parts += other.lost.parts
 
-    def wrong(
+    def report_error(
         self, position: tuple[int, int], message: str, hint: str = "", *, path: findings.Path = ()
     ) -> None:
         """Report a syntax or shape error (rule S00) at a line and column of the text. Both numbers start at 1."""
@@ -79,7 +79,7 @@ def is_blank(text: str) -> bool:
     return _CONTENT.search(text) is None
 
 
-def texts(file: str, text: str, collector: findings.Findings, lost: Lost) -> Iterator[Text]:
+def texts(file: str, text: str, collector: findings.Findings, lost: RejectedPaths) -> Iterator[Text]:
     """Yield the YAML documents of a text; there is always at least one. A document that contains only comments is
     joined to the next document.
     """

@@ -17,15 +17,15 @@ NEEDED = frozenset(("sites", "servers", "roles", "structure"))
 """The sections that every valid document needs. An empty one is reported as an error instead of being filled in."""
 
 
-def filled(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
+def fill(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
     """Fill in the keys that have no value, and return the updated document. Such a key gets an empty map or list if
     the format expects one.
     """
     needed = {name: document[name] for name in NEEDED & document.keys() if document[name] is None}
-    return {**_filled(document, kind), **needed}
+    return {**_fill_value(document, kind), **needed}
 
 
-def _filled(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type
+def _fill_value(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type
     kind = _without_notes(kind, value)
     if kind is None:
         return value
@@ -41,7 +41,7 @@ def _filled(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type
         kinds = dict.fromkeys(value, below)
     else:
         kinds = fields
-    filled = {key: _filled(item, kinds[key]) for key, item in value.items() if key in kinds}
+    filled = {key: _fill_value(item, kinds[key]) for key, item in value.items() if key in kinds}
     return {**value, **filled} if any(filled[key] is not value[key] for key in filled) else value
 
 

@@ -39,7 +39,7 @@ class Explanation(msgspec.Struct, frozen=True):
     """
 
 
-def of_role(traced: reading.Traced, name: str) -> Explanation:
+def of_role(traced: reading.TracedReading, name: str) -> Explanation:
     """Explain a role of a document that was read without errors. Raises `NotFoundError` if the document has no
     such role.
     """
@@ -49,7 +49,7 @@ def of_role(traced: reading.Traced, name: str) -> Explanation:
     placed = expanded.roles.get(names.RoleName(name))
     if placed is None:
         generated = [other for other in expanded.roles if f"-{name}-" in f"-{other}-"]
-        hint = f"did you mean {generated[0]!r}?" if generated else findings.near(name, expanded.roles)
+        hint = f"did you mean {generated[0]!r}?" if generated else findings.suggest(name, expanded.roles)
         raise errors.NotFoundError(f"the document has no role named {name[:80]!r}", hint=hint)
     value = functools.partial(_value, traced)
     variables = traced.compiled.variables(name) if traced.compiled else {}
@@ -65,23 +65,23 @@ _Item = tuple[str, Any, findings.Path]
 """A name, a value, and the value's path in the flat document."""
 
 
-def _value(traced: reading.Traced, name: str, value: object, path: findings.Path) -> Value:
+def _value(traced: reading.TracedReading, name: str, value: object, path: findings.Path) -> Value:
     document = traced.reading.document
     assert document is not None
     if traced.compiled is not None and path[0] != "sites":
-        return _written(traced, name, value, traced.compiled.origins.of(path))
+        return _written(traced, name, value, traced.compiled.origins.source_path(path))
     if path[0] == "roles":
         role = document.roles[names.RoleName(str(path[1]))]
-        if role.like and parameters.contains(msgspec.to_builtins(role), path[2:]) < len(path[2:]):
+        if role.like and parameters.matching_depth(msgspec.to_builtins(role), path[2:]) < len(path[2:]):
             path = ("templates", role.like, *path[2:])
     return _written(traced, name, value, path)
 
 
-def _written(traced: reading.Traced, name: str, value: object, path: findings.Path) -> Value:
+def _written(traced: reading.TracedReading, name: str, value: object, path: findings.Path) -> Value:
     if traced.compiled is not None and traced.compiled.origins.is_default(path):
         return Value(name, value, "", 0, "")
     place = traced.position(path)
-    return Value(name, value, place.file, place.line, findings.dotted(path))
+    return Value(name, value, place.file, place.line, findings.format_path(path))
 
 
 def _place(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[_Item]:
@@ -103,7 +103,7 @@ def _settings(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Ite
             yield field, value, ("roles", placed.name, field)
     for keys, value in parameters.walk(placed.running_params):
         if keys != ("lease",) or "lease" in placed.params:
-            yield findings.dotted(("params", *keys)), value, ("roles", placed.name, "params", *keys)
+            yield findings.format_path(("params", *keys)), value, ("roles", placed.name, "params", *keys)
 
 
 def _references(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[_Item]:

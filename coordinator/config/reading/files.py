@@ -54,7 +54,7 @@ class _Reader:
         if not _mode(place, stat.S_ISDIR):
             self._file(place)
             return
-        below = sorted(self._below(place))
+        below = sorted(self._walk(place))
         if not below:
             raise errors.UsageError(
                 f"the folder {path} contains no *.yaml, *.yml or *.json file",
@@ -63,7 +63,7 @@ class _Reader:
         for item in below:
             self._file(item)
 
-    def _below(self, folder: Path) -> Iterator[Path]:
+    def _walk(self, folder: Path) -> Iterator[Path]:
         """Yield every document in a folder and its subfolders. Each folder is visited once, because links may
         form a cycle.
         """

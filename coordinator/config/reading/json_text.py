@@ -2,8 +2,8 @@
 they are needed.
 
 Keys must be unique, numbers must be within the range that the module `scalars` accepts, and lone surrogates are
-rejected. There are two parsers: `parse` is fast, and `marked` also records positions and errors. `parse` succeeds
-if and only if `marked` reports no error, and both then return the same value.
+rejected. There are two parsers: `parse` is fast, and `parse_with_marks` also records positions and errors. `parse` succeeds
+if and only if `parse_with_marks` reports no error, and both then return the same value.
 """
 
 import bisect
@@ -40,7 +40,7 @@ _HINTS = {
 
 class NotStrictError(ValueError):
     """The text is valid JSON but breaks a rule of the strict reader, for example by repeating a key. The function
-    `marked` reports the reason and the position.
+    `parse_with_marks` reports the reason and the position.
     """
 
 
@@ -84,8 +84,8 @@ def parse(text: str) -> dict[str, Any]:
         value: dict[str, Any] = json.loads(
             text,
             object_pairs_hook=_unique_keys,
-            parse_int=scalars.integer,
-            parse_float=scalars.floating,
+            parse_int=scalars.parse_int,
+            parse_float=scalars.parse_float,
             parse_constant=_refuse,
         )
         _check_depth(value, 0)
@@ -123,7 +123,7 @@ def _number(written: str) -> scalars.Scalar:
     return scalars.resolve(written)
 
 
-def marked(source: document_stream.Text, begin: int) -> tuple[dict[str, Any], positions.Mark]:
+def parse_with_marks(source: document_stream.Text, begin: int) -> tuple[dict[str, Any], positions.Mark]:
     """Parse the object at offset `begin`, return it with its source positions, and report every error.
 
     Raises `json.JSONDecodeError` or `NotStrictError` if parsing cannot continue.
@@ -154,7 +154,7 @@ class _Marker:
             return self._check_scalar(value, written, place), positions.Mark(*place, *key, None, written), end
         if len(self._path) >= limits.NESTING:
             message = f"the document is nested too deeply (limit {limits.NESTING} levels)"
-            self._source.wrong(place, message, path=tuple(self._path[:4]))
+            self._source.report_error(place, message, path=tuple(self._path[:4]))
             raise NotStrictError(message)
         result: Any
         below: Any
@@ -246,7 +246,7 @@ class _Marker:
         return str(value)
 
     def _report(self, place: tuple[int, int], message: str, hint: str) -> None:
-        self._source.wrong(place, message, hint, path=tuple(self._path))
+        self._source.report_error(place, message, hint, path=tuple(self._path))
 
     def _line_and_column(self, position: int) -> tuple[int, int]:
         line = bisect.bisect_right(self._lines, position)

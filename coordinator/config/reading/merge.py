@@ -36,7 +36,7 @@ class Part:
         self._cached_marks = self._cached_marks or self._make()
         return self._cached_marks
 
-    def written(self, path: findings.Path) -> str:
+    def spelling(self, path: findings.Path) -> str:
         """Return the number or boolean at a path as it is spelled in the text, or an empty string if there is
         none.
         """
@@ -62,7 +62,7 @@ class Part:
         if not word or self._cached_marks is None:
             return start
         lines = self._text.text.split("\n")
-        end = positions.following(self._cached_marks, path) or (len(lines) + 1, 1)
+        end = positions.next_position(self._cached_marks, path) or (len(lines) + 1, 1)
         first = start.line - self._text.lines_before
         for number in range(first, min(end[0], len(lines)) + 1):
             line = lines[number - 1][: end[1] - 1 if number == end[0] else None]
@@ -97,20 +97,20 @@ def read(text: document_stream.Text, *, needs_marks: bool = False) -> Part | Non
         value = json_text.parse(text.text[begin:] if begin else text.text)
     except ValueError:
         return _json_or_yaml(text, begin)
-    return Part(text, value, lambda: json_text.marked(text.again(), begin)[1])
+    return Part(text, value, lambda: json_text.parse_with_marks(text.fresh_copy(), begin)[1])
 
 
 def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> Part | None:
     plain = None if needs_marks else yaml_values.parse(text.text)
     if plain is not None:
-        return Part(text, plain, lambda: _marked(text))
+        return Part(text, plain, lambda: _read_marks(text))
     parsed = yaml_text.parse(text)
     if parsed is None:
         return None
     value, mark = parsed
     if isinstance(value, dict):
         return Part(text, value, lambda: mark)
-    text.wrong(
+    text.report_error(
         (1, 1),
         "the document must be a map of sections, but it is a list or a single value",
         "start the document with the line `schema: tiercast/2`",
@@ -118,8 +118,8 @@ def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> Part | No
     return None
 
 
-def _marked(text: document_stream.Text) -> positions.Mark:
-    parsed = yaml_text.parse(text.again())
+def _read_marks(text: document_stream.Text) -> positions.Mark:
+    parsed = yaml_text.parse(text.fresh_copy())
     assert parsed is not None, "the same text has already been parsed without errors"
     return parsed[1]
 
@@ -131,26 +131,28 @@ def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
     If both parsers fail and the text has quoted keys, the author probably meant JSON, so the JSON error is
     reported.
     """
-    of_json, of_yaml = text.again(), text.again()
+    of_json, of_yaml = text.fresh_copy(), text.fresh_copy()
     try:
-        value, mark = json_text.marked(of_json, begin)
+        value, mark = json_text.parse_with_marks(of_json, begin)
     except json_text.NotStrictError:
-        text.take(of_json)
+        text.copy_findings(of_json)
         return None
     except json.JSONDecodeError as error:
         part = _yaml(of_yaml)
         if of_yaml.findings.result() and json_text.has_quoted_keys(text.text, begin):
             place = text.text.count("\n", 0, error.pos) + 1, error.colno
             message = f"syntax: {json_text.problem(error)}"
-            text.wrong(place, message, json_text.hint(error))
+            text.report_error(place, message, json_text.hint(error))
             return None
-        text.take(of_yaml)
+        text.copy_findings(of_yaml)
         return part
-    text.take(of_json)
+    text.copy_findings(of_json)
     return Part(text, value, lambda: mark)
 
 
-def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_stream.Lost) -> dict[str, Any]:
+def join(
+    parts: Sequence[Part], collector: findings.Findings, lost: document_stream.RejectedPaths
+) -> dict[str, Any]:
     """Merge the top-level sections of all parsed files into one map. A name that several files define is reported
     as an error.
     """
@@ -196,7 +198,7 @@ def _report_duplicates(
     parts: Sequence[Part],
     part: Part,
     collector: findings.Findings,
-    lost: document_stream.Lost,
+    lost: document_stream.RejectedPaths,
 ) -> None:
     """Report an error for each path in `twice`. These are the paths that both the file `part` and an earlier file
     define. Reporting stops at the maximum number of errors.
@@ -204,7 +206,7 @@ def _report_duplicates(
     for path in twice[: max(0, limits.FINDINGS - len(lost.parts))]:
         first = next(item for item in parts if item.depth(path) == len(path)).position(path, key=True)
         position = part.position(path, key=True)
-        message = f"{findings.dotted(path)} is defined both here and in {first}"
+        message = f"{findings.format_path(path)} is defined both here and in {first}"
         place = (position.file, position.line, position.column)
         collector.add(
             findings.Finding("S00", "error", path, message, "remove one of the definitions", *place)

@@ -63,7 +63,7 @@ def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> 
     return at_key(file, mark)
 
 
-def following(root: Mark, path: findings.Path) -> tuple[int, int] | None:
+def next_position(root: Mark, path: findings.Path) -> tuple[int, int] | None:
     """Find the value that follows the value at `path` in the text, and return its line and column. Return None if
     no value follows.
     """

@@ -45,7 +45,7 @@ class RepairResult(msgspec.Struct, frozen=True):
     """The paths at which the repaired document lacks a value that the author may have intended."""
 
 
-def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -> RepairResult:
+def convert(value: dict[str, Any], kind: type[model.Document] = model.Document) -> RepairResult:
     """Convert parsed data to a document. Values that do not match their type are recorded as errors and replaced,
     so that the rest of the document can still be validated.
     """
@@ -54,13 +54,13 @@ def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -
     try:
         return RepairResult(msgspec.convert(value, kind), faults, lost)
     except msgspec.ValidationError:
-        value = _with_joined_window(empty_parts.filled(value, kind))
+        value = _with_joined_window(empty_parts.fill(value, kind))
     for _ in range(_ROUNDS):
         try:
             return RepairResult(msgspec.convert(value, kind), faults, lost)
         except msgspec.ValidationError:
             new_faults = list(itertools.islice(shape.faults(value, kind), limits.FINDINGS))
-        faults += [fault for fault in new_faults if not (fault.missing and _follows(fault, lost))]
+        faults += [fault for fault in new_faults if not (fault.missing and _is_side_effect(fault, lost))]
         if len(faults) >= limits.FINDINGS:
             break
         repaired = _Copy(value)
@@ -79,7 +79,7 @@ def _with_joined_window(value: dict[str, Any]) -> dict[str, Any]:
     return value
 
 
-def _follows(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:
+def _is_side_effect(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:
     """Return whether a "missing key" error is only a side effect of an earlier repair, which removed an invalid
     value from the document.
     """

@@ -37,15 +37,15 @@ def resolve(text: str) -> Scalar:
     if text in _FALSE:
         return False
     if _INT.fullmatch(text):
-        return integer(text)
+        return parse_int(text)
     if _FLOAT.fullmatch(text):
-        return floating(text)
+        return parse_float(text)
     if _NOT_FINITE.fullmatch(text):
         raise ScalarError(f"{text} is not a finite number")
     return text
 
 
-def integer(text: str) -> int:
+def parse_int(text: str) -> int:
     """Parse a decimal, octal (`0o`) or hexadecimal (`0x`) integer. Raises `ScalarError` if it does not fit into
     64 bits.
     """
@@ -56,7 +56,7 @@ def integer(text: str) -> int:
     return value
 
 
-def floating(text: str) -> float:
+def parse_float(text: str) -> float:
     """Parse a floating-point number. Raises `ScalarError` if it is not finite."""
     value = float(text)
     if not math.isfinite(value):

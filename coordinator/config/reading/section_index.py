@@ -59,7 +59,7 @@ class Index(msgspec.Struct, frozen=True):
 
 def lines(file: tuple[str, str]) -> list[str]:
     """Split a file into lines, without a byte-order mark. The last item is empty if the file ends with a line break."""
-    return _decoded(*file).split("\n")
+    return _decode(*file).split("\n")
 
 
 def parts(
@@ -68,9 +68,9 @@ def parts(
     """Yield the number of the file, the text and the content of each YAML document. Raises `UsageError` if a file is
     unreadable.
     """
-    collector, lost = findings.Findings(), document_stream.Lost([], [])
+    collector, lost = findings.Findings(), document_stream.RejectedPaths([], [])
     for number, (name, written) in enumerate(files):
-        whole = _decoded(name, written)
+        whole = _decode(name, written)
         for text in (
             () if document_stream.is_blank(whole) else document_stream.texts(name, whole, collector, lost)
         ):
@@ -82,14 +82,14 @@ def parts(
 
 def content(part: merge.Part) -> dict[str, Any]:
     """Return the data of a YAML document, with each number and boolean as a `msgspec.Raw` in its own spelling."""
-    return upgrade.with_nested_templates(_spelled(part.value, part.marks()))
+    return upgrade.with_nested_templates(_with_spelling(part.value, part.marks()))
 
 
 @functools.lru_cache(maxsize=4)  # one change compares the active, the uploaded and the combined files
-def of(files: Files) -> Index:
+def build(files: Files) -> Index:
     """Index the files of a document. Raises `UsageError`, with the file and the line, if they are unreadable."""
     parsed, collector = list(parts(files, needs_marks=True)), findings.Findings()
-    merge.joined([part for _, _, part in parsed], collector, document_stream.Lost([], []))
+    merge.join([part for _, _, part in parsed], collector, document_stream.RejectedPaths([], []))
     _raise_first_error(collector)
     whole: dict[str, Any] = {}
     for _, _, part in parsed:
@@ -105,7 +105,7 @@ def of(files: Files) -> Index:
     return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest))
 
 
-def _decoded(name: str, text: str) -> str:
+def _decode(name: str, text: str) -> str:
     try:
         return decoding.document(text.encode(errors="surrogatepass"))
     except decoding.NotTextError as error:
@@ -122,11 +122,11 @@ def _raise_first_error(collector: findings.Findings) -> None:
         raise errors.UsageError(f"{place}: {first.message}", hint=first.hint)
 
 
-def _spelled(value: Any, mark: Any) -> Any:  # noqa: ANN401 plain data, and a mark of the same shape
+def _with_spelling(value: Any, mark: Any) -> Any:  # noqa: ANN401 plain data, and a mark of the same shape
     if isinstance(value, dict):
-        return {key: _spelled(item, mark.below[key]) for key, item in value.items()}
+        return {key: _with_spelling(item, mark.below[key]) for key, item in value.items()}
     if isinstance(value, list):
-        return list(map(_spelled, value, mark.below))
+        return list(map(_with_spelling, value, mark.below))
     return msgspec.Raw(mark.written) if mark.written and value is not None else value
 
 

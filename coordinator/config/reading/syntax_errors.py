@@ -63,7 +63,7 @@ _ODD_BLANK = re.compile("[\xa0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff]
 _OTHER_LANGUAGE = re.compile(r"\s*(?:(?P<fence>```|~~~)|(?P<comment>//|/\*))")
 
 
-def explained(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError:
+def explain(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError:
     """Convert a YAML parser error to a message with a position and a hint. `lines_before` is the number of lines in
     the file that precede `text`.
     """
@@ -89,7 +89,7 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError
         )
     foreign = _OTHER_LANGUAGE.match(text)
     if foreign is not None:
-        return _foreign(foreign)
+        return _foreign_syntax_error(foreign)
     quoted = _opened_before(text, mark.line)
     if quoted is not None:
         message = f"syntax: the quote that opens here is not closed until line {mark.line + 1 + lines_before}"
@@ -135,7 +135,7 @@ def _without_colon(lines: Sequence[str], line: int) -> ParseError | None:
     )
 
 
-def _foreign(match: re.Match[str]) -> ParseError:
+def _foreign_syntax_error(match: re.Match[str]) -> ParseError:
     """Return the error for a text that starts with a Markdown code fence or with another language's comment
     syntax.
     """

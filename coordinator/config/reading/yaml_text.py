@@ -45,17 +45,17 @@ def parse(source: Text) -> tuple[Any, positions.Mark] | None:
         text = text.translate(_HIDDEN)
     hidden = text is not source.text
     try:
-        return _composed(text, source, hidden=hidden)
+        return _compose(text, source, hidden=hidden)
     except yaml.YAMLError as first:
         text, error = _without_blank_tabs(text, first)
         if error is None:
-            return _composed(text, source, hidden=hidden)
+            return _compose(text, source, hidden=hidden)
         with_tabs = _TAB_FIRST.sub(rf"\1{_TAB}", text) if may_hide and _TAB_PROBLEM in str(error) else text
         if with_tabs == text:
             _refuse(error, text, source)
             return None
     try:
-        return _composed(with_tabs, source, hidden=True)
+        return _compose(with_tabs, source, hidden=True)
     except yaml.YAMLError as error:
         _refuse(error, with_tabs, source)
         return None
@@ -87,7 +87,7 @@ def _fault(text: str) -> yaml.YAMLError | None:
     return None
 
 
-def _composed(text: str, source: Text, *, hidden: bool) -> tuple[Any, positions.Mark] | None:
+def _compose(text: str, source: Text, *, hidden: bool) -> tuple[Any, positions.Mark] | None:
     try:
         return _Composer(text, source, hidden=hidden).document()
     except _StopError:
@@ -95,8 +95,8 @@ def _composed(text: str, source: Text, *, hidden: bool) -> tuple[Any, positions.
 
 
 def _refuse(error: yaml.YAMLError, text: str, source: Text) -> None:
-    content = syntax_errors.explained(error, text, source.lines_before)
-    source.wrong(content.position, content.message, content.hint)
+    content = syntax_errors.explain(error, text, source.lines_before)
+    source.report_error(content.position, content.message, content.hint)
 
 
 def _as_written(text: str, style: str) -> str:
@@ -135,7 +135,7 @@ class _Composer:
             result = self._value(self._next(), 0, 0)
         if result is None:
             hint = "create a first document with `tiercast example small`"
-            self._source.wrong((1, 1), "the document is empty", hint)
+            self._source.report_error((1, 1), "the document is empty", hint)
         return result
 
     def _value(self, event: _Event, key_line: int, key_column: int) -> tuple[Any, positions.Mark]:
@@ -156,7 +156,7 @@ class _Composer:
             return self._scalar(event, key_line, key_column)
         if len(self._path) >= limits.NESTING:
             message = f"the document is nested too deeply (limit {limits.NESTING} levels)"
-            self._source.wrong((line, column), message, path=tuple(self._path[:4]))
+            self._source.report_error((line, column), message, path=tuple(self._path[:4]))
             raise _StopError
         value: Any
         below: Any
@@ -168,11 +168,11 @@ class _Composer:
         if self._hidden:
             text = value = _as_written(text, event.style)
         if not event.style and text[:1] in scalars.STARTS:
-            value = self._resolved(event, text)
+            value = self._resolve(event, text)
         written = "" if value is text else text
         return value, positions.Mark(start.line + 1, start.column + 1, key_line, key_column, None, written)
 
-    def _resolved(self, event: _Event, text: str) -> scalars.Scalar:
+    def _resolve(self, event: _Event, text: str) -> scalars.Scalar:
         try:
             return scalars.resolve(text)
         except scalars.ScalarError as error:
@@ -207,7 +207,7 @@ class _Composer:
         where = self._source.line(first.key_line)
         message = f"the key {key!r} appears a second time (first in {where})"
         place, path = (start.line + 1, start.column + 1), tuple(self._path)
-        self._source.wrong(place, message, "remove or rename one of the two keys", path=path)
+        self._source.report_error(place, message, "remove or rename one of the two keys", path=path)
         self._source.lost.parts.append(path)
 
     def _key(self, event: _Event) -> str | None:
@@ -248,4 +248,4 @@ class _Composer:
     def _report(self, event: _Event, message: str, hint: str) -> None:
         """Report an error at the source position of a parser event, for the path that is currently being parsed."""
         start = event.start_mark
-        self._source.wrong((start.line + 1, start.column + 1), message, hint, path=tuple(self._path))
+        self._source.report_error((start.line + 1, start.column + 1), message, hint, path=tuple(self._path))

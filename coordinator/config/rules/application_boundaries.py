@@ -37,7 +37,7 @@ class _Tie(NamedTuple):
     remedy: str
 
 
-def independent(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_independent(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that no application has a core role, and that no two applications depend on each other (rule S08)."""
     document = scope.document
     if not document.applications:
@@ -54,7 +54,7 @@ def independent(scope: rule_input.Scope, collector: findings.Findings) -> None:
             reported.add(key)
             message = (
                 f"{tie.one.role.name} of the application {own} {tie.verb} {tie.other.role.name} of the application "
-                f"{other} (see {findings.dotted(other_place)}), so the two could not be released independently"
+                f"{other} (see {findings.format_path(other_place)}), so the two could not be released independently"
             )
             collector.error("S08", path, message, f"{tie.remedy}, or {_SAME_APPLICATION}")
 
@@ -74,7 +74,7 @@ def _check_core_roles(scope: rule_input.Scope, collector: findings.Findings) -> 
     for kind in model.CORE_TYPES:
         for role in scope.expanded.by_type.get(names.RoleTypeName(kind), ()):
             if (name := applications.of_role(scope.document, role.name)) != applications.DEFAULT:
-                template = findings.dotted(collector.source_path(_path(scope, _TieSource(role))))
+                template = findings.format_path(collector.source_path(_path(scope, _TieSource(role))))
                 message = f"{role.name} is a core role of type {kind}, so it cannot belong to the application {name} (see {template})"
                 hint = "move the template to the top-level section `templates`"
                 collector.error("S08", ("roles", role.name, "like"), message, hint)
@@ -87,7 +87,7 @@ def _path(scope: rule_input.Scope, place: _TieSource) -> findings.Path:
     return ("roles", place.role.name) if like is None else ("templates", like)
 
 
-def _sharing(users: Iterable[tuple[Hashable, _TieSource]]) -> Iterator[tuple[_TieSource, _TieSource]]:
+def _sharing_pairs(users: Iterable[tuple[Hashable, _TieSource]]) -> Iterator[tuple[_TieSource, _TieSource]]:
     """Pair each user of a thing with the first user of that thing."""
     first: dict[Hashable, _TieSource] = {}
     return (
@@ -96,7 +96,7 @@ def _sharing(users: Iterable[tuple[Hashable, _TieSource]]) -> Iterator[tuple[_Ti
 
 
 def _with_parameter(scope: rule_input.Scope, name: str) -> Iterator[_Role]:
-    roles = rule_input.enabled(scope) if expansion.has_parameter(scope.expanded, name) else ()
+    roles = rule_input.enabled_roles(scope) if expansion.has_parameter(scope.expanded, name) else ()
     return (role for role in roles if name in role.params)
 
 
@@ -113,7 +113,7 @@ def _workers(scope: rule_input.Scope) -> Iterator[_Tie]:
 
 def _standby_groups(scope: rule_input.Scope) -> Iterator[_Tie]:
     members = (role for role in _with_parameter(scope, "standby") if role.type == references.PROCESS)
-    for places in _sharing((role.group, _TieSource(role, "group")) for role in members if role.group):
+    for places in _sharing_pairs((role.group, _TieSource(role, "group")) for role in members if role.group):
         yield _Tie(*places, "shares a standby group with", "give the roles different `group` names")
 
 
@@ -121,10 +121,10 @@ def _secrets(scope: rule_input.Scope) -> Iterator[_Tie]:
     users = (
         (name, _TieSource(role, "params", (secret_references.PARAMETER, key, secret_references.SOURCE)))
         for role in _with_parameter(scope, secret_references.PARAMETER)
-        if secret_references.are_taken(scope.catalogue, role.type)
+        if secret_references.uses_secrets(scope.catalogue, role.type)
         for key, name, _pin in secret_references.entries(role.params)
     )
-    for places in _sharing(users):
+    for places in _sharing_pairs(users):
         yield _Tie(*places, "shares a secret with", "give each application its own secret")
 
 

@@ -68,7 +68,7 @@ def obstacles(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 
 def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
-    if document_pair.master_moved(between):
+    if document_pair.has_master_moved(between):
         return
     old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
     if old == new or not old or (between.members is not None and new == tuple(sorted(between.members))):
@@ -76,7 +76,7 @@ def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
     yield Obstacle(
         "D1",
         "mic",
-        f"the coordinator would move from {_listed(old)} to {_listed(new)}, but the store's members would not move with it",
+        f"the coordinator would move from {_format_list(old)} to {_format_list(new)}, but the store's members would not move with it",
         IN_STEPS,
     )
 
@@ -92,14 +92,14 @@ def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
     yield Obstacle(
         "D1",
         "store",
-        f"the coordinator would run on {_listed(new)} without the store, which is on {_listed(members)}, so the coordinator could not start; an override does not allow this change",
+        f"the coordinator would run on {_format_list(new)} without the store, which is on {_format_list(members)}, so the coordinator could not start; an override does not allow this change",
         IN_STEPS,
         lifted=False,
     )
 
 
 def _mic_site(between: document_pair.Pair) -> Iterator[Obstacle]:
-    if not document_pair.master_moved(between):
+    if not document_pair.has_master_moved(between):
         return
     if between.stepping and between.members == frozenset(document_pair.servers_of_mic(between.new)):
         return  # the store moves too, and an offline server finds the coordinator through other servers (D9)
@@ -126,13 +126,15 @@ def _exchanged_addresses(
 
 
 def _dialling(between: document_pair.Pair, *servers: names.ServerName) -> frozenset[names.ServerName] | None:
-    return networks.dialling(between.old.document, servers)
+    return networks.dialling_servers(between.old.document, servers)
 
 
 def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
-    exchanged = taken_addresses.exchanged(taken_addresses.waits(between.old.document, between.new.document))
+    exchanged = taken_addresses.cyclic_waiters(
+        taken_addresses.waits(between.old.document, between.new.document)
+    )
     yield from _exchanged_addresses(between, sorted(exchanged))
-    changed = model.differing(between.old.document.servers, between.new.document.servers)
+    changed = model.changed_names(between.old.document.servers, between.new.document.servers)
     for name in sorted((changed & between.old_places.keys() & between.new_places.keys()) - exchanged):
         old, new = between.old.document.servers[name], between.new.document.servers[name]
         if old.interfaces == new.interfaces and old.control == new.control:
@@ -168,7 +170,7 @@ def _address(name: names.ServerName, alias: str, before: str, after: str) -> Obs
 
 
 def _old_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
-    for left in old_addresses.left(between.old, between.new):
+    for left in old_addresses.find_stale(between.old, between.new):
         reference = "{address}" if left.role == left.moved else f"{{address:{left.moved}}}"
         yield Obstacle(
             "D3",
@@ -180,10 +182,10 @@ def _old_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 
 def _stateful_moves(between: document_pair.Pair) -> Iterator[Obstacle]:
-    for old, new in document_pair.moved(between):
-        if old.type == core_params.MIC or not document_pair.stateful(between, old):
+    for old, new in document_pair.moved_roles(between):
+        if old.type == core_params.MIC or not document_pair.is_stateful(between, old):
             continue
-        if document_pair.is_replaced_in_place(between, new) or document_pair.stood_by(old, new):
+        if document_pair.is_replaced_in_place(between, new) or document_pair.moves_to_standby(old, new):
             continue
         message = f"{old.name} is stateful ({old.type}) and would move from {old.server} to {new.server} without its data"
         if old.type in core_params.MIRRORS or "standby" in new.params:
@@ -215,7 +217,7 @@ def _site_names(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 def _ids(between: document_pair.Pair) -> Iterator[Obstacle]:
     old_roles, new_roles = between.old.document.roles, between.new.document.roles
-    for name in sorted(model.replaced(old_roles, new_roles) & old_roles.keys() & new_roles.keys()):
+    for name in sorted(model.replaced_names(old_roles, new_roles) & old_roles.keys() & new_roles.keys()):
         before, after = old_roles[name].id, new_roles[name].id
         if before in {None, after}:
             continue
@@ -241,7 +243,7 @@ def _entities(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D7",
             name,
-            f"{name} would {where}, but {_listed(entities)} {'is' if len(entities) == 1 else 'are'} attached to it",
+            f"{name} would {where}, but {_format_list(entities)} {'is' if len(entities) == 1 else 'are'} attached to it",
             (
                 "attach each entity to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
                 "then apply this document",
@@ -281,7 +283,7 @@ def _master_domain(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 def _other_site(between: document_pair.Pair) -> Iterator[Obstacle]:
     servers = (
-        between.old_places if between.renamed else model.differing(between.old_places, between.new_places)
+        between.old_places if between.renamed else model.changed_names(between.old_places, between.new_places)
     )
     for name in sorted(name for name in servers if name in between.old_places and name in between.new_places):
         old, new = between.old_places[name], between.new_places[name]
@@ -305,16 +307,16 @@ def _last_ic(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D9",
             site,
-            f"the last site relay of {site!r} would be removed, although the site still has {_listed(document_pair.servers_on(between.new_places, now))}",
+            f"the last site relay of {site!r} would be removed, although the site still has {_format_list(document_pair.servers_on(between.new_places, now))}",
             (f"keep a role of type ic on the site {site!r}",),
         )
 
 
-def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
-    for old, new in document_pair.moved(between):
+def _may_run_twice(between: document_pair.Pair) -> Iterator[Obstacle]:
+    for old, new in document_pair.moved_roles(between):
         if old.server not in between.silent or document_pair.is_replaced_in_place(between, new):
             continue
-        if document_pair.stood_by(old, new):
+        if document_pair.moves_to_standby(old, new):
             message = f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because the role may still be active on {old.server}"
             yield Obstacle("D10", old.name, message, (), forbids=False)
             continue
@@ -333,14 +335,16 @@ def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
             old.name,
             f"{old.name} would move from {old.server} to {new.server}; it may run twice, once on each server, until {old.server} reconnects",
             steps,
-            forbids=document_pair.stateful(between, old),
+            forbids=document_pair.is_stateful(between, old),
         )
 
 
 def _admin_lockout(between: document_pair.Pair) -> Iterator[Obstacle]:
-    lost = admin_access.lost(between)
+    lost = admin_access.find_lockout(between)
     if lost is not None:
-        assert between.entry is not None, "`admin_access.lost` reports a lockout only if `entry` is set"
+        assert between.entry is not None, (
+            "`admin_access.find_lockout` reports a lockout only if `entry` is set"
+        )
         yield Obstacle("D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not between.entry.local)
 
 
@@ -358,10 +362,10 @@ _CHECKS: tuple[Callable[[document_pair.Pair], Iterator[Obstacle]], ...] = (
     _inhabited_domains,
     _other_site,
     _last_ic,
-    _twice,
+    _may_run_twice,
     _admin_lockout,
 )
 
 
-def _listed(items: Collection[str]) -> str:
+def _format_list(items: Collection[str]) -> str:
     return wording.listing(sorted(items))

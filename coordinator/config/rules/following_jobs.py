@@ -12,9 +12,9 @@ from coordinator.config.rules import rule_input
 from coordinator.support import wording
 
 
-def placed_with_instances(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_placement(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each job that follows a standby group is placed on the servers of that group (rule S08)."""
-    if b'"follows"' not in judged.body or judged.doubt.names_of("roles") or judged.doubt.misnamed:
+    if b'"follows"' not in judged.body or judged.doubt.has_unknown_names("roles") or judged.doubt.misnamed:
         return
     expanded = judged.expanded
     jobs = [
@@ -45,4 +45,4 @@ def placed_with_instances(judged: rule_input.Scope, collector: findings.Findings
                 local = [one for one in programs if one.server == job.server]
                 known = [one.group or one.name for one in local if "standby" in one.params]
                 message = f"follows names {name[:64]!r}, which is neither a standby group nor a program"
-                collector.error("S08", path, message, collector.near(name[:64], known))
+                collector.error("S08", path, message, collector.suggest(name[:64], known))

@@ -4,7 +4,7 @@ from coordinator.config import findings, model, published_keys, references, upwa
 from coordinator.config.rules import rule_input
 
 
-def distinct(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_distinct(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that no key can lie under two prefixes of `keys.report` and `keys.outbox`, so that each key has one
     writer (rule S19).
     """
@@ -15,15 +15,15 @@ def distinct(scope: rule_input.Scope, collector: findings.Findings) -> None:
                 collector.error(
                     "S19",
                     ("keys", section, index),
-                    f"the prefix {upward_keys.shown(template)} overlaps {upward_keys.shown(other)}",
+                    f"the prefix {upward_keys.format_key(template)} overlaps {upward_keys.format_key(other)}",
                     "begin each prefix with a name of its own, such as `status/` or `sales/`",
                 )
             earlier.append(template)
 
 
-def matched(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_matched(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about a prefix in a role's `keys` under which its server neither gets nor writes any key (rule S18)."""
-    templates = upward_keys.of(scope.document).both
+    templates = upward_keys.of_document(scope.document).both
     for placed in (one for kind in references.PROGRAMS for one in scope.expanded.by_type.get(kind, ())):
         listed = placed.params.get("keys")
         if not (isinstance(listed, list | tuple) and placed.site and placed.server):
@@ -31,7 +31,7 @@ def matched(scope: rule_input.Scope, collector: findings.Findings) -> None:
         usable = published_keys.of_site(scope.document, placed.site)
         usable += tuple(upward_keys.prefix(one, placed.site, placed.server) for one in templates)
         for index, prefix in enumerate(listed):
-            if isinstance(prefix, str) and not published_keys.common(
+            if isinstance(prefix, str) and not published_keys.intersection(
                 (published_keys.absolute(prefix),), usable
             ):
                 collector.warn(

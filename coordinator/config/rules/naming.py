@@ -18,7 +18,7 @@ _ID_MAX = 9_999_999
 _FLAT = limits.NESTING - 3  # brackets; with so few, no order of them can be nested too deeply
 
 
-def schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the schema is known and allows everything that the document uses (rule S01)."""
     written = judged.document.schema
     if written == model.SCHEMA:
@@ -32,15 +32,15 @@ def schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
         collector.error("S01", ("schema",), message, f"write `schema: {model.SOURCE_SCHEMA}`")
 
 
-def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_master_domain(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the master domain exists (rule S02)."""
     name, domains = judged.document.general.master_domain, judged.document.domains
-    if name not in domains and not judged.doubt.names_of("domains"):
-        hint = collector.near(name, domains, "define the domain under `domains`")
+    if name not in domains and not judged.doubt.has_unknown_names("domains"):
+        hint = collector.suggest(name, domains, "define the domain under `domains`")
         collector.error("S02", ("general", "master_domain"), f"there is no domain named {name!r}", hint)
 
 
-def names_of_things(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_names(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that all names are valid as file names and host names (rule S03)."""
     for path, name in _named(judged):
         if not _NAME.fullmatch(name):
@@ -85,8 +85,8 @@ def _named(scope: rule_input.Scope) -> Iterator[tuple[findings.Path, str]]:
                 yield (section, name, "node"), thing.node
 
 
-def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Check that the names in `structure` exist, that each server is on one site, and that each role is on one
+def check_structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
+    """Check that the names in `check_structure` exist, that each server is on one site, and that each role is on one
     server (rule S05).
     """
     document, unknown = judged.document, judged.doubt
@@ -99,20 +99,20 @@ def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
     site_of: dict[str, str] = {}
     server_of: dict[str, str] = {}
     for site, servers in document.structure.items():
-        if site not in document.sites and not unknown.names_of("sites"):
-            hint = collector.near(site, document.sites, "define the site under `sites`")
+        if site not in document.sites and not unknown.has_unknown_names("sites"):
+            hint = collector.suggest(site, document.sites, "define the site under `sites`")
             collector.error("S05", ("structure", site), f"there is no site named {site!r}", hint)
         for server, placed in servers.items():
             path = ("structure", site, server)
-            if server not in document.servers and not unknown.names_of("servers"):
-                hint = collector.near(server, document.servers, "define the server under `servers`")
+            if server not in document.servers and not unknown.has_unknown_names("servers"):
+                hint = collector.suggest(server, document.servers, "define the server under `servers`")
                 collector.error("S05", path, f"there is no server named {server!r}", hint)
             if site_of.setdefault(server, site) != site:
                 collector.error("S05", path, f"the server {server} is already on the site {site_of[server]}")
-            _placed(judged, path, placed, server_of, collector)
+            _check_placed(judged, path, placed, server_of, collector)
 
 
-def _placed(
+def _check_placed(
     scope: rule_input.Scope,
     path: tuple[str, str, str],
     placed: Iterable[str],
@@ -122,8 +122,8 @@ def _placed(
     roles = scope.document.roles
     for index, name in enumerate(placed):
         if name not in roles:
-            if not scope.doubt.names_of("roles"):
-                hint = collector.near(name, roles, "define the role under `roles`")
+            if not scope.doubt.has_unknown_names("roles"):
+                hint = collector.suggest(name, roles, "define the role under `roles`")
                 collector.error("S05", (*path, index), f"there is no role named {name!r}", hint)
         elif name in server_of:
             collector.error(
@@ -132,7 +132,7 @@ def _placed(
         server_of.setdefault(name, path[2])
 
 
-def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def warn_unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about roles, servers, sites and templates that are defined but not used (rule S06).
 
     A misspelt reference can make a name look unused. If the document refers to an undefined name, the warnings for
@@ -165,7 +165,7 @@ def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
         collector.warn("S06", ("templates", template), f"no role uses the template {template}")
 
 
-def ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that no two roles have the same `id` (rule S13)."""
     owner: dict[int, str] = {}
     for name, role in judged.document.roles.items():
@@ -180,7 +180,7 @@ def ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error("S13", path, f"the id {role.id} is already used by the role {owner[role.id]}")
 
 
-def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_limits(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the document's sizes and counts are within the limits (rule S19)."""
     document, size = judged.document, len(judged.body)
     if size > limits.DOCUMENT_BYTES:

@@ -14,12 +14,12 @@ _NESTED = re.compile(r"\{(?<![$%{]\{)(?:address|port):[\w-]*(?:\{[\w:-]+\}[\w-]*
 _TOKEN_SECRET = re.compile(r"tca_[0-9a-f]{12}_[0-9a-f]")
 
 
-def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each override names a rule that can be overridden, and has a reason and an author (rule S00)."""
     for rule, override in judged.document.overrides.items():
         path = ("overrides", rule)
         if rule not in change_rules.RULES:
-            hint = collector.near(
+            hint = collector.suggest(
                 rule, change_rules.RULES, f"the change rules are {', '.join(change_rules.RULES)}"
             )
             collector.error("S00", path, f"there is no change rule named {rule!r}", hint)
@@ -35,17 +35,17 @@ def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 )
 
 
-def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_types(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that every referenced template exists and that every role has exactly one type (rule S08)."""
     templates = judged.document.templates
-    for placed in rule_input.enabled(judged):
+    for placed in rule_input.enabled_roles(judged):
         definition = judged.document.roles[placed.name]
         if definition.like is None:
             if not definition.type:
                 hint = "set `type`, or set `like` to the name of a template"
                 collector.error("S08", ("roles", placed.name), f"the role {placed.name} has no type", hint)
-        elif definition.like not in templates and not judged.doubt.names_of("templates"):
-            hint = collector.near(definition.like, templates, "define the template under `templates`")
+        elif definition.like not in templates and not judged.doubt.has_unknown_names("templates"):
+            hint = collector.suggest(definition.like, templates, "define the template under `templates`")
             collector.error(
                 "S08", ("roles", placed.name, "like"), f"there is no template named {definition.like!r}", hint
             )
@@ -54,16 +54,16 @@ def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error("S08", ("roles", placed.name, "type"), message, "remove `type` from the role")
 
 
-def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that every `alias://` reference resolves on the server where it is used (rule S08)."""
     if expansion.ALIAS_MARK.encode() not in judged.body:
         return
-    for placed in rule_input.enabled(judged):
+    for placed in rule_input.enabled_roles(judged):
         for below, text in _unresolved_aliases(placed.params, ()):
             match = expansion.ALIAS.search(text)
             known = _paths(judged.document, placed)
             hint = (
-                collector.near(match[1], known, "define the alias under `aliases.paths`")
+                collector.suggest(match[1], known, "define the alias under `aliases.paths`")
                 if match
                 else "write an alias as alias://paths/NAME"
             )
@@ -76,7 +76,7 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
             )
 
 
-def nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def warn_nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about a nested reference such as `{address:pg-{site}}` (rule S08). Such references are resolved only in
     a `tiercast/2` document.
     """
@@ -88,7 +88,7 @@ def nested_references(judged: rule_input.Scope, collector: findings.Findings) ->
             if match := _NESTED.search(text):
                 message = f"{match[0]} is not resolved in {model.SCHEMA}, so the program receives it as text"
                 path = rule_input.written_at(judged, placed, "params", below)
-                collector.add(findings.Pointed("S08", "warning", path, message, hint, word=match[0]))
+                collector.add(findings.WordFinding("S08", "warning", path, message, hint, word=match[0]))
 
 
 def _paths(document: model.Document, placed: expansion.PlacedRole) -> Mapping[str, str]:
@@ -106,7 +106,7 @@ def _unresolved_aliases(value: object, path: findings.Path) -> Iterator[tuple[fi
             yield from _unresolved_aliases(item, (*path, key))
 
 
-def nothing(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def warn_nulls(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about a parameter whose value is `null` (rule S18). There is no warning if the `null` removes a value
     that the role inherits from its template.
     """
@@ -137,7 +137,7 @@ def _warn_of_null_values(
             )
 
 
-def token_ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_token_ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that `etcd_tokens` does not contain the secret of an API token (rule S18). Disabled roles and unused
     templates are checked too, because every server receives the whole document.
     """
@@ -162,7 +162,7 @@ def token_ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
                     )
 
 
-def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_params(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each role's parameters match its type (rule S18), and that no two roles of a server use the same
     port (rule S15).
     """
@@ -170,7 +170,7 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
         (server, limits.PORT_SHELL): "the server agent" for server in judged.servers
     }
     checks: dict[tuple[str, int], _Check] = judged.checks
-    for placed in rule_input.enabled(judged):
+    for placed in rule_input.enabled_roles(judged):
         role_type = judged.catalogue.get(placed.type)
         if role_type is None:
             if placed.type:
@@ -178,13 +178,13 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
             continue
         check = checks.get((placed.type, id(placed.params)))
         if check is None:
-            check = checks[placed.type, id(placed.params)] = _checked(placed.params, role_type)
+            check = checks[placed.type, id(placed.params)] = _check_values(placed.params, role_type)
         for fault in check.faults:
             path = rule_input.written_at(judged, placed, "params", fault.path)
             collector.error(
                 "S18",
                 path,
-                f"{placed.type} {findings.dotted(fault.path) or placed.name}: {fault.message}",
+                f"{placed.type} {findings.format_path(fault.path) or placed.name}: {fault.message}",
                 fault.hint,
             )
         for warning in check.warnings:
@@ -206,7 +206,7 @@ def _unknown(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: f
     otherwise = (
         f"install the role type on the server that runs {placed.name}; otherwise that server rejects the role"
     )
-    hint = collector.near(placed.type, scope.catalogue, otherwise)
+    hint = collector.suggest(placed.type, scope.catalogue, otherwise)
     collector.warn(
         "S18",
         rule_input.written_at(scope, placed, "type"),
@@ -215,7 +215,7 @@ def _unknown(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: f
     )
 
 
-def _checked(values: expansion.Params, role_type: role.RoleType) -> _Check:
+def _check_values(values: expansion.Params, role_type: role.RoleType) -> _Check:
     try:
         parsed = role_type.read(values)
     except msgspec.ValidationError as error:

@@ -21,10 +21,10 @@ def masters(document: model.Document) -> list[names.SiteName]:
     return sorted(name for name, site in document.sites.items() if site.type != "communication")
 
 
-def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the document has exactly one master site (rule S04)."""
     master_sites = masters(judged.document)
-    if not master_sites and not judged.doubt.fields("sites", "type"):
+    if not master_sites and not judged.doubt.has_unknown_field("sites", "type"):
         collector.error(
             "S04",
             ("sites",),
@@ -41,7 +41,7 @@ def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
         )
 
 
-def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each interface that the document refers to exists on its server (rule S07)."""
     for name, server in judged.servers.items():
         interface_names = ", ".join(sorted(server.interfaces))
@@ -56,7 +56,7 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 hint,
             )
         elif server.control is not None and server.control not in server.interfaces:
-            hint = collector.near(
+            hint = collector.suggest(
                 server.control, server.interfaces, f"the server's interfaces are {interface_names}"
             )
             collector.error(
@@ -66,14 +66,14 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 hint,
             )
         for alias in server.former.keys() - server.interfaces.keys():
-            hint = collector.near(alias, server.interfaces)
+            hint = collector.suggest(alias, server.interfaces)
             collector.error(
                 "S07",
                 ("servers", name, "former", alias),
                 f"the server {name} has no interface named {alias!r}",
                 hint,
             )
-    for placed in rule_input.enabled(judged):
+    for placed in rule_input.enabled_roles(judged):
         server_definition = judged.document.servers.get(placed.server) if placed.server else None
         if (
             server_definition
@@ -81,7 +81,7 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
             and placed.interface not in server_definition.interfaces
             and placed.interface != server_definition.control
         ):
-            hint = collector.near(
+            hint = collector.suggest(
                 placed.interface,
                 server_definition.interfaces,
                 f"the server's interfaces are {', '.join(sorted(server_definition.interfaces))}",
@@ -92,7 +92,7 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
             )
 
 
-def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the coordinator runs only on the master site, with a number of instances that allows a majority
     (rule S09).
     """
@@ -126,7 +126,7 @@ def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
         collector.add(_or_misspelt(judged, core_params.MIC, missing))
 
 
-def ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that every site has a site relay, unless the only site is of type `master` (rule S10)."""
     sites = judged.document.sites
     if len(sites) == 1 and all(site.type == "master" for site in sites.values()):
@@ -140,10 +140,10 @@ def ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
         collector.add(_or_misspelt(judged, core_params.IC, missing, name))
 
 
-def dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the master site has a domain centre (rule S11)."""
     for name in masters(judged.document)[:1]:
-        if name not in judged.doubt.sites and not rule_input.of_type(judged, core_params.DC, name):
+        if name not in judged.doubt.sites and not rule_input.count_of_type(judged, core_params.DC, name):
             message, hint = (
                 f"the master site {name} has no domain centre (role type dc)",
                 "add a role of type dc",
@@ -171,10 +171,10 @@ def _or_misspelt(
     return missing
 
 
-def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that no two roles of a group have the same `order` (rule S12)."""
     owner: dict[tuple[str, str, str, int], str] = {}
-    for placed in rule_input.enabled(judged):
+    for placed in rule_input.enabled_roles(judged):
         if placed.order is None or placed.site is None:
             continue
         key = (placed.site, placed.type, placed.group or "", placed.order)
@@ -183,7 +183,7 @@ def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error("S12", ("roles", placed.name, "order"), message)
 
 
-def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each address is valid and belongs to only one server (rule S14). Also check that loopback
     addresses are not mixed with other addresses.
     """
@@ -212,7 +212,7 @@ def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
 def _are_ordinary_and_unique(document: model.Document) -> bool:
     private, servers = networks.private_servers(document), document.servers
     current = [
-        (private.get(name), _ordinary(text))
+        (private.get(name), _normalise_address(text))
         for name, server in servers.items()
         for text in server.interfaces.values()
         if text != model.AUTO
@@ -227,12 +227,12 @@ def _are_ordinary_and_unique(document: model.Document) -> bool:
     return (
         all(map(operator.itemgetter(1), current))
         and len(set(current)) == len(current)
-        and all(map(_ordinary, former))
+        and all(map(_normalise_address, former))
     )
 
 
 @functools.lru_cache(3 * limits.SERVERS)  # a migration has two for each server
-def _ordinary(text: str) -> str:
+def _normalise_address(text: str) -> str:
     """Return the standard notation of an address. Return an empty string for an invalid or special address."""
     try:
         address = ipaddress.ip_address(text)
@@ -267,21 +267,21 @@ def _address(text: str, path: findings.Path, collector: findings.Findings) -> _A
         return None
 
 
-def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that sites serve only existing domains, that every domain is served, and that only the master site
     serves the master domain (rule S16).
     """
     document = judged.document
     known, master_sites = document.domains, masters(document)[:1]
     master = known.get(document.general.master_domain)
-    above_master = set(_upwards(master.fqdn)) if master and master_sites else set()
+    above_master = set(_with_parent_domains(master.fqdn)) if master and master_sites else set()
     served = set()
-    all_known = not judged.doubt.fields("sites", "domains")
+    all_known = not judged.doubt.has_unknown_field("sites", "domains")
     for site, definition in document.sites.items():
         for index, domain in enumerate(definition.domains):
             path = ("sites", site, "domains", index)
             if domain not in known:
-                hint = collector.near(domain, known, "define the domain under `domains`")
+                hint = collector.suggest(domain, known, "define the domain under `domains`")
                 collector.error("S16", path, f"there is no domain named {domain!r}", hint)
                 all_known = False
                 continue
@@ -292,17 +292,19 @@ def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
                     path,
                     f"only the master site may serve the domain {domain}, because it is the master domain or a parent of the master domain",
                 )
-    _served(known, served if all_known else {""}, collector)
+    _check_served(known, served if all_known else {""}, collector)
 
 
-def _served(known: Mapping[str, model.Domain], served: Collection[str], collector: findings.Findings) -> None:
+def _check_served(
+    known: Mapping[str, model.Domain], served: Collection[str], collector: findings.Findings
+) -> None:
     """Check that every domain is served by a site and has a unique `fqdn` (rule S16). A site that serves the root
     domain serves all domains.
     """
     owner: dict[str, str] = {}
     for name, domain in known.items():
         fqdn = domain.fqdn.lower()
-        if not any(above in served for above in _upwards(fqdn)):
+        if not any(above in served for above in _with_parent_domains(fqdn)):
             hint = "list the domain in a site's `domains`"
             collector.error("S16", ("domains", name), f"no site serves the domain {name}", hint)
         if owner.setdefault(fqdn, name) != name:
@@ -313,7 +315,7 @@ def _served(known: Mapping[str, model.Domain], served: Collection[str], collecto
             )
 
 
-def _upwards(fqdn: str) -> Iterator[str]:
+def _with_parent_domains(fqdn: str) -> Iterator[str]:
     """Yield a domain name followed by each of its parent domains. A site that serves any of these domains also
     serves the given domain.
     """
@@ -321,7 +323,7 @@ def _upwards(fqdn: str) -> Iterator[str]:
     return (".".join(labels[start:]) for start in range(len(labels) + 1))
 
 
-def requirements(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_requirements(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each communication site has the role types that the document requires (rule S17)."""
     required = judged.document.requirements.every_communication_site
     present = {(kind, placed.site) for kind in required for placed in judged.expanded.by_type.get(kind, ())}

@@ -14,7 +14,7 @@ from coordinator.config.rules import rule_input
 _HINT = "move the role to a site with a routed network, or remove `network: private`"
 
 
-def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the coordinator, every referenced role and every standby instance is reachable from where it is
     needed (rules S08 and S14).
     """
@@ -37,7 +37,7 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
         ]
         if len(sites) > 1 and private_sites:
             placed = scope.expanded.roles[standby_group.instances[0].role]
-            field, below = ("group", ()) if standby_group.grouped else ("params", ("standby_on",))
+            field, below = ("group", ()) if standby_group.is_role_group else ("params", ("standby_on",))
             message = f"the instances of {placed.name} are on several sites, but the site {private_sites[0]} has a private network"
             collector.error(
                 "S08",
@@ -50,7 +50,7 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
 def _is_public(scope: rule_input.Scope, placed: expansion.PlacedRole) -> bool:
     return (
         placed.server is not None
-        and public_addresses.of(scope.document.servers.get(placed.server)) is not None
+        and public_addresses.of_server(scope.document.servers.get(placed.server)) is not None
     )
 
 
@@ -66,7 +66,7 @@ def _unreachable(
         f"{word} cannot be reached from {placed.site}, because the site {target.site} has a private network"
     )
     path = rule_input.written_at(scope, placed, "params", below)
-    collector.add(findings.Pointed("S08", "error", path, message, _HINT, word=word))
+    collector.add(findings.WordFinding("S08", "error", path, message, _HINT, word=word))
 
 
 def _coordinators(scope: rule_input.Scope, collector: findings.Findings) -> None:

@@ -11,15 +11,15 @@ from coordinator.config.rules import rule_input
 _OWN_BRACES = "if the braces are part of the file's own syntax, set `placeholders: false` on the file"
 
 
-def resolve(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def warn_unresolved(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about every reference to a role that does not resolve (rule S08)."""
-    if not references.in_body(judged.body) or judged.doubt.names_of("roles"):
+    if not references.in_body(judged.body) or judged.doubt.has_unknown_names("roles"):
         return
     for placed in expansion.with_unresolved_references(judged.document):
         if not placed.enabled:
             continue
         for below, text in references.texts(placed.params):
-            for reference in references.found(text):
+            for reference in references.in_text(text):
                 if reference not in placed.references:
                     _unresolved(judged, placed, below, reference, collector)
 
@@ -37,7 +37,7 @@ def _unresolved(
         if references.is_text(reference):
             return
         cause = f"there is no role {name!r}"
-        hint = collector.near(name, scope.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
+        hint = collector.suggest(name, scope.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
     elif name == placed.name:
         cause = "it refers to the role itself"
         hint = "write {address}" if reference.startswith("address:") else "write the port number"

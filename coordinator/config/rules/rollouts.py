@@ -10,9 +10,9 @@ from coordinator.config.rules import rule_input
 from coordinator.support import units
 
 
-def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the stages, the stage time and the maintenance windows are valid (rule S19)."""
-    rollout = rollout_settings.of(scope.document)
+    rollout = rollout_settings.of_document(scope.document)
     _check_stages(rollout, ("rollout",), collector)
     _check_window(rollout.window, ("rollout", "window"), collector)
     for name, site in scope.document.sites.items():
@@ -28,7 +28,7 @@ def unstated_keep(document: model.Document, *, is_flat: bool) -> findings.Findin
     """Return a warning if the release decides whether replicas restart together, because the `rollout` section has only
     `auto_revert`. The document must be valid and in its stored form, which shows whether `keep` is written.
     """
-    section = rollout_settings.of(document)
+    section = rollout_settings.of_document(document)
     if not rollout_settings.only_watches(section) or rollout_settings.states_keep(document):
         return None
     if not _has_replicas(expansion.expand(document), is_flat=is_flat):
@@ -77,13 +77,13 @@ def _reported_at(path: findings.Path, collector: findings.Findings) -> Iterator[
         collector.error("S19", path, error.message, error.hint)
 
 
-def time_zones(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_time_zones(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the time zone of each site exists (rule S19)."""
     known: list[str] = []
     for name, site in scope.document.sites.items():
-        if site.timezone and rollout_settings.zone_named(site.timezone) is None:
+        if site.timezone and rollout_settings.find_zone(site.timezone) is None:
             known = known or sorted(zoneinfo.available_timezones())
-            hint = findings.near(site.timezone[:64], known, "use an IANA name such as Europe/Berlin")
+            hint = findings.suggest(site.timezone[:64], known, "use an IANA name such as Europe/Berlin")
             collector.error(
                 "S19",
                 ("sites", name, "timezone"),

@@ -32,7 +32,7 @@ class Scope(msgspec.Struct, frozen=True):
     """The result of checking a map of parameters, by role type and the map's identity. Equal roles share their map."""
 
 
-def of(
+def build(
     document: model.Document,
     catalogue: role.Catalogue,
     lost: Sequence[findings.Path] = (),
@@ -41,7 +41,7 @@ def of(
     """Build the input for the static rules. The document's keys are sorted first, so that their order in the source
     does not affect the errors and warnings. The result shares its unchanged parts with `earlier`.
     """
-    ordered = model.normalised(document, earlier)
+    ordered = model.normalise(document, earlier)
     expanded = expansion.expand(ordered, earlier=earlier)
     return Scope(
         ordered,
@@ -49,7 +49,7 @@ def of(
         topology.site_by_server(ordered),
         catalogue,
         model.canonical(ordered),
-        unknown_parts.of(expanded, catalogue, lost),
+        unknown_parts.find(expanded, catalogue, lost),
         expanded.roles,
         ordered.servers,
     )
@@ -61,9 +61,9 @@ def of_changed_servers(scope: Scope, earlier: model.Document) -> Scope:
     """
     before = expansion.expand(earlier).roles
     changed = {
-        scope.roles[name].server for name in model.replaced(before, scope.roles) if name in scope.roles
+        scope.roles[name].server for name in model.replaced_names(before, scope.roles) if name in scope.roles
     }
-    servers = model.replaced(earlier.servers, scope.servers)
+    servers = model.replaced_names(earlier.servers, scope.servers)
     changed |= servers
     return msgspec.structs.replace(
         scope,
@@ -77,12 +77,12 @@ def definitions(scope: Scope) -> Mapping[names.RoleName, model.Role]:
     return {name: scope.document.roles[name] for name in scope.roles}
 
 
-def enabled(scope: Scope) -> Iterator[expansion.PlacedRole]:
+def enabled_roles(scope: Scope) -> Iterator[expansion.PlacedRole]:
     """Yield the roles to validate. A disabled role is neither validated nor started."""
     return (placed for placed in scope.roles.values() if placed.enabled)
 
 
-def of_type(scope: Scope, kind: names.RoleTypeName, site: names.SiteName) -> int:
+def count_of_type(scope: Scope, kind: names.RoleTypeName, site: names.SiteName) -> int:
     """Return the number of enabled roles of a type on a site."""
     return sum(placed.site == site for placed in scope.expanded.by_type.get(kind, ()))
 
@@ -103,7 +103,7 @@ def written_at(
     return ("roles", placed.name, field, *below)
 
 
-def located(
+def locate(
     scope: Scope, origin: Callable[[findings.Path], findings.Path] | None, path: findings.Path
 ) -> tuple[findings.Path, findings.Subject | None]:
     """Find where to report a validation error at `path`. Return the path at which the user wrote the value, and the

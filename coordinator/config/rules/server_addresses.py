@@ -1,4 +1,4 @@
-"""Static rules for a server's `public` address and for the address `auto` (rule S14)."""
+"""Static rules for a server's `check_public` address and for the address `auto` (rule S14)."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ from coordinator.config import (
 from coordinator.config.rules import rule_input
 
 
-def public(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_public(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each public address is valid, and that no two coordinators have the same one."""
     for name, server in scope.document.servers.items():
         text = server.labels.get(public_addresses.LABEL)
@@ -30,7 +30,9 @@ def public(scope: rule_input.Scope, collector: findings.Findings) -> None:
             )
     owners: dict[tuple[str, int | None], names.RoleName] = {}
     for placed in scope.expanded.by_type.get(core_params.MIC, ()):
-        if placed.server is not None and public_addresses.of(scope.document.servers.get(placed.server)):
+        if placed.server is not None and public_addresses.of_server(
+            scope.document.servers.get(placed.server)
+        ):
             host, port = endpoint = expansion.endpoint(scope.document, placed, None)
             if owners.setdefault(endpoint, placed.name) != placed.name:
                 collector.error(
@@ -41,7 +43,7 @@ def public(scope: rule_input.Scope, collector: findings.Findings) -> None:
                 )
 
 
-def automatic(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_automatic(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that only servers of private sites have the address `auto`, and that no other server needs to reach it."""
     interfaces = [
         (name, interface)

@@ -6,7 +6,7 @@ from coordinator.config.rules import rule_input
 from coordinator.support import units
 
 
-def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the `bandwidth` and the `uplink` of each site are valid and high enough for a transfer to work
     (rule S19).
     """

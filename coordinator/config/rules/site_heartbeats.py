@@ -6,7 +6,7 @@ from coordinator.config.rules import rule_input
 from coordinator.support import units
 
 
-def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the `heartbeat` interval of each site is within the limits, and that a site with standbys keeps
     the default interval (rule S19).
     """

@@ -7,18 +7,18 @@ from coordinator.config import expansion, findings, references, standby
 from coordinator.config.rules import rule_input
 
 
-def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_standby_servers(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each role with `standby_on` can also run on the server that `standby_on` names."""
     if b'"standby_on"' not in judged.body:
         return
-    for placed in rule_input.enabled(judged):
+    for placed in rule_input.enabled_roles(judged):
         other = placed.params.get("standby_on")
         if placed.type != references.PROCESS or not isinstance(other, str):
             continue
         path = rule_input.written_at(judged, placed, "params", ("standby_on",))
         if other not in judged.places:
-            if not judged.doubt.misnamed and not judged.doubt.names_of("servers"):
-                hint = collector.near(other, judged.places, "place the server on a site in `structure`")
+            if not judged.doubt.misnamed and not judged.doubt.has_unknown_names("servers"):
+                hint = collector.suggest(other, judged.places, "place the server on a site in `structure`")
                 collector.error(
                     "S05",
                     path,
@@ -52,7 +52,7 @@ def takeovers(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn if a role does not say whether its standby needs data to take over, because releases differ in that case."""
     if b'"standby"' not in judged.body:
         return
-    for placed in rule_input.enabled(judged):
+    for placed in rule_input.enabled_roles(judged):
         params = placed.params
         if placed.lease and not (
             params.get("synced") or params.get("position") or standby.declares_data(params)

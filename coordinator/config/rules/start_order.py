@@ -12,13 +12,13 @@ from coordinator.config import expansion, findings, references
 from coordinator.config.rules import rule_input
 
 
-def possible(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that no role waits for another role that can never become ready (rule S08)."""
     if b'"start_after"' not in judged.body:
         return
     waiting = {
         placed.name: _names(placed.params.get("start_after"))
-        for placed in rule_input.enabled(judged)
+        for placed in rule_input.enabled_roles(judged)
         if placed.type in references.PROGRAMS
     }
     for name, before in waiting.items():
@@ -49,8 +49,8 @@ def _check_dependency(
     path = rule_input.written_at(scope, placed, "params", ("start_after", index))
     dependency = scope.expanded.roles.get(names.RoleName(other))
     if dependency is None:
-        if not scope.doubt.names_of("roles"):
-            hint = collector.near(other, scope.expanded.roles)
+        if not scope.doubt.has_unknown_names("roles"):
+            hint = collector.suggest(other, scope.expanded.roles)
             collector.error("S08", path, f"start_after lists the role {other!r}, which does not exist", hint)
     elif other == placed.name:
         collector.error("S08", path, "start_after lists the role itself, so the role would never start")

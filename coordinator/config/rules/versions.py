@@ -20,7 +20,7 @@ from coordinator.support import wording
 _NEEDED_OFFLINE = frozenset({"applications"})
 
 
-class Installed(msgspec.Struct, frozen=True):
+class InstalledVersions(msgspec.Struct, frozen=True):
     """The last known protocol versions of a server on which at least one component runs an older version."""
 
     agent: int
@@ -29,7 +29,7 @@ class Installed(msgspec.Struct, frozen=True):
     connected: bool = True
 
 
-Older = Mapping[names.ServerName, Installed]
+Older = Mapping[names.ServerName, InstalledVersions]
 
 
 class Use(msgspec.Struct, frozen=True):
@@ -44,9 +44,9 @@ class Use(msgspec.Struct, frozen=True):
 
 def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int) -> Iterator[Use]:
     """Yield everything in a document that is newer than `protocol`."""
-    for key in document_keys.newer(expanded.document, protocol):
+    for key in document_keys.unknown_keys(expanded.document, protocol):
         yield Use(key, f"the key {key}", features.Feature(protocol + 1, "key", key, features.Reader.EVERY))
-    for name, receiver in receivers.of(expanded.document).items():
+    for name, receiver in receivers.of_document(expanded.document).items():
         if receiver.insecure_skip_verify and protocol < features.UNVERIFIED_MAIL.since:
             yield Use(
                 f"notify.{name}.insecure_skip_verify",
@@ -101,7 +101,7 @@ class Users(msgspec.Struct, frozen=True):
     sites: frozenset[names.SiteName | None]
 
     @classmethod
-    def of(cls, roles: Collection[expansion.PlacedRole]) -> "Users":
+    def from_roles(cls, roles: Collection[expansion.PlacedRole]) -> "Users":
         """Return the users of a feature that these roles need."""
         return cls(
             frozenset(one.name for one in roles),
@@ -125,14 +125,14 @@ class Users(msgspec.Struct, frozen=True):
         )
 
 
-def lacking(
+def outdated_servers(
     feature: features.Feature,
     servers: Collection[names.ServerName],
     expanded: expansion.Expanded,
     older: Older,
 ) -> list[names.ServerName]:
     """Return the servers on which a component is too old for `servers` to use a feature."""
-    users = Users.of([one for server in servers for one in expanded.by_server.get(server, ())])
+    users = Users.from_roles([one for server in servers for one in expanded.by_server.get(server, ())])
     users = msgspec.structs.replace(users, servers=frozenset(servers))
     return sorted({
         server
@@ -160,7 +160,7 @@ def _unsupported(
             roles = grouped.setdefault((use.subject, use.description, use.feature.readers), [])
             roles += [use.role] if use.role else []
         for (subject, description, needed), roles in grouped.items():
-            users = Users.of(roles)
+            users = Users.from_roles(roles)
             with_worker = needed | features.Reader.WORKER
             if servers := {
                 server
@@ -191,25 +191,23 @@ def obstacles(
         new = servers - before.get((subject, description), set())
         blocking = {server for server in new if older[server].connected or subject in _NEEDED_OFFLINE}
         if blocking:
-            message = (
-                f"{description} cannot be read by the older version of Tiercast on {listed(blocking, older)}"
-            )
+            message = f"{description} cannot be read by the older version of Tiercast on {format_servers(blocking, older)}"
             steps = (upgrade_step(blocking, older), f"or remove {subject} from the document")
             yield change_rules.Obstacle("D13", subject, message, steps)
         if others := servers - blocking:
             message = (
-                f"{description} cannot be read by the older version of Tiercast on {listed(others, older)}, "
+                f"{description} cannot be read by the older version of Tiercast on {format_servers(others, older)}, "
                 "so this revision takes effect there only after an upgrade"
             )
             yield change_rules.Obstacle("D13", subject, message, (), forbids=False)
 
 
-def listed(servers: Iterable[names.ServerName], older: Older) -> str:
+def format_servers(servers: Iterable[names.ServerName], older: Older) -> str:
     """List servers with their oldest last known version, as in `n1 (0.2.0, offline)`."""
-    return wording.listing(_described(server, older[server]) for server in sorted(servers))
+    return wording.listing(_describe_server(server, older[server]) for server in sorted(servers))
 
 
-def _described(server: names.ServerName, installed: Installed) -> str:
+def _describe_server(server: names.ServerName, installed: InstalledVersions) -> str:
     oldest = min((installed.agent, *installed.workers.values()))
     where = "worker process of " if oldest < installed.agent else ""
     return f"{server} ({where}{features.release(oldest)}{'' if installed.connected else ', offline'})"

@@ -54,7 +54,7 @@ async def _needed_by(ctx: context.RequestContext, revision: int, subject: str) -
     if release_labels.may_be_in(await ctx.body(revision) or b"") and (
         document := await ctx.document(revision)
     ):
-        for reference in release_labels.of(document).references:
+        for reference in release_labels.of_document(document).references:
             reasons[reference] = f"{subject} needs it for `tiercast upgrade` or its rollback"
     return reasons
 

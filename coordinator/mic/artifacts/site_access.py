@@ -18,13 +18,13 @@ class Users:
     """The sites and servers for which one document names each artifact."""
 
     def __init__(self, document: model.Document) -> None:
-        self._releases = {one.digest for one in release_labels.of(document).references}
+        self._releases = {one.digest for one in release_labels.of_document(document).references}
         self._sites: dict[str, set[str]] = collections.defaultdict(set)
         self._servers: dict[str, set[str]] = collections.defaultdict(set)
         expanded, places = expansion.expand(document), topology.site_by_server(document)
         for server in places:
             for placed in expanded.by_server.get(server, ()):
-                for reference in artifact_references.of(placed.type, placed.params):
+                for reference in artifact_references.from_params(placed.type, placed.params):
                     self._sites[reference.digest] |= _site_names(document, places[server])
                     self._servers[reference.digest].add(server)
 

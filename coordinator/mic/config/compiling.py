@@ -47,7 +47,7 @@ class Workspace:
 def validate_files(
     files: Files,
     catalogues: Catalogues,
-    basis: running.Running = running.NONE,
+    basis: running.RunningSystem = running.NONE,
     memo: reading.Memo | None = None,
 ) -> reading.Reading:
     """Read and validate the files of a document. The function can run in this process or in a child process."""
@@ -56,7 +56,7 @@ def validate_files(
     if result.document is None:
         return result
     try:
-        document = model.normalised(result.document, memo.validated.last.document if memo else None)
+        document = model.normalise(result.document, memo.validated.last.document if memo else None)
     except (RecursionError, ValueError):  # rule S19 has reported the cause
         document = None
     return msgspec.structs.replace(result, document=document)
@@ -65,7 +65,7 @@ def validate_files(
 async def checked(
     files: Files,
     catalogues: Catalogues,
-    basis: running.Running = running.NONE,
+    basis: running.RunningSystem = running.NONE,
     workspace: Workspace | None = None,
 ) -> reading.Reading:
     """Read and validate the files of a document. If the work exceeds a limit, the result is a validation error."""
@@ -100,7 +100,7 @@ _MEMO_OF_CHILD = reading.Memo()
 
 
 def _limited(
-    files: Files, catalogues: Catalogues, basis: running.Running, cpu_s: int, memory_bytes: int
+    files: Files, catalogues: Catalogues, basis: running.RunningSystem, cpu_s: int, memory_bytes: int
 ) -> tuple[reading.Reading, bytes | None]:
     """Read a document in the child process, and return the flat document separately in its canonical form. The process
     is reused, so the limit is added to the CPU time used so far.

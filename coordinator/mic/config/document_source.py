@@ -95,7 +95,7 @@ class _LastRead:
     """The last valid upload. An apply usually follows its plan, and need not read the same files again."""
 
     files: compiling.Files = ()
-    basis: "running.Running | None" = None
+    basis: "running.RunningSystem | None" = None
     """The running system, if the result depends on it."""
     modes = (False, False)
     reading: "reading.Reading | None" = None
@@ -148,7 +148,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     `NotFoundError` if the draft or revision does not exist, and `UsageError` if the request is malformed.
     """
     ready = await _load_source(ctx, source)
-    if any(release_labels.of(ready.document)) or any(release_labels.of(ctx.state.document)):
+    if any(release_labels.of_document(ready.document)) or any(release_labels.of_document(ctx.state.document)):
         ready = await anyio.to_thread.run_sync(with_release_of, ctx, ready, ctx.state.document)
     if not source.revision:  # a stored revision has its identities
         document, inferred = await renames.resolve(
@@ -246,9 +246,9 @@ def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     """
     active, document = ctx.state.expanded, ready.document
     if pins := {name: reference.pin for name, reference in secret_references.newest(active).items()}:
-        document = secret_references.pinned(expansion.expand(document), pins, ctx.catalogue)
+        document = secret_references.pin_versions(expansion.expand(document), pins, ctx.catalogue)
     if digests := dict(list(artifact_references.first_users(active.document))):
-        document = artifact_references.pinned(document, digests)
+        document = artifact_references.pin_digests(document, digests)
     return with_pins(ctx, ready, document)
 
 
@@ -258,7 +258,7 @@ def with_pins(ctx: context.RequestContext, ready: Prepared, pinned: model.Docume
 
 
 def _with_document(ctx: context.RequestContext, ready: Prepared, document: model.Document) -> Prepared:
-    document = model.normalised(document, ctx.state.document)
+    document = model.normalise(document, ctx.state.document)
     expansion.expand(document, earlier=ctx.state.document)
     body = model.canonical(document)
     return msgspec.structs.replace(ready, document=document, body=body, digest=model.digest(body))
@@ -266,7 +266,7 @@ def _with_document(ctx: context.RequestContext, ready: Prepared, document: model
 
 def with_release_of(ctx: context.RequestContext, ready: Prepared, other: model.Document) -> Prepared:
     """Give a document the release of Tiercast that the `other` document has. Only an upgrade changes the release."""
-    document = release_labels.with_releases(ready.document, release_labels.of(other))
+    document = release_labels.with_releases(ready.document, release_labels.of_document(other))
     return ready if document is ready.document else _with_document(ctx, ready, document)
 
 
@@ -276,7 +276,9 @@ def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     If the new document and the active document express the same thing in different ways, the result uses the active
     document's notation.
     """
-    document = equivalence.kept(ctx.state.document, ready.document, (file.text for file in ready.texts))
+    document = equivalence.preserve_notation(
+        ctx.state.document, ready.document, (file.text for file in ready.texts)
+    )
     return ready if document is ready.document else _with_document(ctx, ready, document)
 
 
@@ -386,7 +388,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
         )
     document = await ctx.decoded(body)
     result = await findings_of(ctx, document)
-    if findings.invalid(result):
+    if findings.has_errors(result):
         raise InvalidError(f"revision {revision} is no longer valid", faults(result))
     return Prepared(
         document, body, model.digest(body), faults(result), await kept_source.of_revision(ctx, revision)
@@ -410,7 +412,7 @@ async def generated(
     active = ctx.state.document
 
     def prepare() -> Prepared:
-        expanded = expansion.expand(model.normalised(document, active), earlier=active)
+        expanded = expansion.expand(model.normalise(document, active), earlier=active)
         return of_document(expanded.document, files)
 
     return prepare() if len(ctx.state.body) < context.LARGE_BYTES else await anyio.to_thread.run_sync(prepare)

@@ -153,7 +153,7 @@ async def _history_of(
     next_cursor = 0
     for number in revisions:
         changes = await revision_changes.of_revision(ctx, number)
-        changed = "" if changes is None else changes.of(server)
+        changed = "" if changes is None else changes.for_server(server)
         if not changed:
             continue
         if len(entries) == limit:

@@ -86,17 +86,19 @@ async def sites(
     for revision, one in (await _revisions(ctx)).items():
         found = one.sites.intersection(added) - result.keys()
         if found and (document := await ctx.document(revision)) is not None:
-            result |= {name: site_renames.EarlierSite.of(document, name) for name in found}
+            result |= {name: site_renames.EarlierSite.from_document(document, name) for name in found}
     removed = (await removed_names.load(ctx.store)).sites
     return {name: removed[name] for name in added if name in removed} | result
 
 
-async def pasts(ctx: context.RequestContext, target: model.Document) -> tuple[returning_data.Past, ...]:
+async def pasts(
+    ctx: context.RequestContext, target: model.Document
+) -> tuple[returning_data.DataSetHistory, ...]:
     """Return what is known about the earlier copies of the data sets that a change starts."""
     active = ctx.state.expanded
 
     def find() -> list[list[expansion.PlacedRole]]:
-        return data_sets.started(active, expansion.expand(target))
+        return data_sets.started_sets(active, expansion.expand(target))
 
     is_large = len(ctx.state.body) >= context.LARGE_BYTES or len(target.roles) > len(active.roles) + 100
     if not (started := await anyio.to_thread.run_sync(find) if is_large else find()):
@@ -112,7 +114,7 @@ async def pasts(ctx: context.RequestContext, target: model.Document) -> tuple[re
         is_grouped = members[0].group or members[0].lease
         holder = holders.get(standby.identity_of(members[0]) if is_grouped else members[0].identity)
         if (last := await copies.last_instances(instances)) or holder is not None:
-            result.append(returning_data.Past(instances, last, holder))
+            result.append(returning_data.DataSetHistory(instances, last, holder))
     return tuple(result)
 
 
@@ -139,7 +141,7 @@ class _Copies:
             self._decoded[number] = (
                 {}
                 if document is None
-                else await anyio.to_thread.run_sync(data_sets.with_instances, expansion.expand(document))
+                else await anyio.to_thread.run_sync(data_sets.instances_by_member, expansion.expand(document))
             )
         return self._decoded[number]
 

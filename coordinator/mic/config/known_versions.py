@@ -14,7 +14,7 @@ from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import messages, restarts
 
 
-def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.Installed]:
+def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:
     """Return the servers on which an agent or a worker process uses an older protocol."""
     view, workers = ctx.master.convergence, _connected_workers(ctx)
     result = {}
@@ -28,7 +28,9 @@ def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.Instal
             if worker.speaks < agent
         }
         if behind or agent < messages.PROTOCOL:
-            result[item.name] = versions.Installed(agent, behind, bool(facts.links) or item.name in workers)
+            result[item.name] = versions.InstalledVersions(
+                agent, behind, bool(facts.links) or item.name in workers
+            )
     return result
 
 
@@ -48,7 +50,7 @@ def lacking(
     ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
 ) -> list[names.ServerName]:
     """Return the servers, connected or not, on which a component is too old for `servers` to use a feature."""
-    return versions.lacking(feature, servers, ctx.state.expanded, older(ctx))
+    return versions.outdated_servers(feature, servers, ctx.state.expanded, older(ctx))
 
 
 def require(
@@ -61,23 +63,23 @@ def require(
     user how to do without the feature.
     """
     known = older(ctx)
-    too_old = versions.lacking(feature, servers, ctx.state.expanded, known)
+    too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     if blocking := [server for server in too_old if known[server].connected]:
         raise errors.RefusedError(
-            f"{_needs(feature)}, but an older version runs on {versions.listed(blocking, known)}",
+            f"{_needs(feature)}, but an older version runs on {versions.format_servers(blocking, known)}",
             hint=f"{versions.upgrade_step(blocking, known)}; or {otherwise}",
         )
 
 
 def warnings(
     ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
-) -> tuple[transition.Warned, ...]:
+) -> tuple[transition.RuleWarning, ...]:
     """Return a warning if an offline server is too old for `servers` to use a feature."""
     known = older(ctx)
-    too_old = versions.lacking(feature, servers, ctx.state.expanded, known)
+    too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     offline = [server for server in too_old if not known[server].connected]
-    message = f"{_needs(feature)}, so it has no effect on {versions.listed(offline, known)}"
-    return (transition.Warned("D13", message),) if offline else ()
+    message = f"{_needs(feature)}, so it has no effect on {versions.format_servers(offline, known)}"
+    return (transition.RuleWarning("D13", message),) if offline else ()
 
 
 def _needs(feature: features.Feature) -> str:
@@ -94,7 +96,7 @@ def check_rollout(
 
 def rollout_warnings(
     ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
-) -> list[transition.Warned]:
+) -> list[transition.RuleWarning]:
     """Return a warning for each option of a rollout that an offline server is too old for."""
     needed = _of_rollout(ctx, policy, difference)
     return [warning for feature, servers, _ in needed for warning in warnings(ctx, feature, servers)]

@@ -166,7 +166,7 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
 
 async def live(
     ctx: context.RequestContext, target: model.Document, restored: int = 0
-) -> tuple[transition.Live, ...]:
+) -> tuple[transition.LiveDocument, ...]:
     """Return the active document, followed by the older documents that some server may still run.
 
     The change rules read only some parts of a document. If several documents are equal in those parts, only one of
@@ -188,7 +188,7 @@ async def live(
         document = current.document if outline_digest == active else await ctx.document(revision)
         assert document is not None
         version = names.Version(current.version.generation, revision)
-        live = transition.Live(version, document, servers[outline_digest])
+        live = transition.LiveDocument(version, document, servers[outline_digest])
         if outline_digest == active:  # entities and domain data only exist under the active document
             live = msgspec.structs.replace(
                 live,
@@ -257,7 +257,7 @@ async def _external_store_servers(ctx: context.RequestContext) -> frozenset[name
 async def plan(
     ctx: context.RequestContext,
     prepared_document: document_source.Prepared,
-    entry: document_pair.Entry | None = None,
+    entry: document_pair.RequestOrigin | None = None,
     *,
     restored: int = 0,
 ) -> transition.Plan:
@@ -274,7 +274,7 @@ async def plan(
         unenrolled=offline.difference(state_membership.by_name(ctx.state.content)),
         members=await members(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
-        entry=entry or document_pair.Entry(),
+        entry=entry or document_pair.RequestOrigin(),
         older=known_versions.older(ctx),
         stepping=ctx.root.state.latest_rollout.migration is not None,
     )
@@ -292,7 +292,7 @@ def _derive(active: model.Document, target: document_source.Prepared, result: tr
     """Compute the values that the documents and the difference keep, so that the checks of a change find them ready
     and do not block the event loop.
     """
-    _ = result.difference.affected_servers, replica_sets.postponing(active)
+    _ = result.difference.affected_servers, replica_sets.postponing_roles(active)
     if artifact_references.may_be_in(target.body):
         artifact_references.first_users(target.document)
     if secret_references.may_be_in(target.body):

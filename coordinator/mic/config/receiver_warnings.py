@@ -11,9 +11,9 @@ from coordinator.support import wording
 RULE = "notify"
 
 
-async def of(ctx: context.RequestContext, document: model.Document) -> list[transition.Warned]:
+async def of(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:
     """Return a warning for each missing secret, and one for the coordinators that cannot send notifications."""
-    listed = receivers.of(document)
+    listed = receivers.of_document(document)
     messages = [
         f"the receiver {name} gets no notifications until you run `tiercast secret put {receiver.secret}`"
         for name, receiver in listed.items()
@@ -24,4 +24,4 @@ async def of(ctx: context.RequestContext, document: model.Document) -> list[tran
         messages.append(
             f"a coordinator before version {release} sends no notifications: {wording.listing(older)}"
         )
-    return [transition.Warned(RULE, message) for message in messages]
+    return [transition.RuleWarning(RULE, message) for message in messages]

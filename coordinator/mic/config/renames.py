@@ -28,7 +28,7 @@ class Found(msgspec.Struct, frozen=True):
 
     roles: tuple[identities.Rename, ...] = ()
     ambiguities: tuple[identities.Ambiguity, ...] = ()
-    sites: site_renames.Found = site_renames.Found()
+    sites: site_renames.RenameAnalysis = site_renames.RenameAnalysis()
 
 
 async def with_identities(
@@ -60,7 +60,11 @@ async def resolve(
     def compute() -> tuple[model.Document, Found]:
         new = expansion.expand(document, earlier=active.document)
         roles = identities.resolve(active, new, outdated, history)
-        sites = site_renames.find(active, new, former, earlier, secrets) if added else site_renames.Found()
+        sites = (
+            site_renames.find(active, new, former, earlier, secrets)
+            if added
+            else site_renames.RenameAnalysis()
+        )
         return roles.document, Found(roles.renames, (*sites.ambiguities, *roles.ambiguities), sites)
 
     return await anyio.to_thread.run_sync(compute) if is_large else compute()
@@ -72,7 +76,7 @@ def announce(
     """Add the inferred renames and the harmless ambiguities to a plan, and to the last step of its migration."""
     inferred = (*found.sites.renames, *found.roles)
     warnings = tuple(
-        transition.Warned(RULE, "; ".join((one.message, *one.readings)))
+        transition.RuleWarning(RULE, "; ".join((one.message, *one.readings)))
         for one in found.ambiguities
         if not one.forbids
     )

@@ -114,7 +114,7 @@ async def settling(ctx: context.RequestContext, application: str = "") -> tuple[
 
 async def warnings(
     ctx: context.RequestContext, document: document_source.Prepared
-) -> list[transition.Warned]:
+) -> list[transition.RuleWarning]:
     """Return a warning about the latest revert whose failed change a new document repeats."""
     for revert in reversed(await _load(ctx)):
         new = await anyio.to_thread.run_sync(expansion.expand, document.document)
@@ -126,7 +126,7 @@ async def warnings(
         if roles or revert.digest == document.digest:
             change = f"the change of {wording.listing(roles)} in revision" if roles else "revision"
             message = f"this repeats {change} {revert.revision}, which failed and was reverted automatically"
-            return [transition.Warned(RULE, f"{message}; see `tiercast history`")]
+            return [transition.RuleWarning(RULE, f"{message}; see `tiercast history`")]
     return []
 
 
@@ -141,6 +141,6 @@ def _fingerprints(old: expansion.Expanded, new: expansion.Expanded, name: names.
     before = old.roles[name].params if name in old.roles else {}
     encoded = (
         msgspec.json.encode((change.path, change.new), order="sorted")
-        for change in diff.changed(before, new.roles[name].params)
+        for change in diff.changed_values(before, new.roles[name].params)
     )
     return tuple(hashlib.sha256(one).hexdigest()[:16] for one in encoded)

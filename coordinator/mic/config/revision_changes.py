@@ -47,11 +47,11 @@ async def check_server(ctx: context.RequestContext, name: str, revisions: Iterab
         return
     for revision in revisions:
         changes = await of_revision(ctx, revision)
-        if changes is not None and changes.of(name):
+        if changes is not None and changes.for_server(name):
             return
     raise errors.NotFoundError(
         f"there is no server {name[:64]}",
-        hint=findings.near(name[:64], list(known), "run `tiercast servers` to see the existing servers"),
+        hint=findings.suggest(name[:64], list(known), "run `tiercast servers` to see the existing servers"),
     )
 
 

@@ -28,7 +28,7 @@ def recent_mode(ctx: context.RequestContext) -> str:
     return compatibility.recent(published, REQUESTED_MODE.get(), ctx.deps.server_mode())
 
 
-async def of(ctx: context.RequestContext) -> running.Running:
+async def of(ctx: context.RequestContext) -> running.RunningSystem:
     """Return the active document. During a migration, return its destination, because the steps have temporary roles."""
     state = ctx.state
     document, body, latest = state.document, state.body, state.latest_rollout
@@ -40,7 +40,7 @@ async def of(ctx: context.RequestContext) -> running.Running:
     is_requested = compatibility.MODE_0_3 in {REQUESTED_MODE.get(), ctx.deps.server_mode()}
     is_mode_0_3 = is_requested or ctx.component(Templates).is_mode_0_3
     is_mode_0_5 = recent_mode(ctx) == compatibility.MODE_0_5
-    return running.Running(body, frozenset(document.servers.keys() - joined), is_mode_0_3, is_mode_0_5)
+    return running.RunningSystem(body, frozenset(document.servers.keys() - joined), is_mode_0_3, is_mode_0_5)
 
 
 async def show(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> base.Basis:

@@ -66,7 +66,7 @@ def with_pins_of(
         for name, reference in secret_references.newest(expansion.expand(origin)).items()
     }
     pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
-    document = secret_references.pinned(expansion.expand(ready.document), pins, ctx.catalogue)
+    document = secret_references.pin_versions(expansion.expand(ready.document), pins, ctx.catalogue)
     return document_source.of_document(document, ready.texts)
 
 
@@ -89,7 +89,7 @@ def _pin_versions(
         for placed in expanded.roles.values()
         if secret_references.PARAMETER in placed.params
         and placed.running
-        and secret_references.are_taken(ctx.catalogue, placed.type)
+        and secret_references.uses_secrets(ctx.catalogue, placed.type)
     ]
     distinct = list({id(placed.params): placed for placed in roles}.values())
     missing = sorted(
@@ -104,7 +104,9 @@ def _pin_versions(
     if errors := [problem for problem in problems if problem.severity == "error"]:
         message = wording.listing((error.message for error in errors), separator="; ")
         raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
-    ready = document_source.with_pins(ctx, ready, secret_references.pinned(expanded, pins, ctx.catalogue))
+    ready = document_source.with_pins(
+        ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue)
+    )
     problems += () if rotations else tuple(_newer_than_written(distinct, pins))
     if missing:
         message = f"this change generates {wording.count(len(missing), 'missing secret')}: {wording.listing(missing)}"
@@ -186,7 +188,7 @@ def _finding(
     return findings.Finding(rule=RULE, severity="error", path=path, message=message, hint=hint)
 
 
-def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.Warned, ...]:
+def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.RuleWarning, ...]:
     """Warn if the change gives a program that may run as root new access to private keys or to the secrets of other
     roles.
     """
@@ -199,7 +201,7 @@ def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple
     for subject in dict.fromkeys(subject for subject, _name in exposed):
         programs = wording.listing(name for other, name in exposed if other == subject)
         message = f"a program that runs as root can read {subject}; set `user` for {programs}"
-        warnings.append(transition.Warned(ROOT_RULE, message))
+        warnings.append(transition.RuleWarning(ROOT_RULE, message))
     return tuple(warnings)
 
 

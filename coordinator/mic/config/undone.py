@@ -35,7 +35,7 @@ class _Narrowed:
 
 async def warnings(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None = None
-) -> tuple[transition.Warned, ...]:
+) -> tuple[transition.RuleWarning, ...]:
     """Return one warning for each recent revision whose changes the new document would partly or wholly undo.
     `difference` shows which roles the new document renames.
     """
@@ -47,9 +47,9 @@ async def warnings(
 
 async def _warnings(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None
-) -> tuple[transition.Warned, ...]:
+) -> tuple[transition.RuleWarning, ...]:
     found = {number: one.undone for number, one in (await _search(ctx, document)).items() if one.undone}
-    roles = renames.merged(difference).roles if found and difference else ()
+    roles = renames.merge_renames(difference).roles if found and difference else ()
     renamed, result = set(map(renames.former_name, roles)), []
     for number, places in found.items():
         before, after = await ctx.body(request_rollout.parent(ctx, number)), await ctx.body(number)
@@ -57,14 +57,16 @@ async def _warnings(
             continue  # pruned during the search
         bodies = (before, after, ctx.state.body, document.body)
         if confirmed := await plan.run_in_thread_if_large(
-            plan.larger(ctx, document), undone.confirmed, places, bodies, renamed
+            plan.larger(ctx, document), undone.without_side_effects, places, bodies, renamed
         ):
             result.append(_build_warning(ctx, number, confirmed))
     return tuple(result)
 
 
-async def _search(ctx: context.RequestContext, document: document_source.Prepared) -> dict[int, undone.Found]:
-    by_revision: dict[int, undone.Found] = {}
+async def _search(
+    ctx: context.RequestContext, document: document_source.Prepared
+) -> dict[int, undone.UndonePaths]:
+    by_revision: dict[int, undone.UndonePaths] = {}
     number, larger = ctx.state.version.revision, plan.larger(ctx, document)
     digest = ctx.state.content.digest
     change = await plan.run_in_thread_if_large(larger, undone.Change, ctx.state.body, document.body)
@@ -79,7 +81,7 @@ async def _search(ctx: context.RequestContext, document: document_source.Prepare
         if (before := earlier.get(record.digest)) is None:
             if (body := await ctx.body(parent)) is None:
                 break
-            before = await plan.run_in_thread_if_large(larger, change.narrowed, body)
+            before = await plan.run_in_thread_if_large(larger, change.narrow, body)
         narrowed[record.digest] = before
         bodies = (before, after, change.active, change.target)
         by_revision = await plan.run_in_thread_if_large(larger, _add_revision, by_revision, number, bodies)
@@ -97,8 +99,8 @@ async def _keeps_files(ctx: context.RequestContext, number: int, parent: int) ->
 
 
 def _add_revision(
-    by_revision: dict[int, undone.Found], number: int, bodies: tuple[bytes, bytes, bytes, bytes]
-) -> dict[int, undone.Found]:
+    by_revision: dict[int, undone.UndonePaths], number: int, bodies: tuple[bytes, bytes, bytes, bytes]
+) -> dict[int, undone.UndonePaths]:
     """Check whether the new document would undo changes of revision `number`. If so, add that revision to
     `by_revision`, which holds the undone changes of each revision. Return the resulting mapping.
 
@@ -110,12 +112,12 @@ def _add_revision(
     replaced = [place for newer in by_revision.values() for place in newer.replaced]
     if not changes.undone and not changes.replaced and not undone.touches(before, after, replaced):
         return by_revision
-    restored = undone.holding(before, active, target, replaced) if replaced else frozenset()
+    restored = undone.reset_paths(before, active, target, replaced) if replaced else frozenset()
     return {newer: _mark_undone(known, restored) for newer, known in by_revision.items()} | {number: changes}
 
 
-def _mark_undone(known: undone.Found, restored: frozenset[undone.Place]) -> undone.Found:
-    return undone.Found(
+def _mark_undone(known: undone.UndonePaths, restored: frozenset[undone.Place]) -> undone.UndonePaths:
+    return undone.UndonePaths(
         (*known.undone, *(place for place in known.replaced if place in restored)),
         tuple(place for place in known.replaced if place not in restored),
     )
@@ -123,7 +125,7 @@ def _mark_undone(known: undone.Found, restored: frozenset[undone.Place]) -> undo
 
 def _build_warning(
     ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]
-) -> transition.Warned:
+) -> transition.RuleWarning:
     record = ctx.state.records[number]
     suffix = f" ({record.message})" if record.message else ""
     listed = wording.listing(map(undone.format_path, places), NAMED)
@@ -132,4 +134,4 @@ def _build_warning(
         record.author == context.COORDINATOR
     ):  # its message is a failure's cause, or describes a migration's step
         subject = f"the automatic change of revision {number}"
-    return transition.Warned(RULE, f"{subject} would be undone: {listed}")
+    return transition.RuleWarning(RULE, f"{subject} would be undone: {listed}")

@@ -93,7 +93,7 @@ def _find_in_maintenance(name: str, current: Iterable[_Subject]) -> _Subject:
     matches = [subjects[word] for word in (name, f"server:{name}", f"site:{name}") if word in subjects]
     if not matches:
         known = [item[0] or item[1] for item in subjects.values()]
-        hint = findings.near(name[:64], known, "run `tiercast maintenance` to see what is in maintenance")
+        hint = findings.suggest(name[:64], known, "run `tiercast maintenance` to see what is in maintenance")
         raise errors.NotFoundError(f"{name[:64]} is not in maintenance", hint=hint)
     return matches[0]
 
@@ -119,7 +119,7 @@ def _resolve_names(ctx: context.RequestContext, words: Iterable[str]) -> list[_S
                 f"{name} is the name of both a server and a site", hint=f"write server:{name} or site:{name}"
             )
         if not matches:
-            hint = findings.near(
+            hint = findings.suggest(
                 name[:64],
                 [*servers, *known["site"]],
                 "run `tiercast servers` or `tiercast sites` to see the existing names",

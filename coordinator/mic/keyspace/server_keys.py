@@ -65,7 +65,7 @@ class ServerKeys:
 
     def count(self, key: bytes, old_bytes: int, new_bytes: int) -> None:
         """Record that a key has changed its size, which is 0 for a key that does not exist."""
-        if prefix := self._matcher.of(key):
+        if prefix := self._matcher.matching_prefix(key):
             growth = (new_bytes and messages.cost(new_bytes)) - (old_bytes and messages.cost(old_bytes))
             self._total_bytes += growth
             if used_bytes := self.used.pop(prefix, 0) + growth:
@@ -99,23 +99,25 @@ class ServerKeys:
         the reported keys of a server that the document no longer lists.
         """
         for operation in operations:
-            if isinstance(operation, commands.Put) and (prefix := self._matcher.of(operation.key)):
+            if isinstance(operation, commands.Put) and (
+                prefix := self._matcher.matching_prefix(operation.key)
+            ):
                 raise errors.NotAllowedError(
-                    f"the keys under {upward_keys.shown(prefix)} can be written only by their server",
+                    f"the keys under {upward_keys.format_key(prefix)} can be written only by their server",
                     hint="run `tiercast kv put --local` or `tiercast kv send --local` on that server",
                 )
             if isinstance(operation, commands.Delete) and (prefix := self._report_in(operation)):
                 raise errors.NotAllowedError(
-                    f"the keys under {upward_keys.shown(prefix)} can be deleted only by their server",
+                    f"the keys under {upward_keys.format_key(prefix)} can be deleted only by their server",
                     hint="run `tiercast kv del --local` on that server",
                 )
 
     def _report_in(self, deletion: commands.Delete) -> bytes:
-        if (prefix := self._matcher.of(deletion.key)) in self.reporters:
+        if (prefix := self._matcher.matching_prefix(deletion.key)) in self.reporters:
             return prefix
         index = bisect.bisect_left(self._sorted_reports, deletion.key)
         return next((one for one in self._sorted_reports[index : index + 1] if one < deletion.end), b"")
 
     def reporter(self, key: bytes) -> names.ServerName | None:
         """Return the server that reports a key, if the document lists it."""
-        return self.reporters.get(self._matcher.of(key))
+        return self.reporters.get(self._matcher.matching_prefix(key))

@@ -25,7 +25,7 @@ class SiteQuota:
         """Add a change of one key to the totals of the published prefixes that contain the key. `keys` and
         `size_bytes` are the increase in the number of keys and in their size, and may be negative.
         """
-        for prefix in self._matcher.of(key):
+        for prefix in self._matcher.matching_prefixes(key):
             self._used[prefix][0] += keys
             self._used[prefix][1] += size_bytes
 
@@ -33,13 +33,18 @@ class SiteQuota:
         """Raise `NoSpaceError` if a write, together with the writes that are not counted yet, would exceed a
         site's limits.
         """
-        grown = {prefix for key, added in growth.items() if any(added) for prefix in self._matcher.of(key)}
+        grown = {
+            prefix
+            for key, added in growth.items()
+            if any(added)
+            for prefix in self._matcher.matching_prefixes(key)
+        }
         if not grown:
             return
         used = {prefix: list(counts) for prefix, counts in self._used.items()}
         for write in (growth, *pending):
             for key, (keys, size_bytes) in write.items():
-                for prefix in self._matcher.of(key):
+                for prefix in self._matcher.matching_prefixes(key):
                     used[prefix][0] += keys
                     used[prefix][1] += size_bytes
         for site, prefixes in self.sites.items():

@@ -115,7 +115,7 @@ class Keyspace:
     def server_keys(self) -> server_keys.ServerKeys:
         """The keys that servers write according to the active document."""
         if self._document is not None and (document := self._document()) is not self._followed:
-            self._followed, templates = document, upward_keys.of(document)
+            self._followed, templates = document, upward_keys.of_document(document)
             self.usage.count_server_keys(templates, self._known_outboxes)
             self.usage.of_servers.set_servers(topology.site_by_server(document) if templates.both else {})
         return self.usage.of_servers

@@ -88,17 +88,17 @@ def _checked(access: operations.Access, request: kv.Take) -> _TakeRequest:
     prefix, keys = access.prefix(request.prefix, "", writes=True), access.space.server_keys
     access.rights.may_read(prefix)
     if not any(upward_keys.covers(prefix, template) for template in keys.delivered):
-        listed = wording.listing([upward_keys.shown(one) for one in keys.templates.outbox]) or "none"
+        listed = wording.listing([upward_keys.format_key(one) for one in keys.templates.outbox]) or "none"
         raise errors.UsageError(
-            f"{upward_keys.shown(prefix)} is not the beginning of an outbox (outboxes: {listed})",
+            f"{upward_keys.format_key(prefix)} is not the beginning of an outbox (outboxes: {listed})",
             hint="give the beginning of a prefix from `keys.outbox` in the document",
         )
 
     def entry(name: str) -> bytes:
         key = key_access.full(key_access.given(name, ""))
-        if not (key.startswith(prefix) and keys.outboxes.of(key)):
+        if not (key.startswith(prefix) and keys.outboxes.matching_prefix(key)):
             raise errors.UsageError(
-                f"{upward_keys.shown(key)} is not an entry under {upward_keys.shown(prefix)}"
+                f"{upward_keys.format_key(key)} is not an entry under {upward_keys.format_key(prefix)}"
             )
         return key
 
@@ -121,7 +121,7 @@ async def _claim(
         foreign = claims.keys() - own
         outbox, items, siblings = await _choose(ctx, space, wanted, foreign) if wanted.limit else _Choice()
         changes = failed.changes(
-            ctx, space.server_keys.outboxes.of(wanted.failed), wanted.failed, wanted.cause
+            ctx, space.server_keys.outboxes.matching_prefix(wanted.failed), wanted.failed, wanted.cause
         )
         conditions = [commands.compare_mod(CLAIMS + one, claims[one].mod_revision) for one in sorted(own)]
         writes: list[commands.Operation] = [commands.delete(CLAIMS + one) for one in sorted(own - {outbox})]
@@ -150,7 +150,7 @@ async def _choose(
         for one in keys.stored
         if one.startswith(wanted.prefix) and (owner := keys.outboxes.owner(one))
     }
-    skipped = {keys.outboxes.of(key) for key in wanted.skipped if space.usage.has(key)}
+    skipped = {keys.outboxes.matching_prefix(key) for key in wanted.skipped if space.usage.has(key)}
     failed = ctx.component(failures.Failures).current(ctx)
     last = {outbox for outbox, one in failed.items() if abs(wall - one.at) < LAST_TURN_S}
     for outbox in sorted(
@@ -197,7 +197,7 @@ async def _entries(
         page = await space.store.scan(outbox, limit=page_keys, after=after)
         items, size_bytes = list[port.KeyValue](), 0
         for item in page.items:
-            if item.key not in done and keys.outboxes.of(item.key) == outbox:
+            if item.key not in done and keys.outboxes.matching_prefix(item.key) == outbox:
                 size_bytes += len(item.key) + len(item.value)
                 if items and (len(items) == limit or size_bytes > limits.KV_PAGE_BYTES):
                     break

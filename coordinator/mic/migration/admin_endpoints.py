@@ -47,7 +47,7 @@ async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[st
     says whether clients that follow the migration may still be unaware of that address.
     """
     result = {
-        admin_endpoints.fact(place): admin_endpoints.ANSWERED for place in ctx.component(Access).endpoints
+        admin_endpoints.fact_key(place): admin_endpoints.ANSWERED for place in ctx.component(Access).endpoints
     }
     now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)
     for endpoint in admin_access.endpoints(ctx.state.expanded):

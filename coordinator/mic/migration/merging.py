@@ -42,7 +42,7 @@ async def merged(
     origin, destination = documents.ends(migration)
     result, overlap = await plan.run_in_thread_if_large(
         requested,
-        merge.merged,
+        merge.merge_with_conflicts,
         ctx.state.document,
         destination,
         origin,
@@ -82,7 +82,7 @@ async def _sources(
     ctx: context.RequestContext,
     requested: document_source.Prepared,
     ends: tuple[model.Document, model.Document],
-    result: merge.Merged,
+    result: merge.MergeResult,
 ) -> tuple[kept_source.Texts, kept_source.Texts, str]:
     """Choose the source files that a migration keeps after another change has been merged into it.
 
@@ -153,7 +153,7 @@ def _merged_text(*versions: records.Text) -> str | None:
         application_sections.as_yaml(file.name, file.text) if is_mixed and is_json else file.text
         for file, is_json in zip(versions, are_json, strict=True)
     )
-    return text_merge.merged(common, one, other)
+    return text_merge.merge(common, one, other)
 
 
 def _by_position(files: kept_source.Texts) -> dict[str, records.Text]:
@@ -169,11 +169,11 @@ def _by_path(files: kept_source.Texts) -> dict[str, records.Text]:
 
 def _updated(
     migration: rollout_record.Migration,
-    result: merge.Merged,
+    result: merge.MergeResult,
     origin_texts: kept_source.Texts,
     destination_texts: kept_source.Texts,
 ) -> migrations.Documents:
-    origin, destination = map(model.normalised, (result.base, result.goal))  # each is then encoded only once
+    origin, destination = map(model.normalise, (result.base, result.goal))  # each is then encoded only once
     if migration.back:
         return migrations.Documents(origin, destination, origin_texts, destination_texts)
     return migrations.Documents(destination, origin, destination_texts, origin_texts)
@@ -195,7 +195,7 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
         return
     origin, destination = documents.ends(migration)
     result, overlap = await plan.run_in_thread_if_large(
-        ctx.state, merge.merged, previous, destination, origin, ctx.state.document
+        ctx.state, merge.merge_with_conflicts, previous, destination, origin, ctx.state.document
     )
     if overlap:
         reason = f"revision {active}, from a coordinator of an older version, also changes {wording.listing(overlap)}"

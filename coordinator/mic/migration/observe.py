@@ -32,13 +32,17 @@ async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapp
     sync. The observation `stateful.redis1` explains why another instance has not become active yet.
     """
     failover_state = ctx.component(failover.FailoverState)
-    modes = {stateful.fact(role, server): mode for (server, role), mode in failover_state.instances.items()}
+    modes = {
+        stateful.state_key(role, server): mode for (server, role), mode in failover_state.instances.items()
+    }
     failures = {
-        stateful.failure(name): reason
+        stateful.failure_key(name): reason
         for name in failover_state.sets
         if (reason := failover_state.failure(name))
     }
-    return modes | failures | {stateful.reason(name): cause for name, cause in failover_state.waits.items()}
+    return (
+        modes | failures | {stateful.reason_key(name): cause for name, cause in failover_state.waits.items()}
+    )
 
 
 FACTS: tuple[Fact, ...] = (_instances, prepare.fact, admin_endpoints.fact, free_ports.fact)
@@ -48,8 +52,8 @@ async def observe(
     ctx: context.RequestContext,
     goal: model.Document,
     stranded: frozenset[names.ServerName],
-    entry: document_pair.Entry | None = None,
-) -> kinds.Observed:
+    entry: document_pair.RequestOrigin | None = None,
+) -> kinds.ObservedState:
     """Collect the current state of the servers, from which the migration planner chooses the next step towards
     `goal`. `stranded` lists the offline servers that the migration must not wait for.
     """
@@ -58,7 +62,7 @@ async def observe(
     for fact in FACTS:
         facts |= await fact(ctx, goal)
     live = await plan.live(ctx, goal)
-    return kinds.Observed(
+    return kinds.ObservedState(
         catalogue=ctx.catalogue,
         live=tuple(_live_without(stranded, live)),
         absent=offline,
@@ -71,13 +75,13 @@ async def observe(
         facts=facts,
         older=known_versions.older(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
-        entry=entry or document_pair.Entry(),
+        entry=entry or document_pair.RequestOrigin(),
     )
 
 
 def _live_without(
-    stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
-) -> Iterator[transition.Live]:
+    stranded: frozenset[names.ServerName], live: Sequence[transition.LiveDocument]
+) -> Iterator[transition.LiveDocument]:
     """Yield the documents that servers may still be running, leaving out the offline servers in `stranded`. A
     document that only those servers run is omitted.
     """
@@ -87,8 +91,8 @@ def _live_without(
 
 
 def _live_only_on(
-    stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
-) -> Iterator[transition.Live]:
+    stranded: frozenset[names.ServerName], live: Sequence[transition.LiveDocument]
+) -> Iterator[transition.LiveDocument]:
     """Yield the documents that the servers in `stranded` may still run."""
     for item in live:
         if item.servers & stranded:

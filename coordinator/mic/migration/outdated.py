@@ -21,7 +21,9 @@ async def describe_clients(
     """
     result = await _outdated_join_tokens(ctx, goal)
     if base is not None:
-        result += await plan.run_in_thread_if_large(ctx.state, lambda: list(outdated.contexts(base, goal)))
+        result += await plan.run_in_thread_if_large(
+            ctx.state, lambda: list(outdated.context_commands(base, goal))
+        )
     return tuple(result)
 
 

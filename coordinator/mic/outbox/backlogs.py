@@ -87,7 +87,7 @@ def _described(name: names.ServerName, known: backlog.Backlog | None) -> str:
     )
 
 
-def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.Warned]:
+def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:
     """Warn if a new document removes servers that have or may have a backlog."""
     remaining = topology.site_by_server(document)
     found = [
@@ -96,7 +96,7 @@ def of_removal(ctx: context.RequestContext, document: model.Document) -> list[tr
         if not item.leaving and item.name not in remaining and (text := warning(ctx, server, item.name))
     ]
     message = f"{wording.listing(found, separator='; ')}; a server delivers nothing while the document does not list it"
-    return [transition.Warned(RULE, message)] if found else []
+    return [transition.RuleWarning(RULE, message)] if found else []
 
 
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:

@@ -40,7 +40,7 @@ async def follow(ctx: context.RequestContext) -> None:
         if followed.record is None:
             item = await ctx.store.get(KEY)
             followed.record = Record() if item is None else msgspec.msgpack.decode(item.value, type=Record)
-        known, listed = followed.record.templates, upward_keys.of(document).outbox
+        known, listed = followed.record.templates, upward_keys.of_document(document).outbox
         record = Record((*(one for one in known if one not in listed), *listed)[-KEPT:])
         if record != followed.record:
             await space.commit(

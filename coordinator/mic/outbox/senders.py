@@ -175,7 +175,7 @@ class Senders:
         growth, room = _cost(new) - _cost(old), _space(ctx).server_keys.room(prefix)
         if not room.fits(growth) or growth > 2 * limits.OUTBOX_ENTRY_BYTES:
             raise errors.NoSpaceError(
-                f"the store has no room for more keys under {upward_keys.shown(prefix)}"
+                f"the store has no room for more keys under {upward_keys.format_key(prefix)}"
             )
         operations: list[commands.Operation] = [commands.delete(key) for key in sorted(deleted & old.keys())]
         operations += (commands.put(key, value) for key, value in puts.items() if old.get(key) != value)

@@ -34,7 +34,7 @@ def _outboxes(ctx: context.RequestContext) -> Iterator[_Outbox]:
             entries,
             max(0, size_bytes - entries * (len(prefix) + messages.ID_BYTES)),
             round(max(0.0, wall - since), 1),
-            cause="" if failure is None else f"the consumer fails on {upward_keys.shown(failure.key)}",
+            cause="" if failure is None else f"the consumer fails on {upward_keys.format_key(failure.key)}",
         )
         yield _Outbox(prefix, owner, waiting, failure)
 
@@ -66,7 +66,7 @@ def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem
         elif one.waiting.age_s > backlogs.PROBLEM_S:
             neglected.setdefault(one.owner.template, []).append(one)
     for template, outboxes in neglected.items():
-        waiting, name = backlog.total([one.waiting for one in outboxes]), upward_keys.shown(template)
+        waiting, name = backlog.total([one.waiting for one in outboxes]), upward_keys.format_key(template)
         servers = wording.listing(sorted({one.owner.server for one in outboxes}))
         yield problems.OpenProblem(
             f"{problems.OUTBOX}/untaken/{name}",
@@ -74,14 +74,14 @@ def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem
             problems.WARNING,
             f"the entries of the outbox {name} are not being taken",
             f"the store holds {waiting.summary} of {servers}, the oldest for {wording.count(int(waiting.age_s // 60), 'minute')}; check that a consumer runs and keeps up",
-            f"tiercast kv get {shlex.quote(upward_keys.shown(outboxes[0].prefix))} --prefix --limit 10",
+            f"tiercast kv get {shlex.quote(upward_keys.format_key(outboxes[0].prefix))} --prefix --limit 10",
         )
 
 
 def _of_failure(outbox: _Outbox, failure: failures.Failure) -> problems.OpenProblem:
-    key = upward_keys.shown(failure.key)
+    key = upward_keys.format_key(failure.key)
     return problems.OpenProblem(
-        f"{problems.OUTBOX}/failed/{upward_keys.shown(outbox.prefix)}",
+        f"{problems.OUTBOX}/failed/{upward_keys.format_key(outbox.prefix)}",
         problems.OUTBOX,
         problems.WARNING,
         f"the entry {key} holds up the outbox of {outbox.owner.server}",

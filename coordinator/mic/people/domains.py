@@ -96,7 +96,7 @@ def _check_role_runs(ctx: context.RequestContext, caller: context.Caller, role: 
         ]
         raise errors.NotFoundError(
             f"role {role[:64]!r} does not exist",
-            hint=findings.near(role[:64], known, "run `tiercast roles` to see the existing roles"),
+            hint=findings.suggest(role[:64], known, "run `tiercast roles` to see the existing roles"),
         )
     if not placed.running:
         raise errors.NotFoundError(

@@ -36,7 +36,7 @@ def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> ac
         return None
     for pattern in sites.names.split(",") if sites.names else ():
         if not pattern or not visibility.within(document, accounts.Sites(names=pattern)):
-            hint = findings.near(
+            hint = findings.suggest(
                 pattern[:64], document.sites, "run `tiercast sites` to see the existing sites"
             )
             raise errors.NotFoundError(f"there is no site {pattern[:64]!r}", hint=hint)
@@ -46,7 +46,7 @@ def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> ac
     for condition in sites.labels.split(",") if sites.labels else ():
         label = condition.replace("!=", "=", 1)  # a typing error after `!=` would select every site
         if not label or not visibility.within(document, accounts.Sites(labels=label)):
-            hint = findings.near(label[:64], known, "add `labels` to the sites in the document")
+            hint = findings.suggest(label[:64], known, "add `labels` to the sites in the document")
             raise errors.NotFoundError(f"no site has the label {label[:64]!r}", hint=hint)
     return sites
 

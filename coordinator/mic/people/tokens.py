@@ -184,7 +184,7 @@ def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> acc
     for scope in token_scopes:
         if scope.area not in permissions.AREAS:
             fallback_hint = f"use one of these scopes: {', '.join(sorted(permissions.AREAS))}"
-            hint = findings.near(scope.area, permissions.AREAS, fallback_hint)
+            hint = findings.suggest(scope.area, permissions.AREAS, fallback_hint)
             raise errors.UsageError(f"unknown scope {scope.area!r}", hint=hint)
         if scope.area in scopes.RANKED and scope.writes and not scope.prefix:
             examples = ", ".join(f"{scope.area}:{rank}" for rank in scopes.RANKED[scope.area])

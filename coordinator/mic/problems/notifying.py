@@ -70,7 +70,7 @@ async def _load(ctx: context.RequestContext) -> None:
     )
     notices, deferred = await stored.notices.load(ctx), await stored.deferred.load(ctx)
     earlier = {name: one.as_receiver() for name, one in (await stored.destinations.load(ctx)).items()}
-    for name, receiver in {**earlier, **receivers.of(ctx.state.document)}.items():
+    for name, receiver in {**earlier, **receivers.of_document(ctx.state.document)}.items():
         boxes[name] = outbox.Outbox(name, receiver)
     for key, notice in notices.items():
         if box := boxes.get(key.partition("/")[0]):
@@ -98,7 +98,7 @@ async def _save(ctx: context.RequestContext) -> None:
 def _configure(ctx: context.RequestContext) -> None:
     """Give each receiver of the document an outbox. The outbox of a removed receiver stays to resolve its alerts."""
     boxes, queues = ctx.component(outbox.Outboxes), ctx.component(deferrals.Queues)
-    removed, listed = ctx.component(_Stored).removed, receivers.of(ctx.state.document)
+    removed, listed = ctx.component(_Stored).removed, receivers.of_document(ctx.state.document)
     for name in boxes.keys() - listed.keys():
         box = boxes.pop(name)
         if destination := alert_destinations.describe(box.receiver):
@@ -243,9 +243,9 @@ async def test(
     """Send a test message, and resolve the alert that it opens. Raises `NotFoundError` if the active document has no
     such receiver.
     """
-    name, known = request.receiver, receivers.of(ctx.state.document)
+    name, known = request.receiver, receivers.of_document(ctx.state.document)
     if name not in known:
-        hint = findings.near(name[:64], known, "add the receiver to the section `notify` of the document")
+        hint = findings.suggest(name[:64], known, "add the receiver to the section `notify` of the document")
         raise errors.NotFoundError(f"there is no receiver {name[:64]}", hint=hint)
     async with ctx.write_lock:
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=f"receiver {name}"))

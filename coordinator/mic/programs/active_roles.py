@@ -218,7 +218,7 @@ class ActiveRoles:
             if (
                 name not in standby_groups
                 and holder is not None
-                and (left := standby.remaining(expanded, name, holder.role, record.instances))
+                and (left := standby.remaining_group(expanded, name, holder.role, record.instances))
             ):
                 standby_groups[name] = left
         return standby_groups

@@ -33,12 +33,12 @@ class LiveGroups:
             groups = dict(standby.recorded_groups(active))
             new = [name for name in groups if name not in formed]
             if new and (previous := await self._expanded(await self._previous_body())) is not None:
-                groups |= {name: standby.following(groups[name], previous) for name in new}
+                groups |= {name: standby.with_previous_instances(groups[name], previous) for name in new}
             if staged is not None and b'"standby"' in staged and (early := await self._expanded(staged)):
                 for name, standby_group in standby.recorded_groups(early).items():
                     known = groups.get(name)
                     groups[name] = (
-                        standby.following(standby_group, active)
+                        standby.with_previous_instances(standby_group, active)
                         if known is None
                         else _joined(known, standby_group)
                     )

@@ -104,7 +104,7 @@ def _find_group(ctx: context.RequestContext, caller: context.Caller, group: str)
         groups = sorted({one.group for one in roles if one.group and one.lease})
         raise errors.NotFoundError(
             f"there is no group {group[:_SHOWN]}",
-            hint=findings.near(group[:_SHOWN], groups, "run `tiercast roles` to see the existing roles"),
+            hint=findings.suggest(group[:_SHOWN], groups, "run `tiercast roles` to see the existing roles"),
         )
     if not placed.lease:
         raise errors.RefusedError(
@@ -149,10 +149,10 @@ def _targets(
     ]
     if not candidates:
         known = [
-            instance.role if standby_group.grouped else instance.server
+            instance.role if standby_group.is_role_group else instance.server
             for instance in standby_group.instances
         ]
-        hint = findings.near(
+        hint = findings.suggest(
             request.to[:_SHOWN],
             known,
             f"run `tiercast describe {standby_group.instances[0].role}` to see the instances",
@@ -230,4 +230,4 @@ def _synced_target(
 def _instance_name(
     standby_group: standby.StandbyGroup, instance: standby.Instance
 ) -> names.RoleName | names.ServerName:
-    return instance.role if standby_group.grouped else instance.server
+    return instance.role if standby_group.is_role_group else instance.server

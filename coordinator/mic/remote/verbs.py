@@ -35,7 +35,7 @@ class _Task(NamedTuple):
 
     summary: str
     opening: transfer.Opening
-    need: exec_policy.Need = exec_policy.Need()
+    need: exec_policy.Requirements = exec_policy.Requirements()
     max_bytes: float = math.inf
 
 
@@ -54,7 +54,7 @@ async def targets(
     for unknown in selection.unmatched(document, selector, visible):
         kind, _, name = unknown[: role_lookup.SHOWN].partition("=")
         known = set(sites.values()) if kind == "site" else set(sites)
-        hint = findings.near(name, sorted(known), f"run `tiercast {kind}s` to list the {kind}s")
+        hint = findings.suggest(name, sorted(known), f"run `tiercast {kind}s` to list the {kind}s")
         raise errors.NotFoundError(f"there is no {kind} {name}", hint=hint)
     selected = sorted(
         selection.select(ctx.state.expanded, selector, visible).servers, key=lambda one: (sites[one], one)
@@ -140,7 +140,7 @@ async def start(
     task = _Task(
         summary,
         (operations.EXEC_RUN if needs_new_server else operations.EXEC_START, order),
-        exec_policy.Need(role=request.role),
+        exec_policy.Requirements(role=request.role),
         math.inf if request.terminal or request.unlimited else limit_bytes,
     )
     return await _begin(ctx, caller, request, request.servers, task)
@@ -172,7 +172,7 @@ async def put_file(
     )
     summary = f"upload {request.name} to {place.role}:{request.path} ({request.size} bytes, sha256:{request.digest})"
     operation = operations.EXEC_PUT_PRIVATE if exec_messages.is_private(request.mode) else operations.EXEC_PUT
-    task = _Task(summary, (operation, order), exec_policy.Need(upload=True), 0)
+    task = _Task(summary, (operation, order), exec_policy.Requirements(upload=True), 0)
     return await _begin(ctx, caller, request, (place.server,), task)
 
 
@@ -182,7 +182,9 @@ async def connect(
     """Open a connection to a port of a server."""
     order = functools.partial(exec_orders.Connect, port=request.port, half_close=request.half_close)
     task = _Task(
-        f"forward port {request.port}", (operations.EXEC_CONNECT, order), exec_policy.Need(port=request.port)
+        f"forward port {request.port}",
+        (operations.EXEC_CONNECT, order),
+        exec_policy.Requirements(port=request.port),
     )
     return await _begin(ctx, caller, request, (request.server,), task)
 

@@ -97,7 +97,7 @@ class Caller(msgspec.Struct, frozen=True):
     """The W3C `traceparent` header of the request."""
     arrived: float = 0.0
     """The monotonic time at which the request arrived, or 0 if the coordinator acts on its own."""
-    entry: document_pair.Entry = document_pair.Entry()
+    entry: document_pair.RequestOrigin = document_pair.RequestOrigin()
     """The web role through which the request reached the coordinator. A change must not remove that path."""
     mode: str = ""
     """The compatibility mode that the caller asks for."""

@@ -34,7 +34,7 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
     if entry is None:
         raise errors.NotFoundError(
             f"there is no rollout {word[:64]}, or it is no longer kept",
-            hint=findings.near(word[:64], list(known), "run `tiercast history` to list the revisions"),
+            hint=findings.suggest(word[:64], list(known), "run `tiercast history` to list the revisions"),
         )
     return entry
 

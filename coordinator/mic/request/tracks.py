@@ -119,7 +119,8 @@ def named(ctx: context.RequestContext, application: str) -> context.RequestConte
             else "the active document declares no applications"
         )
         raise errors.NotFoundError(
-            f"there is no application {application[:64]}", hint=findings.near(application[:64], known, hint)
+            f"there is no application {application[:64]}",
+            hint=findings.suggest(application[:64], known, hint),
         )
     return view(ctx, application)
 

@@ -62,7 +62,7 @@ def _following(expanded: expansion.Expanded, leaving: expansion.PlacedRole) -> I
     for other in (*expansion.programs(expanded), *expanded.seconds):
         is_instance = bool(leaving.lease and other.lease) and other.contest == leaving.contest
         is_client = bool(other.references) and not subjects.isdisjoint(
-            active_references.subjects(expanded, other)
+            active_references.referenced_identities(expanded, other)
         )
         # Even the leaving instance may run as a standby until its server removes it.
         if is_instance or is_client:

@@ -159,7 +159,9 @@ def _depends_on_active_instance(
     if not all(one.path.startswith(("params.", "{")) for one in change.changes):
         return False
     roles = old.roles[change.role], change.placed
-    if not (active_references.followed(old, roles[0]) or active_references.followed(new, roles[1])):
+    if not (
+        active_references.referenced_sets(old, roles[0]) or active_references.referenced_sets(new, roles[1])
+    ):
         return False
     before, after = (
         msgspec.structs.replace(one, references=dict.fromkeys(one.references, "")).running_params
@@ -207,7 +209,7 @@ class Revisions:
             self.differences[key] = diff.difference(self.document(old), self.document(new), self._catalogue)
         wanted: Collection[str] = (self._application,) if self._application else ()
         documents = (self.document(old), self.document(new), *self._newest)
-        return application_changes.restricted(self.differences[key], wanted, *documents)
+        return application_changes.restrict_difference(self.differences[key], wanted, *documents)
 
     def programs(self, server: Server, old: int, new: int) -> Programs:
         """Return what happens to the programs of a server that switches from the revision `old` to `new`."""

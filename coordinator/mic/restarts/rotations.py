@@ -54,8 +54,8 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
     for change in difference.roles:
         if (role := change.placed) is not None:
             before = roles.get(change.role)
-            stored = () if before is None else artifact_references.of(before.type, before.params)
-            if set(artifact_references.of(role.type, role.params)).difference(stored):
+            stored = () if before is None else artifact_references.from_params(before.type, before.params)
+            if set(artifact_references.from_params(role.type, role.params)).difference(stored):
                 fetching.add(role.server)
     entries = {server: entry for server, entry in view.targets.items() if entry.name in servers}
     sites = {

@@ -176,7 +176,7 @@ def _unusable(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors
         )
     return errors.UsageError(
         f"stage {stage[:80]} adds no server, because it matches none of the affected servers",
-        hint=findings.near(stage[:80], sorted(known), "run `tiercast plan` to see the affected servers"),
+        hint=findings.suggest(stage[:80], sorted(known), "run `tiercast plan` to see the affected servers"),
     )
 
 

@@ -47,7 +47,7 @@ def are_sources(*documents: _Prepared) -> bool:
 
 async def declared(texts: Iterable[records.Text | base.File]) -> frozenset[str]:
     """Return the applications that have a section in some source files. Raises `UsageError` for unreadable text."""
-    return await anyio.to_thread.run_sync(application_sections.declared, _pairs(texts))
+    return await anyio.to_thread.run_sync(application_sections.declared_applications, _pairs(texts))
 
 
 async def has_shared_part(texts: _Texts) -> bool:
@@ -59,7 +59,9 @@ async def differing(one: _Texts, other: _Texts) -> frozenset[str]:
     """Return the sections in which two sources differ, which may include `SHARED`."""
     if not kept_source.differ(one, other):
         return frozenset()
-    return await anyio.to_thread.run_sync(application_sections.differing, _pairs(one), _pairs(other))
+    return await anyio.to_thread.run_sync(
+        application_sections.changed_applications, _pairs(one), _pairs(other)
+    )
 
 
 async def spliced(
@@ -73,7 +75,7 @@ async def spliced(
     def splice() -> tuple[tuple[str, str], ...]:
         if SHARED not in sections:
             return application_sections.with_sections(first, second, sections)
-        others = application_sections.differing(first, second).difference(sections)
+        others = application_sections.changed_applications(first, second).difference(sections)
         return application_sections.with_sections(second, first, others) if others else second
 
     return tuple(records.Text(name, text) for name, text in await anyio.to_thread.run_sync(splice))
@@ -100,7 +102,7 @@ async def with_section(
         reading = await document_source.read(ctx, [base.File(one.name, one.text) for one in texts])
         files = _pairs(texts), _pairs(current), _pairs(given)
         located = await anyio.to_thread.run_sync(
-            application_sections.located, reading.findings, *files, (application,)
+            application_sections.relocate_findings, reading.findings, *files, (application,)
         )
         if located:
             error.findings = document_source.faults(located, dict(_pairs(given)))
@@ -109,7 +111,7 @@ async def with_section(
 
 async def changes_shared_part(old: _Prepared, new: _Prepared) -> bool:
     """Return whether a change alters anything that belongs to no application's section."""
-    if application_parts.shares_differ(old.document, new.document):
+    if application_parts.shared_parts_differ(old.document, new.document):
         return True
     return are_sources(old, new) and SHARED in await differing(old.texts, new.texts)
 
@@ -141,10 +143,14 @@ async def transplanted(
     common, origin = change
     sections = {*moved, SHARED} if with_shared else set(moved) - {SHARED}
     flat = await plan.run_in_thread_if_large(
-        onto, application_parts.composed, onto.document, origin.document, moved, with_shared=with_shared
+        onto, application_parts.compose, onto.document, origin.document, moved, with_shared=with_shared
     )
-    is_upgrade = with_shared and release_labels.of(origin.document) != release_labels.of(common.document)
-    flat = release_labels.with_releases(flat, release_labels.of((origin if is_upgrade else onto).document))
+    is_upgrade = with_shared and release_labels.of_document(origin.document) != release_labels.of_document(
+        common.document
+    )
+    flat = release_labels.with_releases(
+        flat, release_labels.of_document((origin if is_upgrade else onto).document)
+    )
     if not are_sources(onto, common, origin):
         return await _checked(ctx, flat, ())
     if SHARED not in await differing(common.texts, onto.texts):
@@ -217,7 +223,7 @@ async def without_release(
     later = await differing(released.texts, active.texts)
     if SHARED not in later:  # a rotation changes roles without changing their source
         later = await plan.run_in_thread_if_large(
-            active, application_parts.differing, released.document, active.document
+            active, application_parts.changed_applications, released.document, active.document
         )
     else:
         later = later - {SHARED} | await plan.run_in_thread_if_large(

@@ -137,7 +137,9 @@ def _takes_part(ctx: context.RequestContext, change: Change) -> bool:
         return True
     documents = ctx.state.document, change.document
     return bool(
-        application_changes.restricted(change.difference, ctx.applications, *documents).affected_servers
+        application_changes.restrict_difference(
+            change.difference, ctx.applications, *documents
+        ).affected_servers
     )
 
 
@@ -165,7 +167,9 @@ def _entries(
 ) -> tuple[pending.Owed, ...]:
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
     policy, kind, whole = change.policy, kind_of(change.policy), change.difference
-    own = application_changes.restricted(whole, ctx.applications, ctx.state.document, change.document)
+    own = application_changes.restrict_difference(
+        whole, ctx.applications, ctx.state.document, change.document
+    )
     change = msgspec.structs.replace(change, difference=own)
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
     relocating = _relocating_data(ctx, change.difference)
@@ -314,7 +318,7 @@ def changed_servers(difference: diff.Difference) -> set[names.ServerName]:
 
 def postponing_servers(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
     """Return the servers on which a change stops or restarts a program that has `restart_when`."""
-    postponing = replica_sets.postponing(ctx.state.document)
+    postponing = replica_sets.postponing_roles(ctx.state.document)
     return {
         change.old.server
         for change in (difference.roles if postponing else ())

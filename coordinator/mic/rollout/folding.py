@@ -272,7 +272,7 @@ def _changed_applications(difference: diff.Difference, *documents: model.Documen
     return tuple(
         one
         for one in names
-        if application_changes.restricted(difference, (one,), *documents).affected_servers
+        if application_changes.restrict_difference(difference, (one,), *documents).affected_servers
     )
 
 

@@ -327,7 +327,7 @@ async def _later_steps(
         number = migration.done + is_staged + 1 + index - has_begun
         if step.plan is not None and index >= has_begun:
             revision = max(after.records) + number
-            difference = application_changes.restricted(
+            difference = application_changes.restrict_difference(
                 step.plan.difference, ctx.applications, previous[index], step.document
             )
             programs = await plan.run_in_thread_if_large(
@@ -337,7 +337,7 @@ async def _later_steps(
                 revision, step.document, _of_active_roles(ctx, difference), record.policy, is_step=True
             )
             is_paused = record.state is not State.RUNNING or migration.done < migration.pause_after < number
-            activation, is_ready = _activation(ctx, after, change), all(gate.is_open for gate in step.gates)
+            activation, is_ready = _activation(ctx, after, change), all(gate.is_met for gate in step.gates)
             yield projection.Step(number, step.document, programs, activation, is_own, is_paused, is_ready)
 
 

@@ -115,7 +115,7 @@ def _older_agents(found: Sequence[projection.Restart]) -> Iterator[forecast.Note
 
 
 def _busy(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
-    postponing, facts = replica_sets.postponing(ctx.state.document), ctx.master.convergence.facts
+    postponing, facts = replica_sets.postponing_roles(ctx.state.document), ctx.master.convergence.facts
     asking = [one for one in found if one.asks_programs and not postponing.isdisjoint(one.stopped)]
     roles: set[names.RoleName] = {role for one in asking for role in one.stopped if role in postponing}
     longest_s = max((replica_sets.postpones_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0)

@@ -55,7 +55,7 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
         guard.check(ctx, proposal)
 
 
-def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.Warned, ...]:
+def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.RuleWarning, ...]:
     """Run the checks of an apply for a plan. Return a warning for each check that would reject the change. Some
     checks raise their error even for a plan (see `Guard.in_plan`).
     """
@@ -67,7 +67,7 @@ def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[t
             if guard.in_plan is None:
                 raise
             if guard.in_plan:
-                rejections.append(transition.Warned(guard.in_plan, f"{error.message}; {error.hint}"))
+                rejections.append(transition.RuleWarning(guard.in_plan, f"{error.message}; {error.hint}"))
     return tuple(rejections)
 
 
@@ -161,7 +161,7 @@ def _no_application_in_progress(ctx: context.RequestContext, proposal: request.P
         elif not change.applications:
             is_allowed = record.is_replaceable or change.is_rollback
         else:
-            own = application_changes.restricted(proposal.plan.difference, (name,), *documents)
+            own = application_changes.restrict_difference(proposal.plan.difference, (name,), *documents)
             only_adds = all(one.action is diff.Action.START for one in own.roles)
             is_allowed = record.is_replaceable or only_adds or change.options.urgent or change.is_rollback
         if not is_allowed:
@@ -178,7 +178,7 @@ def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal)
     role would jump from one revision to the other, regardless of windows and stages.
     """
     known, active = tracks.listed(ctx.root.state), ctx.state.expanded
-    for template, sides in application_changes.reassigned(
+    for template, sides in application_changes.reassigned_templates(
         active.document, proposal.document.document
     ).items():
         roles = (active.roles[name] for name, role in active.document.roles.items() if role.like == template)

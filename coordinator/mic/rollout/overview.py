@@ -193,7 +193,7 @@ def _artifact_names(document: model.Document) -> Mapping[str, tuple[str, ...]]:
     return {name: tuple(sorted(used)) for name, used in found.items()}
 
 
-@model.derived
+@model.cached_on_argument
 def _servers(document: model.Document) -> Mapping[str, set[names.ServerName]]:
     """Return the servers that have an enabled role of each application."""
     found = collections.defaultdict(set)

@@ -164,7 +164,7 @@ def resolve(
         Kind.SOURCE,
     }:  # no role changes, but --now still ends the wait for earlier changes
         return Policy(respects_windows=not options.at_once, forced=options.at_once)
-    given = _Inputs(kind, options, document, rollout_settings.of(document), situation)
+    given = _Inputs(kind, options, document, rollout_settings.of_document(document), situation)
     by, window = _by(given), _window(given)
     is_site = by.value == "site"
     is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
@@ -236,7 +236,7 @@ def keep_of(document: model.Document, *, implied: bool = True) -> Keep:
     """Return the `keep` that a document asks for. A `rollout` section does, because its `keep` defaults to 1. However,
     a section that only watches a change with `auto_revert` must state `keep`, unless `implied` is set.
     """
-    section = rollout_settings.of(document)
+    section = rollout_settings.of_document(document)
     if section == _DEFAULTS and document.rollout is None:
         return Keep()
     if rollout_settings.only_watches(section) and not (implied or rollout_settings.states_keep(document)):

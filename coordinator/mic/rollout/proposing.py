@@ -72,7 +72,7 @@ async def propose(
         *change_plan.warnings,
         *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
         *strategy.warnings(ctx, resolved, document.document, change_plan),
-        *(transition.Warned("rollout", message) for message in policy.warnings(kind, resolved, facts)),
+        *(transition.RuleWarning("rollout", message) for message in policy.warnings(kind, resolved, facts)),
     )
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
     return request.Proposal(

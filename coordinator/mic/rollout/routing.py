@@ -69,7 +69,7 @@ async def parts(
     if whole.refusals:
         return _system_wide(ctx, change, requested, active)
     concerned = await plan.run_in_thread_if_large(
-        pinned, application_changes.concerned, whole.difference, active.document, pinned.document
+        pinned, application_changes.affected_applications, whole.difference, active.document, pinned.document
     )
     groups = [_Group(concerned, new, whole.difference, concerned)]
     if len(concerned) > 1 and composition.are_sources(active, new):
@@ -111,14 +111,14 @@ async def without_staged(
 
 def joint_warnings(
     ctx: context.RequestContext, change: request.ChangeRequest, planned: transition.Plan
-) -> Iterable[transition.Warned]:
+) -> Iterable[transition.RuleWarning]:
     """Yield a warning if a change alters running roles, and ties several applications together until it has ended."""
     names = change.applications or tracks.listed(ctx.root.state)
     if len(names) > 1 and any(one.action is not diff.Action.START for one in planned.difference.roles):
         cause = "they share a value, a port or a placement that changes"
         if not change.applications:
             cause = "a migration, --confirm, --prepare and an adoption concern the whole system"
-        yield transition.Warned(
+        yield transition.RuleWarning(
             "joint", f"{wording.listing(names)} are released, paused and undone together, because {cause}"
         )
 
@@ -233,7 +233,7 @@ async def _group(
         document, diff.difference, active.document, document.document, ctx.catalogue
     )
     concerned = await plan.run_in_thread_if_large(
-        document, application_changes.concerned, difference, active.document, document.document
+        document, application_changes.affected_applications, difference, active.document, document.document
     )
     return _Group(sections, document, difference, concerned)
 
@@ -346,7 +346,9 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
             return revision
         scope = await scopes.of_revision(own, last)
         is_altered = scope is not None and any(one.old and one.new for one in scope.difference.roles)
-        if is_altered and application in application_parts.differing(active.document, earlier.document):
+        if is_altered and application in application_parts.changed_applications(
+            active.document, earlier.document
+        ):
             raise errors.RefusedError(
                 f"revision {last} has changed {application} outside its section, so --app cannot undo it",
                 hint="run `tiercast rollback` without --app, or name an earlier revision with --to",

@@ -31,9 +31,11 @@ class Scope:
         return wanted in self._parts
 
     def of_applications(self, wanted: frozenset[str], *documents: model.Document) -> "Scope":
-        """Return the part of the scope that concerns some applications; see `application_changes.restricted`."""
+        """Return the part of the scope that concerns some applications; see `application_changes.restrict_difference`."""
         if wanted not in self._parts:
-            self._parts[wanted] = Scope(application_changes.restricted(self.difference, wanted, *documents))
+            self._parts[wanted] = Scope(
+                application_changes.restrict_difference(self.difference, wanted, *documents)
+            )
         return self._parts[wanted]
 
     @functools.cached_property

@@ -47,7 +47,7 @@ def settings(document: model.Document, applications: Collection[str]) -> model.D
     own = document.applications.get(next(iter(applications))) if len(applications) == 1 else None
     if own is None or (own.rollout is None and not own.window):
         return document
-    common = rollout_settings.of(document)
+    common = rollout_settings.of_document(document)
     section = msgspec.structs.replace(own.rollout or common, window=own.window or common.window)
     return msgspec.structs.replace(document, rollout=section)
 

@@ -163,7 +163,7 @@ async def _begin(
         return record
     documents = migrations.Documents(revision.document.document, ctx.state.document, revision.document.texts)
     first, txn.detail = proposal.migration_steps[0], f"migration {record.id}: {record.message}"
-    if first.action is None and all(gate.is_open for gate in first.gates):
+    if first.action is None and all(gate.is_met for gate in first.gates):
         record = await engine.begin_migration_step(txn, record, first, documents)
     elif conditions.opens_all_windows(
         record.policy
@@ -269,7 +269,7 @@ def response_for(caller: context.Caller, record: rollout_record.Record, active_r
 def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Iterator[str]:
     findings = (finding for finding in proposal.document.warnings if finding.severity == "warning")
     yield from (f"{finding.rule}: {finding.message}" for finding in findings)
-    warnings: tuple[transition.Warned, ...] = () if proposal.way else proposal.plan.warnings
+    warnings: tuple[transition.RuleWarning, ...] = () if proposal.way else proposal.plan.warnings
     yield from (f"{warning.rule}: {warning.message}" for warning in warnings[:WARNINGS])
     if len(warnings) > WARNINGS:
         yield wording.and_more(len(warnings) - WARNINGS, "warning")

@@ -165,7 +165,7 @@ def _needs_download(difference: diff.Difference) -> bool:
     """
     relocated = [change for change in difference.roles if change.old != change.new]
     return any(change.old for change in relocated) and any(
-        change.placed and artifact_references.of(change.placed.type, change.placed.params)
+        change.placed and artifact_references.from_params(change.placed.type, change.placed.params)
         for change in relocated
     )
 
@@ -192,18 +192,18 @@ def warnings(
     policy: rollout_record.Policy,
     document: model.Document,
     plan: transition.Plan,
-) -> Iterator[transition.Warned]:
+) -> Iterator[transition.RuleWarning]:
     """Yield a warning if default stages cannot protect a change, or if a new site has to wait for the stages."""
     if not policy.stages or plan.refusals or not (members := affected(ctx, document, plan.difference)):
         return
     if obstacle := _obstacle_to_stages(ctx.state.document, document, plan.difference, is_migration=False):
         if policy.lenient:
-            yield transition.Warned("stages", _all_omitted(obstacle))
+            yield transition.RuleWarning("stages", _all_omitted(obstacle))
         return
-    yield from (transition.Warned("stages", message) for message in _unreachable(ctx, policy, members))
+    yield from (transition.RuleWarning("stages", message) for message in _unreachable(ctx, policy, members))
     if new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
         message = f"new sites start their roles in the last stage: {wording.listing(new)}"
-        yield transition.Warned("stages", f"{message}; to open them earlier, apply them before the rest")
+        yield transition.RuleWarning("stages", f"{message}; to open them earlier, apply them before the rest")
 
 
 def migration_warnings(

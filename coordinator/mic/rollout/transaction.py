@@ -203,7 +203,7 @@ class Transaction:
         if not self.ctx.applications:
             return ()
         documents = self.ctx.state.document, revision.document.document
-        own = application_changes.restricted(revision.difference, self.ctx.applications, *documents)
+        own = application_changes.restrict_difference(revision.difference, self.ctx.applications, *documents)
         if len(own.roles) < len(revision.difference.roles):
             other = min({one.role for one in revision.difference.roles} - {one.role for one in own.roles})
             raise errors.RefusedError(
@@ -212,7 +212,7 @@ class Transaction:
             )
         if self.ctx.track:
             return (self.ctx.track,)
-        return tuple(sorted(application_changes.concerned(revision.difference, *documents)))
+        return tuple(sorted(application_changes.affected_applications(revision.difference, *documents)))
 
     def next_version(self, digest: names.Digest) -> names.Version:
         """Return the version that the document with this digest gets in this transaction."""

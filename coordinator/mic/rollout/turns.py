@@ -289,7 +289,7 @@ async def _changing(
     name = ctx.master.convergence.targets[server].name
     current = await expanded_revision(ctx, state, pending.runs(ctx, server))
     wanted = await expanded_revision(ctx, state, restart.revision)
-    stops = replica_sets.changing(current, wanted, name)
+    stops = replica_sets.changing_roles(current, wanted, name)
     if ctx.applications:
         is_own = applications.membership(current.document, state.document, ctx.applications)
         stops = tuple(stop for stop in stops if is_own(current.roles[stop[0]]))

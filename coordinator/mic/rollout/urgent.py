@@ -107,7 +107,7 @@ def _only_adds(
     sites = {one.new.site for one in difference.roles if one.new and in_service.get(one.new.server)}
     if record.is_replaceable:
         return not sites
-    section = rollout_settings.of(document)
+    section = rollout_settings.of_document(document)
     return len(sites) <= 1 or not (section.stages or section.by == "site")
 
 
@@ -134,7 +134,12 @@ async def separated(
     active = await secret_pins.active_document(ctx)
     staged = await composition.staged_document(ctx, record)
     result, overlap = await plan.run_in_thread_if_large(
-        requested, merge.merged, active.document, staged.document, active.document, requested.document
+        requested,
+        merge.merge_with_conflicts,
+        active.document,
+        staged.document,
+        active.document,
+        requested.document,
     )
     now = await _from_sources(ctx, staged, active, requested)
     later = await _from_sources(ctx, active, staged, requested)
@@ -194,7 +199,7 @@ def _shared_values(
 
 def _with_release_of(origin: _Prepared, merged: model.Document) -> model.Document:
     """Give all sites of a merged document one release of Tiercast, including the sites that an urgent change adds."""
-    return release_labels.with_releases(merged, release_labels.of(origin.document))
+    return release_labels.with_releases(merged, release_labels.of_document(origin.document))
 
 
 async def _from_sources(
@@ -304,13 +309,13 @@ async def _separate_undo(
             if undone := await composition.without_release(ctx, record, (released, previous), active):
                 return undone
     from_sources = await _from_sources(ctx, released, previous, active)
-    is_upgrade = release_labels.of(previous.document) != release_labels.of(own)
+    is_upgrade = release_labels.of_document(previous.document) != release_labels.of_document(own)
     versioned = previous if is_upgrade else active  # the document whose release of Tiercast stays
     # If both have changed a value, the urgent change keeps it, unless the document is then invalid.
     for winner, other in ((active, previous), (previous, active)):
         with contextlib.suppress(merging.OverlapError, msgspec.ValidationError):
             result, overlap = await plan.run_in_thread_if_large(
-                previous, merge.merged, own, winner.document, own, other.document
+                previous, merge.merge_with_conflicts, own, winner.document, own, other.document
             )
             merged = await _with_source(ctx, _with_release_of(versioned, result.goal), previous, from_sources)
             if from_sources is None or not (overlap or kept_source.is_source(active.texts)):

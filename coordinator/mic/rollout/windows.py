@@ -132,7 +132,7 @@ def check_system_wide(ctx: context.RequestContext, proposal: request.Proposal) -
     if proposal.applications or proposal.request.kind is not policy.Kind.APPLY or is_overridden:
         return
     for name, own in proposal.document.document.applications.items():
-        roles = application_changes.restricted(proposal.plan.difference, (name,), *documents).roles
+        roles = application_changes.restrict_difference(proposal.plan.difference, (name,), *documents).roles
         if own.window and any(one.action is not diff.Action.START for one in roles):
             raise errors.RefusedError(
                 f"the change concerns the whole system, so it cannot wait for the window of the application {name}",

@@ -120,7 +120,9 @@ def _matching(caller: context.Caller, patterns: tuple[str, ...], known: Collecti
             hint = (
                 f"use the pattern '{folder}*'"
                 if any(name.startswith(folder) for name in visible)
-                else findings.near(pattern, visible, "run `tiercast secret list` to see the existing secrets")
+                else findings.suggest(
+                    pattern, visible, "run `tiercast secret list` to see the existing secrets"
+                )
             )
             raise errors.NotFoundError(f"no secret matches {pattern!r}", hint=hint)
         names.update(matched)

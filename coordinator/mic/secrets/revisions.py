@@ -149,6 +149,8 @@ async def receivers_by_secret(ctx: context.RequestContext) -> dict[str, str]:
     """Return the secrets that the `live` documents use as URLs for notifications, each with one of its receivers.
     A removed receiver counts until its alerts are resolved.
     """
-    listed = [item for expanded in await live(ctx) for item in receivers.of(expanded.document).items()]
+    listed = [
+        item for expanded in await live(ctx) for item in receivers.of_document(expanded.document).items()
+    ]
     in_documents = {receiver.secret: name for name, receiver in listed if receiver.secret}
     return await alert_destinations.load_secret_users(ctx.store) | in_documents

@@ -127,7 +127,7 @@ def _members(ctx: context.RequestContext, site: names.SiteName) -> dict[names.Se
 
 def _raise_unknown(ctx: context.RequestContext, site: names.SiteName) -> None:
     if site not in ctx.state.document.sites:
-        hint = findings.near(
+        hint = findings.suggest(
             site[:64], ctx.state.document.sites, "run `tiercast sites` to see the existing sites"
         )
         raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)

@@ -74,12 +74,16 @@ def addresses(document: model.Document, server: str) -> tuple[str, ...]:
     if known is None:
         return ()
     former = (address for some in known.former.values() for address in some)
-    public = public_addresses.of(known)
+    public = public_addresses.of_server(known)
     listed = dict.fromkeys((*known.interfaces.values(), *former, "" if public is None else public.host))
     return tuple(filter(endpoints.is_address, listed))
 
 
 def public_names(document: model.Document | None, server: str) -> tuple[str, ...]:
     """Return the server's public DNS name, if it has one."""
-    public = None if document is None else public_addresses.of(document.servers.get(names.ServerName(server)))
+    public = (
+        None
+        if document is None
+        else public_addresses.of_server(document.servers.get(names.ServerName(server)))
+    )
     return () if public is None or endpoints.is_address(public.host) else (public.host.removesuffix("."),)

@@ -184,7 +184,9 @@ async def unmap_group(
         ctx.may_change()
         current, unknown = await required(ctx), request.group[:80]
         if request.group not in current.groups:
-            hint = findings.near(unknown, current.groups, "run `tiercast sso show` to see the mapped groups")
+            hint = findings.suggest(
+                unknown, current.groups, "run `tiercast sso show` to see the mapped groups"
+            )
             raise errors.NotFoundError(f"the group {unknown!r} is not mapped", hint=hint)
         groups = {group: grant for group, grant in current.groups.items() if group != request.group}
         after = msgspec.structs.replace(current, groups=groups)

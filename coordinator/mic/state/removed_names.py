@@ -47,7 +47,7 @@ async def on_activation(
             roles[name] = placed.identity
     for site in sorted(document.sites.keys() - new.document.sites.keys()):
         sites.pop(site, None)
-        sites[site] = site_renames.EarlierSite.of(document, site)
+        sites[site] = site_renames.EarlierSite.from_document(document, site)
     if Removed(roles, sites) == known:
         return []
     while len(value := msgspec.msgpack.encode(Removed(roles, sites))) > RECORD_BYTES:

@@ -124,7 +124,7 @@ def _unreadable(
 
 
 async def _ignored(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
-    if protocol < features.NOTIFICATIONS.since and receivers.of(ctx.state.document):
+    if protocol < features.NOTIFICATIONS.since and receivers.of_document(ctx.state.document):
         yield "the release sends no notifications, and rejects a document with the section `notify`"
     if protocol < features.UPLINK.since and bandwidth.uplink_bytes_per_s(ctx.state.document):
         yield "the release ignores the `uplink` of the master site, and rejects a document with that key"

@@ -196,7 +196,9 @@ async def _document(
     if record is None or base is None:
         return None
     running = await ctx.decoded(base)
-    labelled = release_labels.with_releases(running, release_labels.of(running)._replace(current=release))
+    labelled = release_labels.with_releases(
+        running, release_labels.of_document(running)._replace(current=release)
+    )
     body = (
         base
         if labelled is running

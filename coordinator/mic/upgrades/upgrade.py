@@ -46,7 +46,7 @@ async def upgrade(
         ctx, caller
     )  # the base of the deltas, and the rollback path from the first upgrade
     base_revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
-    wanted = _wanted(ctx, arguments, release_labels.of(active.document), own)
+    wanted = _wanted(ctx, arguments, release_labels.of_document(active.document), own)
     if wanted.current is not None:
         await _check(ctx, wanted.current)
         if arguments.refresh:
@@ -130,7 +130,8 @@ async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> 
     before = await ctx.document(record.base.revision)
     is_upgrading = (
         before is not None
-        and release_labels.of(before).references != release_labels.of(ctx.state.document).references
+        and release_labels.of_document(before).references
+        != release_labels.of_document(ctx.state.document).references
     )
     return msgspec.structs.replace(options, replace=options.replace or is_upgrading)
 
@@ -171,12 +172,12 @@ async def status(
     ctx: context.RequestContext, _caller: context.Caller, _request: upgrades.Look
 ) -> upgrades.UpgradeView:
     """Return the release of the system, and the version of each server."""
-    wanted, revision = release_labels.of(ctx.state.document), 0
+    wanted, revision = release_labels.of_document(ctx.state.document), 0
     record = ctx.state.latest_rollout.in_progress
     if record is not None and not record.activated and record.migration is None:
         staged: model.Document | None = await ctx.document(record.version.revision)
         if staged is not None and release_labels.current(staged) != wanted.current:
-            wanted, revision = release_labels.of(staged), record.version.revision
+            wanted, revision = release_labels.of_document(staged), record.version.revision
     version = release_labels.version(wanted.current)
     return upgrades.UpgradeView(
         version,

@@ -66,7 +66,7 @@ async def build_change(
 ) -> request.ChangeRequest:
     """Complete a change so that it stores a request and labels `servers`. The highest `keep` of any application applies."""
     revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
-    releases = release_labels.of(active.document)
+    releases = release_labels.of_document(active.document)
     refreshed = {
         **releases.refreshed,
         **{name: " ".join((refresh.id, *roles)) for name, roles in servers.items()},
@@ -74,7 +74,10 @@ async def build_change(
     labelled = release_labels.with_releases(
         active.document, releases._replace(refresh=refresh, refreshed=refreshed)
     )
-    sections = (rollout_settings.of(labelled), *(one.rollout for one in labelled.applications.values()))
+    sections = (
+        rollout_settings.of_document(labelled),
+        *(one.rollout for one in labelled.applications.values()),
+    )
     keep = max(section.keep for section in sections if section is not None)
     where = f" on {wording.listing(sorted(servers))}" if servers else ""
     return msgspec.structs.replace(

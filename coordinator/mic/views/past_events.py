@@ -72,7 +72,7 @@ async def _matching(
     if request.site or not request.server:
         return None if request.site else event
     changes = await revision_changes.of_revision(ctx, event.version.revision)
-    changed = "" if changes is None else changes.of(request.server)
+    changed = "" if changes is None else changes.for_server(request.server)
     if not changed:
         return None
     return event if event.kind != "revision" else _with_summary(event, changed)

@@ -360,7 +360,7 @@ def _undecided_sites(ctx: context.RequestContext) -> dict[str, int]:
 def _require_sites(wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]) -> None:
     for site in wanted:
         if site not in sites:
-            hint = findings.near(site[:64], list(sites), "run `tiercast sites` to see the existing sites")
+            hint = findings.suggest(site[:64], list(sites), "run `tiercast sites` to see the existing sites")
             raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
 
 
@@ -592,7 +592,7 @@ def _unknown_server_hint(ctx: context.RequestContext, name: str) -> str:
     so. Otherwise, the hint suggests a similar server name.
     """
     known = [item.name for item in ctx.master.convergence.targets.values()]
-    return other_names.hint(ctx.state.document, name, None) or findings.near(
+    return other_names.hint(ctx.state.document, name, None) or findings.suggest(
         name, known, "run `tiercast servers` to see the existing servers"
     )
 

@@ -32,7 +32,7 @@ def readable(
     allowed = _granted(certificate, grants, wall) if certificate else EVERYTHING
     if login is not None:
         of_login = _granted(login, grants, wall) if login in params.etcd_tokens else ()
-        allowed = published_keys.common(allowed, of_login)
+        allowed = published_keys.intersection(allowed, of_login)
     return allowed if params.etcd_scopes else EVERYTHING
 
 

@@ -48,7 +48,7 @@ class Origin:
         """
         by_prefix: dict[bytes, dict[bytes, hash_tree.Entry | None]] = {}
         for key, entry in changes:
-            for prefix in self._matcher.of(key):
+            for prefix in self._matcher.matching_prefixes(key):
                 of_prefix = by_prefix.setdefault(prefix, {})
                 if entry is None and (
                     deleted := of_prefix.get(key) or hash_tree.get(self._trees[prefix], key)

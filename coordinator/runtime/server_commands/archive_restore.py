@@ -161,7 +161,7 @@ def _own_address(given: str, server: model.Server) -> str:
     except errors.UsageError as error:
         if given:
             raise
-        if not (public_addresses.of(server) and len(own) == 1):
+        if not (public_addresses.of_server(server) and len(own) == 1):
             raise errors.UsageError(
                 f"the lost server's address {error.message}",
                 hint="give this machine that address, or choose a new address with --address",

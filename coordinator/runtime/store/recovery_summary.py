@@ -31,7 +31,7 @@ def summary(result: recovery.Found) -> Iterator[str]:
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
     if result.is_moved:
         yield f"address   {result.server} moves to {result.address}; change the address in your document too"
-        if sites := networks.shadowing(expanded.document, result.server):
+        if sites := networks.shadowing_sites(expanded.document, result.server):
             yield (
                 f"warning   {result.address} seems to be in the private network of {wording.listing(sites)}, whose "
                 f"servers then cannot reach {result.server}; choose another address with --address"

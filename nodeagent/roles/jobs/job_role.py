@@ -135,7 +135,7 @@ class JobRole:
         )
         offset_s = schedule.offset_s(place, job, units.seconds(params.spread))
         name = _zone_name(view.body, context.site)
-        zone = rollout_settings.zone_named(name)
+        zone = rollout_settings.find_zone(name)
         self._unknown_zone = name[:64] if zone is None else ""
         return schedule.Schedule(params.schedule, zone or dt.UTC, offset_s)
 

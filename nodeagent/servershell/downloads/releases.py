@@ -153,7 +153,11 @@ class Releases:
 
     def _planned(self) -> ByRole:
         roles = (role for node in self._shell.nodes.values() if node.planned for role in node.planned.roles)
-        return {role.name: used for role in roles if (used := artifact_references.of(role.type, role.params))}
+        return {
+            role.name: used
+            for role in roles
+            if (used := artifact_references.from_params(role.type, role.params))
+        }
 
     def _fetch(self, wanted: Mapping[str, Reference]) -> None:
         for digest in self._jobs.keys() - wanted.keys():

@@ -52,7 +52,7 @@ class LocalWrites:
             self._reports = self._outboxes = {}
             self._uplink.follow(None)
             return
-        templates = upward_keys.of(expanded.document)
+        templates = upward_keys.of_document(expanded.document)
         self._prefix = functools.partial(upward_keys.prefix, site=place.site, server=admission.content.name)
         self._reports, self._outboxes = ({self._prefix(one): one for one in part} for part in templates)
         self._spool.listed = templates.outbox
@@ -135,7 +135,7 @@ class LocalWrites:
         for one in self._spool.logs.values():
             if one.has_reached(position):
                 return kv.LocalWrite(key=name, id=position.id), functools.partial(one.is_delivered, position)
-        raise errors.UsageError(f"{upward_keys.shown(key)} is not an entry of this server")
+        raise errors.UsageError(f"{upward_keys.format_key(key)} is not an entry of this server")
 
     async def read(self, selection: local_keys.Selection, published: local_keys.Reader) -> kv.LocalKeys:
         """Return the selected keys among those that this server reports and those that are published to it. Raises the
@@ -177,7 +177,7 @@ class LocalWrites:
         if len(found) != 1:
             problem = "matches several outboxes" if found else "is not an outbox"
             raise errors.UsageError(
-                f"{upward_keys.shown(key)} {problem} of this server (outboxes: {_listed(self._outboxes)})",
+                f"{upward_keys.format_key(key)} {problem} of this server (outboxes: {_listed(self._outboxes)})",
                 hint=f"give the beginning of one prefix from `keys.outbox` in the document{self._waiting()}",
             )
         return found[0]
@@ -190,7 +190,7 @@ class LocalWrites:
         found = next((prefix for prefix in self._reports if key.startswith(prefix) and key != prefix), None)
         if found is None:
             raise errors.UsageError(
-                f"{upward_keys.shown(key)} is not a key that this server reports (prefixes: {_listed(self._reports)})",
+                f"{upward_keys.format_key(key)} is not a key that this server reports (prefixes: {_listed(self._reports)})",
                 hint=f"use a key below one of these prefixes, or add a prefix to `keys.report` in the document{self._waiting()}",
             )
         return found
@@ -220,10 +220,10 @@ def _key(item: kv.Item) -> bytes:
 def _check_permission(key: bytes, allowed: tuple[bytes, ...]) -> None:
     if not key.startswith(allowed):
         raise errors.NotAllowedError(
-            f"this program's user may not write {upward_keys.shown(key)}",
+            f"this program's user may not write {upward_keys.format_key(key)}",
             hint="add the prefix to the `keys` parameter of the program's role",
         )
 
 
 def _listed(prefixes: Mapping[bytes, str]) -> str:
-    return wording.listing([upward_keys.shown(prefix) for prefix in prefixes]) or "none"
+    return wording.listing([upward_keys.format_key(prefix) for prefix in prefixes]) or "none"

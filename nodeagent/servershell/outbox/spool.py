@@ -153,7 +153,7 @@ class Spool:
         self.logs[template].delete_oldest_copy()
         _LOG.warning(
             "the disk is nearly full; deleted delivered entries that were kept for a restore",
-            outbox=upward_keys.shown(template),
+            outbox=upward_keys.format_key(template),
         )
         return True
 
@@ -248,7 +248,7 @@ class Spool:
             size_bytes = sum(len(key) + len(data) for key, data in values.items())
             if len(values) > limits.REPORT_KEYS or size_bytes > limits.REPORT_BYTES:
                 raise errors.NoSpaceError(
-                    f"this server would report too much under {upward_keys.shown(template)}: {len(values)} keys with {size_bytes} bytes (limit {limits.REPORT_KEYS} keys and {limits.REPORT_BYTES} bytes)",
+                    f"this server would report too much under {upward_keys.format_key(template)}: {len(values)} keys with {size_bytes} bytes (limit {limits.REPORT_KEYS} keys and {limits.REPORT_BYTES} bytes)",
                     hint="delete keys with `tiercast kv del --local`",
                 )
             new = sending.Reported(values, self._random.token(8).encode(), old.version + 1)
@@ -267,7 +267,7 @@ class Spool:
 
 def _full(template: str) -> errors.NoSpaceError:
     return errors.NoSpaceError(
-        f"the outbox {upward_keys.shown(template)} is full (limit {units.written_size(limits.OUTBOX_BYTES)} of undelivered entries)",
+        f"the outbox {upward_keys.format_key(template)} is full (limit {units.written_size(limits.OUTBOX_BYTES)} of undelivered entries)",
         hint="the entry was not stored; check that the server is online, and that `tiercast kv take` runs at the head office",
     )
 

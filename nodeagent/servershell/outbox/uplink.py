@@ -232,7 +232,7 @@ class Uplink:
     def _cause(self, template: str, waiting: backlog.Backlog) -> str:
         if self._receipt is None:
             return self._problem
-        outbox, name = self._receipt.outboxes.get(template), upward_keys.shown(template)
+        outbox, name = self._receipt.outboxes.get(template), upward_keys.format_key(template)
         if outbox is None:
             return f"`keys.outbox` does not list {name}"
         if not outbox.room.fits(

@@ -139,7 +139,7 @@ class ExecRequests:
 
     async def ticket(self, _request: None) -> str:
         """Issue the ticket for one session."""
-        self._permitted(exec_policy.Need())
+        self._permitted(exec_policy.Requirements())
         ticket = self._random.token(16)
         self._tickets[ticket] = anyio.current_time()
         if len(self._tickets) > TICKETS:
@@ -148,7 +148,7 @@ class ExecRequests:
 
     async def start(self, order: exec_orders.Start) -> None:
         """Start a command."""
-        need = exec_policy.Need(role=order.role)
+        need = exec_policy.Requirements(role=order.role)
         terms = self._admit(order.ticket, need)
         try:
             setting = self._setting(terms, order.role)
@@ -172,7 +172,7 @@ class ExecRequests:
 
     async def open(self, order: exec_orders.Open) -> None:
         """Open a file."""
-        need = exec_policy.Need()
+        need = exec_policy.Requirements()
         terms = self._admit(order.ticket, need)
         directory = self._state_directory(terms, order.role)
         file = exec_file.File(await anyio.to_thread.run_sync(exec_file.open_within, directory, order.path))
@@ -181,7 +181,7 @@ class ExecRequests:
 
     async def put(self, order: exec_orders.Put) -> None:
         """Begin or resume an upload. An earlier session for the same upload is stopped."""
-        need, folder = exec_policy.Need(upload=True), self._layout.root / UPLOADS
+        need, folder = exec_policy.Requirements(upload=True), self._layout.root / UPLOADS
         terms = self._admit(order.ticket, need)
         upload = exec_upload.Upload(order, self._state_directory(terms, order.role), folder)
         async with self._opening_upload:
@@ -201,7 +201,7 @@ class ExecRequests:
 
     async def connect(self, order: exec_orders.Connect) -> None:
         """Connect to a port of this server."""
-        need = exec_policy.Need(port=order.port)
+        need = exec_policy.Requirements(port=order.port)
         terms = self._admit(order.ticket, need)
         addresses = machine_addresses.ipv4() if model.AUTO in terms.addresses else ()
         connected = await exec_port.connect((*terms.addresses, *addresses), order.port)
@@ -229,7 +229,7 @@ class ExecRequests:
         session = self._session(order.ticket)
         return session.type(order) if isinstance(session, exec_command.Command) else 0
 
-    def _permitted(self, need: exec_policy.Need) -> Terms:
+    def _permitted(self, need: exec_policy.Requirements) -> Terms:
         terms = self._terms()
         if os.path.lexists(self._layout.root / FORBIDDING_FILE):
             reason = f"the server's owner has created the file {FORBIDDING_FILE} in its data directory"
@@ -242,7 +242,7 @@ class ExecRequests:
             raise operations.RejectedError(exec_messages.FORBIDDEN, f"in the server's revision, {denial}")
         return terms
 
-    def _admit(self, ticket: str, need: exec_policy.Need) -> Terms:
+    def _admit(self, ticket: str, need: exec_policy.Requirements) -> Terms:
         issued = self._tickets.pop(ticket, None)
         if issued is None or anyio.current_time() - issued > limits.EXEC_ORDER_S or self._tasks is None:
             raise operations.RejectedError(exec_messages.NOT_STARTED)
@@ -270,7 +270,7 @@ class ExecRequests:
         ticket: str,
         session: _Session,
         terms: Terms,
-        need: exec_policy.Need,
+        need: exec_policy.Requirements,
         run: Callable[[], Coroutine[None, None, None]],
     ) -> None:
         assert self._tasks is not None
@@ -278,7 +278,7 @@ class ExecRequests:
         self._tasks.start_soon(run)
         self._tasks.start_soon(self._watch, ticket, session, terms.consent.user, need)
 
-    async def _watch(self, ticket: str, session: _Session, user: str, need: exec_policy.Need) -> None:
+    async def _watch(self, ticket: str, session: _Session, user: str, need: exec_policy.Requirements) -> None:
         """Stop a session when its permission is withdrawn, and forget it when the coordinator has fallen silent."""
         while ticket in self._sessions:
             if anyio.current_time() - self._last_contact[ticket] > limits.EXEC_SILENT_S:

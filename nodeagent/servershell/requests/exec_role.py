@@ -33,7 +33,7 @@ def setting(running: Running, layout: settings.Layout, launcher: effects.Launche
     kind = role_types.for_servers(role_types.load()).get(placed.type)
     if kind is None or kind.program is None:
         raise errors.RefusedError(f"{placed.name} is a role of type {placed.type}, which has no program")
-    followed = active_references.following(expanded, placed, active_state.read_followed(layout.root))
+    followed = active_references.resolve(expanded, placed, active_state.read_followed(layout.root))
     try:
         command = kind.program(kind.read(followed.running_params), _context(running, layout, launcher))
     except (role.RoleRefusedError, OSError):

@@ -450,7 +450,7 @@ def _describe_window(wait: restart_gate.Wait, waiting: planning.Schedule) -> str
             f"revision {waiting.revision} waits for its window, but the coordinator's or this server's clock is wrong; "
             "set the clock, connect the server, or run `tiercast server open-window`"
         )
-    if (zone := rollout_settings.zone_named(waiting.zone)) is None:
+    if (zone := rollout_settings.find_zone(waiting.zone)) is None:
         return (
             f"revision {waiting.revision} cannot start, because this server does not know the time zone {waiting.zone}; "
             "install the package tzdata and restart the server agent"

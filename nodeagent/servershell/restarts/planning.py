@@ -93,7 +93,7 @@ def is_upgrade(current: expansion.Expanded, wanted: expansion.Expanded) -> bool:
 def changes_roles(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> bool:
     """Return whether a switch changes a server's roles."""
     has_other_nodes = topology.nodes(current, server) != topology.nodes(wanted, server)
-    return has_other_nodes or bool(replica_sets.changing(current, wanted, server))
+    return has_other_nodes or bool(replica_sets.changing_roles(current, wanted, server))
 
 
 def schedule(
@@ -120,7 +120,7 @@ def schedule(
     rotation = None if owed.overdue else shared
     if not (is_in_use or facts.frozen_until or rotation) or not affects(current, wanted, own.name):
         return None
-    changing = replica_sets.changing(current, wanted, own.name)
+    changing = replica_sets.changing_roles(current, wanted, own.name)
     keep = 0 if own.server_id in window.exempt else owed.keep
     is_queued = bool(keep) and own.server_id in window.queued and not is_cut_off
     needs_stock = stock is not None and bool(owed.period or keep or owed.rotates) and not owed.overdue
@@ -150,7 +150,7 @@ def _in_turn(
 ) -> Schedule:
     """Add the server's position in the order of restarts, and the permit that it needs."""
     server, wanted = switch.own.name, switch.wanted
-    changing = replica_sets.changing(switch.current, wanted, server)
+    changing = replica_sets.changing_roles(switch.current, wanted, server)
     sets = {name for _, name in changing}
     others = {other for name in sets for other, _ in replica_sets.others_at_site(wanted, server, name)}
     if not owed.period and not others:
@@ -255,7 +255,7 @@ def _permit(
     )
     if not shared:
         return None
-    keep = replica_sets.to_keep(("", own.site), owed.keep, owed.keep_per)
+    keep = replica_sets.min_available(("", own.site), owed.keep, owed.keep_per)
     if owed.keep_per == replica_sets.SYSTEM:  # the site must supply the replicas that the other sites lack
         whole = switch.counting(owed.keep_per)
         keep -= min(replica_sets.at_other_sites(whole, own.site, name) for _, name in shared)

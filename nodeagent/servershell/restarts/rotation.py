@@ -65,7 +65,7 @@ def of(
     Without `binds_replicas`, a secret counts only if it connects programs.
     """
     secrets, partners, is_provider = list[Secret](), dict[names.ServerName, str](), False
-    for shared in shared_secrets.rotated(current, wanted, server):
+    for shared in shared_secrets.rotated_secrets(current, wanted, server):
         if not (binds_replicas or shared_secrets.connects_programs(shared.users, wanted)):
             continue
         providers = shared_secrets.providers(shared, current, wanted, promoted)

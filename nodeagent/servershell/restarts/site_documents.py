@@ -77,7 +77,7 @@ class Documents:
         if not self.is_divided:
             return expanded
         owner = self._owner_in(expanded)
-        return applications.restricted(expanded, lambda placed: owner(placed) == application)
+        return applications.restrict_roles(expanded, lambda placed: owner(placed) == application)
 
     def nodes(
         self, digest: names.Digest, own: objects.Admission | None, application: str

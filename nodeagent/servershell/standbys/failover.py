@@ -296,7 +296,9 @@ class Failover:
         roles = self._own_roles()
         if not any(placed.references for placed in roles) and not self._known:
             return
-        subjects = {name for placed in roles for name in active_references.subjects(expanded, placed)}
+        subjects = {
+            name for placed in roles for name in active_references.referenced_identities(expanded, placed)
+        }
         on_site = expanded.document.structure.get(roles[0].site, {}) if roles and roles[0].site else {}
         servers = {
             name: [one.server for one in standby_group.instances]
@@ -305,7 +307,7 @@ class Failover:
         }
         # The servers of a set may run another revision, and a program may have fallen back to other references.
         for name, holder in active_state.read_followed(self._layout.root).items():
-            if isinstance(holder, active_references.Holder) and holder.server in on_site:
+            if isinstance(holder, active_references.ActiveInstance) and holder.server in on_site:
                 members = (
                     one.server
                     for each in on_site

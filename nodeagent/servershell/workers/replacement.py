@@ -113,7 +113,7 @@ def _has_check(planned: topology.Node) -> bool:
 
 def _is_stocked(planned: topology.Node, stock: Container[str]) -> bool:
     items = needs.Items(
-        {role.name: artifact_references.of(role.type, role.params) for role in planned.roles},
+        {role.name: artifact_references.from_params(role.type, role.params) for role in planned.roles},
         frozenset(secret for role in planned.roles for secret in secret_references.of_params(role.params)),
     )
     return not any(items.lacking(stock))

@@ -45,5 +45,5 @@ class Excerpts:
             self._unknown_keys = {
                 key: keys for key, keys in self._unknown_keys.items() if key[0] in self._bodies
             }
-            self._unknown_keys[digest, protocol] = document_keys.newer(model.decode(body), protocol)
+            self._unknown_keys[digest, protocol] = document_keys.unknown_keys(model.decode(body), protocol)
         return self._unknown_keys[digest, protocol]

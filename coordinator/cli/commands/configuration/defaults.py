@@ -13,21 +13,21 @@ from coordinator.host import compatibility
 ASSUMED = "note: this result uses the defaults of a new system"
 
 
-def offline_system(console: session.Session, body: bytes = b"") -> running.Running:
+def offline_system(console: session.Session, body: bytes = b"") -> running.RunningSystem:
     """Return the system for which a document is compiled without a coordinator."""
     mode = console.requested_mode
-    return running.Running(
+    return running.RunningSystem(
         body, is_mode_0_3=mode == compatibility.MODE_0_3, is_mode_0_5=mode == compatibility.MODE_0_5
     )
 
 
 def compile_traced(
     console: session.Session, files: Sequence[reading.Source], catalogue: role.Catalogue | None
-) -> reading.Traced:
+) -> reading.TracedReading:
     """Compile a document. The system is contacted only if the document uses defaults. If the system does not respond,
     the result has the defaults of a new system, and a note says so.
     """
-    result = reading.traced(files, catalogue, offline_system(console))
+    result = reading.read_traced(files, catalogue, offline_system(console))
     if not result.reading.uses_defaults:
         return result
     try:
@@ -37,7 +37,7 @@ def compile_traced(
             raise
         console.message(f"{ASSUMED} ({error.message})")
         return result
-    system = running.Running(
+    system = running.RunningSystem(
         basis.document.encode(), frozenset(basis.absent), basis.is_mode_0_3, basis.is_mode_0_5
     )
-    return reading.traced(files, catalogue, system)
+    return reading.read_traced(files, catalogue, system)

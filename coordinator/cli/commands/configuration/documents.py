@@ -73,7 +73,7 @@ def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
     and removes all comments.
     """
     console = session.current()
-    traced = reading.traced(sources.read(files), console.catalogue() if upgrading else None)
+    traced = reading.read_traced(sources.read(files), console.catalogue() if upgrading else None)
     if not traced.reading.valid or traced.written is None:
         raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
     document = _upgrade_schema(traced.written) if upgrading and traced.compiled is None else traced.written
@@ -87,9 +87,9 @@ def _upgrade_schema(document: model.Document) -> model.Document:
     """Convert a `tiercast/1` document to `tiercast/2`. Raises `RefusedError` if the conversion would change the
     document's meaning.
     """
-    result = upgrade.upgraded(document)
+    result = upgrade.to_source(document)
     compiled = reading.read([reading.Source("upgraded", msgspec.json.encode(result))]).document
-    if compiled is None or not equivalence.same_system(rollout_settings.portable(document), compiled):
+    if compiled is None or not equivalence.same_system(rollout_settings.to_portable(document), compiled):
         raise errors.RefusedError(
             "the document cannot be converted automatically without changing its meaning",
             hint="set `schema: tiercast/2` yourself, then check the result with `tiercast plan NEW --offline OLD`",

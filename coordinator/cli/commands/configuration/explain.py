@@ -59,12 +59,12 @@ def _section(heading: str, values: Sequence[explanation.Value]) -> Iterator[str]
         multiline = isinstance(item.value, str) and "\n" in item.value
         line = redaction.masked(f"  {item.name}: {'|' if multiline else _flow(item.value)}")
         origin = f"{item.file}:{item.line}" if item.file else "default"
-        yield text_rendering.visible(f"{line.ljust(_COMMENT_COLUMN)}  # {origin}")
+        yield text_rendering.escape_invisible(f"{line.ljust(_COMMENT_COLUMN)}  # {origin}")
         for text in item.value.removesuffix("\n").split("\n") if multiline else ():
-            yield f"    {text_rendering.visible(redaction.masked(text))}"
+            yield f"    {text_rendering.escape_invisible(redaction.masked(text))}"
 
 
 def _flow(value: object) -> str:
     if isinstance(value, list):
         return f"[{', '.join(map(_flow, value))}]"
-    return notation.flow(value) if isinstance(value, str) else msgspec.json.encode(value).decode()
+    return notation.flow_item(value) if isinstance(value, str) else msgspec.json.encode(value).decode()

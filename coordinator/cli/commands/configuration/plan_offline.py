@@ -41,15 +41,15 @@ def show(
         shown.message(defaults.ASSUMED)
     files = _with_section(origin, source, application) if application else sources.read(tuple(source))
     target = reading.check(files, catalogue, defaults.offline_system(shown, model.canonical(old)))
-    new = identities.carried_over(expansion.expand(old), expansion.expand(_document(target)))
-    new = equivalence.kept(old, new, target.texts.values())
+    new = identities.carry_over(expansion.expand(old), expansion.expand(_document(target)))
+    new = equivalence.preserve_notation(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
-    change_plan = transition.plan([transition.Live(None, old)], new, catalogue, today=today)
+    change_plan = transition.plan([transition.LiveDocument(None, old)], new, catalogue, today=today)
     migration = (
         offline.plan_migration(old, new, catalogue, today) if change_plan.verdict == "refused" else None
     )
     if migration is not None and migration.refusals:
-        change_plan, migration = offline.refused(change_plan, migration), None
+        change_plan, migration = offline.update_refusals(change_plan, migration), None
     data = excerpt.of_plan(change_plan, rendering.UNBOUNDED)
     if migration is not None:
         listed = listed_steps.to_api_steps(migration, full=True)
@@ -74,8 +74,10 @@ def _with_section(origin: reading.Reading, source: Sequence[str], application: s
     given = [(file.name, file.text) for file in sources.files(source)]
     if application == applications.DEFAULT:
         base, other = given, list(origin.texts.items())
-        wanted = application_sections.declared(base) | application_sections.declared(other)
-    elif application in application_sections.declared(given):
+        wanted = application_sections.declared_applications(
+            base
+        ) | application_sections.declared_applications(other)
+    elif application in application_sections.declared_applications(given):
         base, other, wanted = list(origin.texts.items()), given, frozenset({application})
     else:
         raise errors.UsageError(

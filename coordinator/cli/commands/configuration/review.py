@@ -114,7 +114,7 @@ def confirm_plan(
         effects = msgspec.json.decode(planned.plan, type=_PlanRemovals)
         removal_guard.check(effects.removals, choice.removal_limit)
         if effects.renames:
-            action += f", and rename {renames.described(effects.renames)}"
+            action += f", and rename {renames.describe_inferred(effects.renames)}"
     return confirm_action(console, action, planned.forecast)
 
 

@@ -223,9 +223,11 @@ def _without_server_keys(console: session.Session, pairs: Sequence[Pair]) -> lis
 
     usage = console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(apitypes_kv.Usage)
     matcher = upward_keys.Matcher(usage.server_prefixes, usage.former_outboxes)
-    prefixes = [matcher.of(pair.key if pair.key.startswith(b"/") else AREA + pair.key) for pair in pairs]
+    prefixes = [
+        matcher.matching_prefix(pair.key if pair.key.startswith(b"/") else AREA + pair.key) for pair in pairs
+    ]
     if skipped := [prefix for prefix in prefixes if prefix]:
-        listed = wording.listing([upward_keys.shown(prefix) for prefix in sorted(set(skipped))])
+        listed = wording.listing([upward_keys.format_key(prefix) for prefix in sorted(set(skipped))])
         console.message(
             f"skipped {printing.count(len(skipped), 'key')} that only servers write, under {listed}"
         )

@@ -43,7 +43,7 @@ def document(address: str = "10.2.0.12") -> model.Document:
 
 def words(made: model.Document, role: str, active: active_references.Active) -> list[str]:
     expanded = expansion.expand(made)
-    placed = active_references.following(expanded, expanded.roles[names.RoleName(role)], active)
+    placed = active_references.resolve(expanded, expanded.roles[names.RoleName(role)], active)
     return list(placed.running_params["command"][1:])
 
 
@@ -82,8 +82,8 @@ def test_a_new_endpoint_of_an_instance_affects_a_program_that_names_another_inst
     difference = diff.between(old, new, {})
     found = [change for one in difference.roles if one.role == "app1" for change in one.changes]
     assert found == [diff.Change(*one) for one in changes]
-    assert [role for role, _ in replica_sets.changing(old, new, "c1")] == ["app1"] * len(changes)
-    assert diff.applied(difference, diff.running(old)) == diff.running(new)
+    assert [role for role, _ in replica_sets.changing_roles(old, new, "c1")] == ["app1"] * len(changes)
+    assert diff.apply_difference(difference, diff.running_roles(old)) == diff.running_roles(new)
 
 
 def test_the_instances_refer_to_each_other_as_they_are_written() -> None:
@@ -112,6 +112,6 @@ def test_the_last_instance_of_a_set_gets_a_lease_without_an_end(group: str | Non
     plain["roles"]["redis1"]["group"] = group
     expanded = expansion.expand(builders.document(**plain))
     assert not standby.groups(expanded)
-    left = standby.remaining(expanded, "group:cache", names.RoleName("redis1"))
+    left = standby.remaining_group(expanded, "group:cache", names.RoleName("redis1"))
     assert left is not None
     assert ([one.role for one in left.instances], left.lease_s) == (["redis1"], 0.0)

@@ -71,9 +71,11 @@ OTHERS = {
 def test_only_the_wanted_section_changes_in_any_layout(base):
     for other in OTHERS.values():
         result = application_sections.with_sections(base, other, ["signs"])
-        assert "signs" not in application_sections.differing(result, other)
-        assert application_sections.differing(result, base) <= {"signs"}
-        assert ("signs" in application_sections.declared(result)) == (other is not OTHERS["absent"])
+        assert "signs" not in application_sections.changed_applications(result, other)
+        assert application_sections.changed_applications(result, base) <= {"signs"}
+        assert ("signs" in application_sections.declared_applications(result)) == (
+            other is not OTHERS["absent"]
+        )
 
 
 def test_a_section_in_flow_style_costs_no_comment_outside_the_applications():
@@ -97,7 +99,7 @@ def test_a_section_in_flow_style_costs_no_comment_outside_the_applications():
     ],
 )
 def test_only_content_counts_as_a_difference(other, expected):
-    assert application_sections.differing(files(BASE), other) == expected
+    assert application_sections.changed_applications(files(BASE), other) == expected
 
 
 @pytest.mark.parametrize(
@@ -128,6 +130,8 @@ def test_an_error_in_an_exchanged_section_points_into_the_uploaded_file():
     signs = json.dumps(whole["applications"]["signs"]["templates"])
     other = (("signs.yaml", f"applications:\n signs:\n  templates: {signs}\n"),)
     combined = application_sections.with_sections(base, other, ["signs"])
-    (finding,) = application_sections.located(read(combined).findings, combined, base, other, ["signs"])
+    (finding,) = application_sections.relocate_findings(
+        read(combined).findings, combined, base, other, ["signs"]
+    )
     assert (finding.file, finding.line) == ("signs.yaml", 3)
     assert other[0][1].split("\n")[2][finding.column - 1 :].startswith("{var:banner}")

@@ -86,7 +86,7 @@ def both(*changes: Change) -> Change:
 
 
 def plan(old: model.Document, new: model.Document, **world: Any) -> transition.Plan:
-    live = [transition.Live(names.Version(1, 1), old, frozenset({C1, C2, N1}))]
+    live = [transition.LiveDocument(names.Version(1, 1), old, frozenset({C1, C2, N1}))]
     return transition.plan(live, new, builders.CATALOGUE, **{"today": TODAY, **world})
 
 
@@ -94,8 +94,8 @@ def refusals(made: transition.Plan) -> list[transition.Refusal]:
     return [one for one in made.refusals if one.rule == "D12"]
 
 
-def by(server: names.ServerName, role: str) -> document_pair.Entry:
-    return document_pair.Entry(document_pair.Through(server, names.RoleName(role)))
+def by(server: names.ServerName, role: str) -> document_pair.RequestOrigin:
+    return document_pair.RequestOrigin(document_pair.EntryRole(server, names.RoleName(role)))
 
 
 GONE = {
@@ -140,7 +140,11 @@ STAYS = {
     "the role has another name": (nothing, renamed, {}),
     "the other one is elsewhere and says so": (north(admin=True), removed, {}),
     "the request came by the one that stays": (second, removed, {"entry": by(C2, "ws2")}),
-    "by somebody who is on the machine": (nothing, removed, {"entry": document_pair.Entry(local=True)}),
+    "by somebody who is on the machine": (
+        nothing,
+        removed,
+        {"entry": document_pair.RequestOrigin(local=True)},
+    ),
     "by override": (nothing, both(removed, overridden), {}),
     "it only takes what is hot": (nothing, port(8443), {}),
     "nobody knows who is there": (second, removed, {"absent": frozenset({C1, C2})}),
@@ -176,7 +180,7 @@ def test_a_caller_cannot_remove_the_admin_endpoint_in_use() -> None:
 
 
 def test_an_override_and_a_local_caller_get_a_warning() -> None:
-    for world in ({"entry": document_pair.Entry(local=True)}, {}):
+    for world in ({"entry": document_pair.RequestOrigin(local=True)}, {}):
         changes = (removed,) if world else (removed, overridden)
         made = plan(document(), document(*changes), **world)
         assert made.verdict == "direct"
@@ -185,8 +189,8 @@ def test_an_override_and_a_local_caller_get_a_warning() -> None:
 
 def test_an_admin_endpoint_of_an_older_live_document_does_not_count() -> None:
     live = [
-        transition.Live(names.Version(1, 2), document(second, removed), frozenset({C1})),
-        transition.Live(names.Version(1, 1), document(), frozenset({N1})),
+        transition.LiveDocument(names.Version(1, 2), document(second, removed), frozenset({C1})),
+        transition.LiveDocument(names.Version(1, 1), document(), frozenset({N1})),
     ]
     assert not refusals(
         transition.plan(live, document(second, removed, north(admin=True)), builders.CATALOGUE)

@@ -46,7 +46,9 @@ def base(change: Change = nothing) -> model.Document:
 def plan(change: Change, **world: Any) -> transition.Plan:
     """From the base to the base after a change."""
     live = [
-        transition.Live(names.Version(1, 1), base(), frozenset({C1, C2, N1, N2}), world.pop("attached", {}))
+        transition.LiveDocument(
+            names.Version(1, 1), base(), frozenset({C1, C2, N1, N2}), world.pop("attached", {})
+        )
     ]
     return transition.plan(live, base(change), builders.CATALOGUE, **{"today": TODAY, **world})
 
@@ -214,9 +216,9 @@ def test_a_stateless_role_that_leaves_an_absent_server_is_warned_of() -> None:
 def test_the_verdict_is_the_worst_over_all_documents_still_held() -> None:
     active = base(lambda plain: plain["structure"]["north"]["n1"].remove("store1"))
     target = base(move("store1", "north.n1", "north.n2"))
-    newest = transition.Live(names.Version(1, 2), active, frozenset({C1, C2, N2}))
+    newest = transition.LiveDocument(names.Version(1, 2), active, frozenset({C1, C2, N2}))
     assert transition.plan([newest], target, builders.CATALOGUE).verdict == "direct"
-    older = transition.Live(names.Version(1, 1), base(), frozenset({N1}))
+    older = transition.LiveDocument(names.Version(1, 1), base(), frozenset({N1}))
     made = transition.plan([newest, older], target, builders.CATALOGUE, absent=frozenset({N1}))
     assert rules(made) == ["D4", "D10"]
     assert "compared with r1, which is still held by n1" in made.refusals[0].message
@@ -226,8 +228,8 @@ def test_a_server_removed_while_away_may_still_run_what_moved_from_it() -> None:
     active = base(
         both(move("g1", "north.n2", "north.n1"), lambda plain: plain["structure"]["north"].pop("n2"))
     )
-    newest = transition.Live(names.Version(1, 2), active, frozenset({C1, C2, N1}))
-    older = transition.Live(names.Version(1, 1), base(), frozenset({N2}))
+    newest = transition.LiveDocument(names.Version(1, 2), active, frozenset({C1, C2, N1}))
+    older = transition.LiveDocument(names.Version(1, 1), base(), frozenset({N2}))
     target = base(
         both(
             move("g1", "north.n2", "north.n1"),
@@ -342,10 +344,10 @@ def test_from_the_basic_document_to_two_sites_is_direct_and_restarts_no_mic() ->
         fqdn="acme.example",
     )
     files = reading.files(["examples/two-sites.yaml"], lambda: b"")
-    read = reading.check(files, builders.CATALOGUE, running.Running(model.canonical(started)))
+    read = reading.check(files, builders.CATALOGUE, running.RunningSystem(model.canonical(started)))
     assert read.document is not None
     made = transition.plan(
-        [transition.Live(names.Version(1, 1), started, frozenset({C1}))],
+        [transition.LiveDocument(names.Version(1, 1), started, frozenset({C1}))],
         read.document,
         builders.CATALOGUE,
         members=frozenset({C1}),
@@ -445,14 +447,16 @@ def test_a_parameter_that_a_linked_program_cannot_read_is_refused_where_its_role
         plain["roles"]["p1"] = {"type": "process", "params": {"command": ["a"], "check": ["a", "-t"]}}
         plain["structure"]["north"]["n1"].append("p1")
 
-    (refusal,) = plan(checked, older={N1: versions.Installed(1), N2: versions.Installed(1)}).refusals
+    (refusal,) = plan(
+        checked, older={N1: versions.InstalledVersions(1), N2: versions.InstalledVersions(1)}
+    ).refusals
     assert refusal.rule == "D13"
     assert (
         "the parameter check of roles of type process cannot be read by the older version of Tiercast on n1"
         in refusal.message
     )
-    assert plan(checked, older={N2: versions.Installed(1)}).refusals == ()
-    assert plan(checked, older={N1: versions.Installed(2)}).refusals == ()
+    assert plan(checked, older={N2: versions.InstalledVersions(1)}).refusals == ()
+    assert plan(checked, older={N1: versions.InstalledVersions(2)}).refusals == ()
 
 
 def test_a_plan_says_where_an_older_program_deletes_data(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -463,7 +467,7 @@ def test_a_plan_says_where_an_older_program_deletes_data(monkeypatch: pytest.Mon
         del plain["roles"]["web1"]
         plain["structure"]["north"]["n1"].remove("web1")
 
-    kept, lost = plan(without), plan(without, older={N1: versions.Installed(1)})
+    kept, lost = plan(without), plan(without, older={N1: versions.InstalledVersions(1)})
     assert [one.keeps for one in kept.difference.roles if one.role == "web1"] == ["state/web1/"]
     assert [one.keeps for one in lost.difference.roles if one.role == "web1"] == [""]
     assert [one.rule for one in kept.warnings] == []

@@ -22,7 +22,7 @@ def touched() -> model.Document:
     return builders.modify(change, OLD)
 
 
-PLAN = transition.plan([transition.Live(None, OLD)], touched(), builders.CATALOGUE)
+PLAN = transition.plan([transition.LiveDocument(None, OLD)], touched(), builders.CATALOGUE)
 CHANGED = 240
 
 

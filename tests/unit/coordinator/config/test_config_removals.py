@@ -120,8 +120,8 @@ def test_a_text_from_an_older_base_takes_back_what_came_since(
 def test_what_was_overwritten_since_is_not_taken_back() -> None:
     first, second, third = (model.canonical(builders.modify(web(text))) for text in ("a", "b", "c"))
     place = ("roles", "web1", "params", "files", "web.conf")
-    assert undone.find_paths(first, second, third, first) == undone.Found((), ())
-    assert undone.find_paths(second, third, third, first) == undone.Found((), (place,))
-    assert undone.find_paths(second, third, third, second) == undone.Found((place,), ())
-    assert undone.holding(first, third, first, [place, ("servers", "n9")]) == {place, ("servers", "n9")}
-    assert undone.holding(second, third, first, [place]) == frozenset()
+    assert undone.find_paths(first, second, third, first) == undone.UndonePaths((), ())
+    assert undone.find_paths(second, third, third, first) == undone.UndonePaths((), (place,))
+    assert undone.find_paths(second, third, third, second) == undone.UndonePaths((place,), ())
+    assert undone.reset_paths(first, third, first, [place, ("servers", "n9")]) == {place, ("servers", "n9")}
+    assert undone.reset_paths(second, third, first, [place]) == frozenset()

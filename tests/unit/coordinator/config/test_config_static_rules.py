@@ -170,7 +170,9 @@ BREAKING: list[tuple[str, str, Change]] = [
 @pytest.mark.parametrize(("rule", "path", "change"), BREAKING)
 def test_a_broken_rule_is_reported_at_its_path(rule: str, path: str, change: Change) -> None:
     errors = [
-        (one.rule, findings.dotted(one.path)) for one in validate_change(change) if one.severity == "error"
+        (one.rule, findings.format_path(one.path))
+        for one in validate_change(change)
+        if one.severity == "error"
     ]
     assert (rule, path) in errors
 
@@ -264,7 +266,7 @@ def test_only_the_name_of_a_disabled_role_is_validated() -> None:
 )
 def test_what_is_written_and_does_nothing_is_a_warning(path: str, change: Change) -> None:
     found = validate_change(change)
-    assert [(one.rule, one.severity, findings.dotted(one.path)) for one in found] == [
+    assert [(one.rule, one.severity, findings.format_path(one.path)) for one in found] == [
         ("S06", "warning", path)
     ]
 
@@ -281,9 +283,9 @@ def test_a_prefix_in_the_keys_of_a_role_that_matches_nothing_is_a_warning() -> N
         "till", "north.n1", type="job", params={"keys": ["flags/", "sale/", "sales/n1/", "flags/south/"]}
     )
     found = validate_change(many(put("schema", model.SOURCE_SCHEMA), keys, till))
-    assert [(one.rule, one.severity, findings.dotted(one.path)) for one in found if "keys" in one.path] == [
-        ("S18", "warning", f"roles.till.params.keys[{index}]") for index in (1, 3)
-    ]
+    assert [
+        (one.rule, one.severity, findings.format_path(one.path)) for one in found if "keys" in one.path
+    ] == [("S18", "warning", f"roles.till.params.keys[{index}]") for index in (1, 3)]
 
 
 def test_a_site_of_mic_alone_needs_no_ic() -> None:

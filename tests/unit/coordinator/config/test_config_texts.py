@@ -84,7 +84,9 @@ def test_lines_that_appear_identical_are_distinguished(old: str, new: str) -> No
     shown = [line for line in lines({"files": {"a": old}}, {"files": {"a": new}}) if line.startswith("    ")]
     gone, come = ([line[5:] for line in shown if line[4] == sign] for sign in "-+")
     assert gone != come
-    assert [text_rendering._seen(line) for line in gone] != [text_rendering._seen(line) for line in come]
+    assert [text_rendering._as_displayed(line) for line in gone] != [
+        text_rendering._as_displayed(line) for line in come
+    ]
     assert "\t" not in "".join(gone)
     assert all(line.isprintable() for line in shown)
 

@@ -38,18 +38,18 @@ def role(name="sales", server="b", **params):
 def after(active, *changes, older=()):
     """Compile a document for the running system, and give it the identities that the coordinator would."""
     text = json.dumps(source_documents.data(*changes)).encode()
-    system = running.Running(model.canonical(active)) if active else running.NONE
+    system = running.RunningSystem(model.canonical(active)) if active else running.NONE
     result = reading.check([reading.Source("system.yaml", text)], source_documents.CATALOGUE, system)
     assert result.valid, result.findings
     if active is None:
         return result.document
-    return identities.carried_over(expansion.expand(active), expansion.expand(result.document), older)
+    return identities.carry_over(expansion.expand(active), expansion.expand(result.document), older)
 
 
 def plan(active, target, *held, instances=None, older=()):
-    live = [transition.Live(None, active, instances=instances or {})]
-    live += [transition.Live(None, one, frozenset({"b001-a", "b001-b"})) for one in held]
-    installed = {server: versions.Installed(5) for server in older}
+    live = [transition.LiveDocument(None, active, instances=instances or {})]
+    live += [transition.LiveDocument(None, one, frozenset({"b001-a", "b001-b"})) for one in held]
+    installed = {server: versions.InstalledVersions(5) for server in older}
     return transition.plan(live, target, source_documents.CATALOGUE, older=installed)
 
 
@@ -294,10 +294,10 @@ def test_a_rename_that_changes_a_path_without_declared_data_gets_a_warning(param
 
 def test_skipping_a_server_does_not_lift_the_wait_for_its_standby():
     alone, group = after(None, SHOP_ALONE), after(None, SHOP_ALONE, GROUP)
-    skipped = (transition.Live(None, alone, frozenset({"b001-b"})),)
-    observed = kinds.Observed(
+    skipped = (transition.LiveDocument(None, alone, frozenset({"b001-b"})),)
+    observed = kinds.ObservedState(
         source_documents.CATALOGUE,
-        (transition.Live(None, group),),
+        (transition.LiveDocument(None, group),),
         stranded=frozenset({"b001-b"}),
         skipped=skipped,
     )

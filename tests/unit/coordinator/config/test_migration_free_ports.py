@@ -21,7 +21,7 @@ TO_N2 = world.move("icn1", "north.n1", "north.n2")
 
 def test_an_ic_waits_for_its_port_on_the_new_server_and_goes_on_when_that_is_free() -> None:
     before, goal = world.base(), world.base(TO_N2)
-    held = {free_ports.fact(N2, PLACE): "nginx (pid 812) listens there"}
+    held = {free_ports.fact_key(N2, PLACE): "nginx (pid 812) listens there"}
     waiting = steps.next_step(before, goal, common.seen(before, facts=held))
     assert isinstance(waiting, steps.Wait)
     reported = [(gate.text, gate.closed) for gate in waiting.gates]
@@ -35,10 +35,10 @@ def test_an_ic_waits_for_its_port_on_the_new_server_and_goes_on_when_that_is_fre
 def test_only_ports_that_no_role_has_there_are_checked() -> None:
     catalogue = role_types.load()
     before = expansion.expand(world.base())
-    moved = free_ports.needed(before, expansion.expand(world.base(TO_N2)), catalogue)
+    moved = free_ports.needed_ports(before, expansion.expand(world.base(TO_N2)), catalogue)
     assert moved == {N2: {PLACE}}
     address = expansion.expand(world.base(world.other_address))
-    assert free_ports.needed(before, address, catalogue) == {}
+    assert free_ports.needed_ports(before, address, catalogue) == {}
     replaced = expansion.expand(
         world.base(
             lambda plain: (
@@ -47,7 +47,7 @@ def test_only_ports_that_no_role_has_there_are_checked() -> None:
             )
         )
     )
-    assert free_ports.needed(before, replaced, catalogue) == {}
+    assert free_ports.needed_ports(before, replaced, catalogue) == {}
 
 
 def test_a_server_names_what_listens_at_a_port() -> None:

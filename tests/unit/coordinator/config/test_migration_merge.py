@@ -26,7 +26,7 @@ ACTIVE, GOAL = system(n1="10.2.0.50"), system(n1="10.2.0.99")
 @pytest.mark.parametrize("written_on", [ACTIVE, GOAL], ids=["active", "goal"])
 def test_a_change_reaches_both_wherever_it_was_written(written_on: model.Document) -> None:
     made = merge.merge(ACTIVE, GOAL, system(), labelled(written_on))
-    assert made == merge.Merged(labelled(ACTIVE), labelled(GOAL), labelled(system()))
+    assert made == merge.MergeResult(labelled(ACTIVE), labelled(GOAL), labelled(system()))
 
 
 def test_a_change_of_what_the_migration_changes_is_named() -> None:
@@ -50,4 +50,4 @@ def test_roles_that_are_added_and_taken_away_on_one_server_go_together() -> None
 
 def test_what_is_unchanged_on_either_side_changes_nothing() -> None:
     for new in (ACTIVE, GOAL):
-        assert merge.merge(ACTIVE, GOAL, system(), new) == merge.Merged(ACTIVE, GOAL, system())
+        assert merge.merge(ACTIVE, GOAL, system(), new) == merge.MergeResult(ACTIVE, GOAL, system())

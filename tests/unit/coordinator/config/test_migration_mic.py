@@ -39,7 +39,7 @@ CHANGES = {
 }
 
 
-def seen(*documents: model.Document, members: str = "c1=10.1.0.11") -> kinds.Observed:
+def seen(*documents: model.Document, members: str = "c1=10.1.0.11") -> kinds.ObservedState:
     servers = frozenset(names.ServerName(one.partition("=")[0]) for one in members.split(","))
     return common.seen(*documents, members=servers, facts={mic.FACT: members})
 

@@ -32,7 +32,7 @@ def site(**settings):
 )
 def test_a_plan_shows_no_internal_label(old, new, line):
     before, after = compiled(old), compiled(new)
-    plan = transition.plan([transition.Live(None, before)], after, CATALOGUE)
+    plan = transition.plan([transition.LiveDocument(None, before)], after, CATALOGUE)
     shown = excerpt.plan(plan, full=False)
     assert shown.text.splitlines()[:-1] == [line]
     data = json.loads(bytes(shown.data))["difference"]

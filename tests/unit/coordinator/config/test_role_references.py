@@ -59,7 +59,7 @@ def faults(made: model.Document) -> list[findings.Finding]:
     ],
 )
 def test_references_that_stand_alone_in_braces_are_replaced(text: str, expected: str) -> None:
-    assert references.filled({"command": [text]}, VALUES) == {"command": [expected]}
+    assert references.fill({"command": [text]}, VALUES) == {"command": [expected]}
 
 
 def test_references_are_replaced_in_commands_environment_and_files_alone() -> None:
@@ -77,7 +77,7 @@ def test_references_are_replaced_in_commands_environment_and_files_alone() -> No
         },
     }
     value = VALUES["address:redis1"]
-    assert references.filled(given, VALUES) == {
+    assert references.fill(given, VALUES) == {
         "command": ["a", value],
         "check": [value],
         "directory": text,
@@ -102,7 +102,7 @@ def test_a_program_runs_with_the_address_and_port_that_the_document_gives_the_ot
 
 
 def test_the_plan_names_the_roles_that_a_changed_address_reaches() -> None:
-    live = transition.Live(names.Version(1, 1), document(), frozenset({N1, N2}))
+    live = transition.LiveDocument(names.Version(1, 1), document(), frozenset({N1, N2}))
     plan = transition.plan([live], document(address="10.2.0.99", port=6380), role_types.load())
     (reached,) = (change for change in plan.difference.roles if change.role == "app1")
     assert reached.action is diff.Action.RESTART
@@ -168,9 +168,12 @@ def test_what_programs_write_in_such_braces_themselves_is_no_reference(text: str
 
 
 def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_role() -> None:
-    live = transition.Live(names.Version(1, 1), document(command=["x"]), frozenset({N1, N2}))
+    live = transition.LiveDocument(names.Version(1, 1), document(command=["x"]), frozenset({N1, N2}))
     (refusal, other) = transition.plan(
-        [live], document(), role_types.load(), older={N1: versions.Installed(1), N2: versions.Installed(1)}
+        [live],
+        document(),
+        role_types.load(),
+        older={N1: versions.InstalledVersions(1), N2: versions.InstalledVersions(1)},
     ).refusals
     assert (refusal.rule, other.rule) == ("D13", "D13")
     assert (
@@ -178,7 +181,7 @@ def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_rol
         in refusal.message
     )
     assert not transition.plan(
-        [live], document(), role_types.load(), older={N1: versions.Installed(1)}
+        [live], document(), role_types.load(), older={N1: versions.InstalledVersions(1)}
     ).refusals
 
 
@@ -205,7 +208,7 @@ def test_an_adopted_node_of_an_older_program_is_replaced_before_it_gets_a_refere
 
 
 def warnings(old: model.Document, new: model.Document) -> list[str]:
-    live = transition.Live(names.Version(1, 1), old, frozenset({N1, N2}))
+    live = transition.LiveDocument(names.Version(1, 1), old, frozenset({N1, N2}))
     return [one.message for one in transition.plan([live], new, role_types.load()).warnings]
 
 

@@ -20,11 +20,11 @@ def test_edits_are_combined_in_either_order(one, other, expected):
     def text(words):
         return words and "".join(f"{word}\r\n" for word in words.split())
 
-    assert text_merge.merged(text("a b c"), text(one), text(other)) == text(expected)
-    assert text_merge.merged(text("a b c"), text(other), text(one)) == text(expected)
+    assert text_merge.merge(text("a b c"), text(one), text(other)) == text(expected)
+    assert text_merge.merge(text("a b c"), text(other), text(one)) == text(expected)
 
 
 def test_edits_of_different_values_on_one_line_are_combined():
     line = 'variables: {{version: "{}", tax: {}}}\n'.format
-    assert text_merge.merged(line("1.0", 19), line("1.1", 19), line("1.0", 7)) == line("1.1", 7)
-    assert text_merge.merged(line("1.0", 19), line("1.1", 19), line("2.0", 19)) is None
+    assert text_merge.merge(line("1.0", 19), line("1.1", 19), line("1.0", 7)) == line("1.1", 7)
+    assert text_merge.merge(line("1.0", 19), line("1.1", 19), line("2.0", 19)) is None

@@ -34,10 +34,10 @@ def verdicts(feature, older, before=BEFORE, restarting=("web1",)):
 
 @pytest.mark.parametrize("feature", CHANGES)
 def test_only_a_connected_server_blocks_a_feature_and_only_when_it_is_introduced(feature):
-    assert verdicts(feature, {"n1": versions.Installed(3)}) == [True]
-    assert verdicts(feature, {"n1": versions.Installed(3, connected=False)}) == [False]
-    assert verdicts(feature, {"n1": versions.Installed(3)}, before=expanded(feature)) == [False]
-    assert verdicts(feature, {"n1": versions.Installed(4)}) == []
+    assert verdicts(feature, {"n1": versions.InstalledVersions(3)}) == [True]
+    assert verdicts(feature, {"n1": versions.InstalledVersions(3, connected=False)}) == [False]
+    assert verdicts(feature, {"n1": versions.InstalledVersions(3)}, before=expanded(feature)) == [False]
+    assert verdicts(feature, {"n1": versions.InstalledVersions(4)}) == []
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def test_only_a_connected_server_blocks_a_feature_and_only_when_it_is_introduced
 def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role, blocked):
     server = BEFORE.roles[role].server
     (node,) = (node for node in topology.nodes(BEFORE, server) if BEFORE.roles[role] in node.roles)
-    older = {server: versions.Installed(max(features.RELEASES), {node.name: 3})}
+    older = {server: versions.InstalledVersions(max(features.RELEASES), {node.name: 3})}
     assert {feature for feature in CHANGES if verdicts(feature, older) == [True]} == blocked
     (obstacle,) = versions.obstacles(BEFORE, expanded("keys"), CATALOGUE, older)
     assert "upgrade refresh" in obstacle.steps[0]
@@ -55,4 +55,6 @@ def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role
 
 def test_a_new_parameter_must_not_restart_a_program_that_the_plan_leaves_running():
     (node,) = (node for node in topology.nodes(BEFORE, "n1") if BEFORE.roles["web1"] in node.roles)
-    assert verdicts("position", {"n1": versions.Installed(5, {node.name: 3})}, restarting=()) == [True]
+    assert verdicts("position", {"n1": versions.InstalledVersions(5, {node.name: 3})}, restarting=()) == [
+        True
+    ]

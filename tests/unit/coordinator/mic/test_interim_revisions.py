@@ -88,7 +88,7 @@ async def test_the_server_runs_its_own_revision_with_the_new_release_and_then_ac
         True,
     )
     assert release_labels.version(release_labels.current(document)) == "9.0.0"
-    assert release_labels.with_releases(document, release_labels.of(held.document)) == held.document
+    assert release_labels.with_releases(document, release_labels.of_document(held.document)) == held.document
     assert system.target.follows(taking.content.target.content)
 
     runs(system, str(held.version), content.digest)

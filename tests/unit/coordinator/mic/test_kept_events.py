@@ -128,7 +128,7 @@ def test_a_summary_has_a_line_for_every_server_that_is_concerned() -> None:
 
     made = change_summary.summary(diff.difference(old, builders.modify(change), builders.CATALOGUE))
     assert made.line == "server n9 added; server c1 changed; restart web1: params.environment"
-    assert (made.of("n1"), made.of("c1"), made.of("n9"), made.of("n7")) == (
+    assert (made.for_server("n1"), made.for_server("c1"), made.for_server("n9"), made.for_server("n7")) == (
         "restart web1: params.environment",
         "server changed",
         "server added",

@@ -37,7 +37,7 @@ def document(
 
 
 async def apply_by(
-    world: mic_world.World, served: service.Mic, wanted: model.Document, entry: document_pair.Entry
+    world: mic_world.World, served: service.Mic, wanted: model.Document, entry: document_pair.RequestOrigin
 ) -> tuple[str, Any]:
     request = base.Apply(source=base.Source(files=(mic_world.file(wanted),)))
     call = base.Call(
@@ -50,8 +50,8 @@ async def apply_by(
     return code, msgspec.json.decode(data)
 
 
-def by(role: str) -> document_pair.Entry:
-    return document_pair.Entry(document_pair.Through(mic_world.C1, names.RoleName(role)))
+def by(role: str) -> document_pair.RequestOrigin:
+    return document_pair.RequestOrigin(document_pair.EntryRole(mic_world.C1, names.RoleName(role)))
 
 
 async def test_the_port_of_the_only_ws_is_not_changed_in_one_step() -> None:

@@ -306,7 +306,7 @@ async def test_released_servers_can_read_a_document_with_the_new_settings(chain)
         "auto_revert": True,
     }
     await chain.change(document("v2", rollout=settings), 60, at_once=True)
-    assert document_keys.newer(chain.ctx.state.document, 1) == ()
+    assert document_keys.unknown_keys(chain.ctx.state.document, 1) == ()
     await chain.change(document("v3", rollout=settings))
     policy = chain.record.policy
     assert (policy.stages[0], policy.window, policy.by_site, policy.auto_revert) == (

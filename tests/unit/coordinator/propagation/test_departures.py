@@ -61,9 +61,11 @@ def test_a_revision_that_keeps_the_set_or_removes_all_of_it_never_waits():
 def test_a_shop_follows_an_instance_that_its_own_revision_does_not_have():
     announced = record(SECOND).announcement()
     active = {
-        NAME: active_references.Holder(announced.server, announced.role, announced.address, announced.roles)
+        NAME: active_references.ActiveInstance(
+            announced.server, announced.role, announced.address, announced.roles
+        )
     }
-    shop = active_references.following(ALONE, ALONE.roles["b001-shop1"], active)
+    shop = active_references.resolve(ALONE, ALONE.roles["b001-shop1"], active)
     assert shop.references == {"address:b001-pg": "10.1.1.11"}
 
 
@@ -99,7 +101,7 @@ def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_hol
     coordinator = voting.Participant(records.COORDINATOR, 1, records.Vote(record(FIRST)), 0.0)
 
     def members(revision):
-        group = standby.remaining(revision, NAME, FIRST.role, (FIRST, SECOND))
+        group = standby.remaining_group(revision, NAME, FIRST.role, (FIRST, SECOND))
         return [one.instance for one in electorate.settings(group, coordinator, fleet, 1.0).members]
 
     assert members(dissolved) == [FIRST]

@@ -74,7 +74,7 @@ async def test_a_mic_that_needs_recovery_takes_nothing_back() -> None:
 async def test_whoever_takes_its_own_ws_away_is_answered_before_that_is_published() -> None:
     world = mic_world.World()
     served, _ = await world.open()
-    entry = document_pair.Entry(document_pair.Through(mic_world.C1, names.RoleName("gone")))
+    entry = document_pair.RequestOrigin(document_pair.EntryRole(mic_world.C1, names.RoleName("gone")))
     code, _ = await apply_by(world, served, document(second=True), entry)
     assert (code, served.ctx.master.served.content is served.ctx.state.content) == ("", False)
     served.ctx.publish_owed()

@@ -14,7 +14,7 @@ FAILED = role.Report(role.Health.FAILED, "crash_loop")
 def program(release, database=None, **params):
     written = {"command": [release, *(["{address:db1}"] if database else [])], **params}
     values = {"address:db1": database} if database else {}
-    plain = wanted(**references.filled(written, values))
+    plain = wanted(**references.fill(written, values))
     return msgspec.structs.replace(
         plain, type="process", written=written if values else None, references=values
     )

@@ -77,14 +77,14 @@ def test_the_rollout_is_merged_over_that_of_the_document_without_any_window():
 
 def test_formatting_a_source_keeps_every_section():
     whole = documents.data("{exec: {user: support}, notify: {ops: {url: 'https://ops.example'}}}")
-    written = reading.traced([reading.Source("a", json.dumps(whole).encode())]).written
+    written = reading.read_traced([reading.Source("a", json.dumps(whole).encode())]).written
     assert json.loads(document_text.json_text(written)) == whole
 
 
 def test_the_variables_of_a_site_follow_its_rename():
     whole = documents.data()
     whole["sites"]["mall"] = whole["sites"].pop("b002")
-    basis = running.Running(model.canonical(documents.compiled()))
+    basis = running.RunningSystem(model.canonical(documents.compiled()))
     result = reading.check([reading.Source("a", json.dumps(whole).encode())], CATALOGUE, basis)
     assert command(result.document, "mall-signs")[1] == "sale"
     assert {(one.severity, one.path[2:]) for one in result.findings} == {("warning", ("sites", "b002"))}
@@ -137,7 +137,7 @@ def test_the_memo_notices_every_change_of_an_application():
 )
 def test_a_mistake_is_reported_once_at_its_place(change, rule, path):
     finding = only_finding(change)
-    assert (finding.rule, findings.dotted(finding.path)) == (rule, path)
+    assert (finding.rule, findings.format_path(finding.path)) == (rule, path)
 
 
 SECRET = {"params": {"secrets": {"db": {"from": "db/{site}", "environment": "PASSWORD"}}}}
@@ -159,7 +159,7 @@ def test_a_tie_between_two_applications_is_an_error_with_both_places(of_signs, o
     result = documents.check(template("signs", "signs", **of_signs), template("shop", "shop", **of_shop))
     (tie,) = (one for one in result.findings if "independently" in one.message)
     assert not result.valid
-    assert findings.dotted(tie.path).startswith("applications.signs.templates.signs.")
+    assert findings.format_path(tie.path).startswith("applications.signs.templates.signs.")
     assert "applications.shop.templates.shop" in tie.message
 
 
@@ -186,7 +186,7 @@ def test_a_role_that_changes_its_application_is_a_change():
 
 def test_an_offline_server_of_an_older_release_blocks_the_key():
     before = expansion.expand(source_documents.check_data(documents.undeclared()).document)
-    older = {"b001-a": versions.Installed(6, connected=False)}
+    older = {"b001-a": versions.InstalledVersions(6, connected=False)}
     (obstacle,) = versions.obstacles(before, expansion.expand(documents.compiled()), CATALOGUE, older)
     assert obstacle.forbids
     assert "b001-a" in obstacle.message

@@ -32,10 +32,10 @@ HEAD_OFFICE = {"mic1": "c1", "dc1": "c1", "ws1": "c1", "central-relay": "c1"}
 def traced(*changes, on=NEW, absent=(), text=SHORT, catalogue=source_documents.CATALOGUE):
     whole = yaml.safe_load(text)
     for change in changes:
-        whole = expansion.merged(whole, yaml.safe_load(change) if isinstance(change, str) else change)
+        whole = expansion.merge_params(whole, yaml.safe_load(change) if isinstance(change, str) else change)
     files = [reading.Source("system.yaml", (json.dumps(whole, indent=1) if changes else text).encode())]
-    return reading.traced(
-        files, catalogue, running.Running(model.canonical(on) if on else b"", frozenset(absent))
+    return reading.read_traced(
+        files, catalogue, running.RunningSystem(model.canonical(on) if on else b"", frozenset(absent))
     )
 
 

@@ -58,7 +58,7 @@ def test_an_address_in_a_template_follows_the_active_instance():
         )
     )
     active = {"b001-pg": standby.Instance("b001-a", "b001-pg")}
-    role = active_references.following(expanded, expanded.roles["b001-shop2"], active)
+    role = active_references.resolve(expanded, expanded.roles["b001-shop2"], active)
     assert role.running_params["files"] == {"a.conf": "10.1.1.11"}
 
 

@@ -23,11 +23,11 @@ MAIL = {
 
 def test_the_receivers_reach_the_coordinator_in_a_form_that_every_release_accepts():
     plain, document = source_documents.compiled(), source_documents.compiled(NOTIFY)
-    assert receivers.of(model.decode(model.canonical(document))) == {
+    assert receivers.of_document(model.decode(model.canonical(document))) == {
         "ops": receivers.Receiver("https://hooks.acme.example/tiercast", after="5m"),
         "chat": receivers.Receiver(receivers.SecretUrl("chat-hook"), "slack", "1m", ("b0*",), "critical"),
     }
-    assert (document.schema, document_keys.newer(document, 1)) == (plain.schema, ())
+    assert (document.schema, document_keys.unknown_keys(document, 1)) == (plain.schema, ())
 
 
 @pytest.mark.parametrize("change", ["heartbeat: 1m", "format: teams"])

@@ -31,4 +31,4 @@ def test_the_documented_template_compiles_and_keeps_the_placeholders_of_the_serv
 @pytest.mark.parametrize("name", process_params.WITH_ACTIVE)
 def test_every_command_of_a_standby_can_refer_to_another_role(name):
     params = {name: ["tool", "{address:pg}"]}
-    assert references.filled(params, {"address:pg": "10.1.1.12"}) == {name: ["tool", "10.1.1.12"]}
+    assert references.fill(params, {"address:pg": "10.1.1.12"}) == {name: ["tool", "10.1.1.12"]}

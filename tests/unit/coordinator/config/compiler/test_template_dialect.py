@@ -160,7 +160,7 @@ def test_an_expression_that_may_be_wrong_causes_a_warning_about_its_line(express
 )
 def test_mode_0_3_keeps_the_results_of_that_release(template, text):
     source = [reading.Source("a.yaml", document(template, VARIABLES).encode())]
-    old, new = (reading.read(source, running.Running(is_mode_0_3=mode)) for mode in (True, False))
+    old, new = (reading.read(source, running.RunningSystem(is_mode_0_3=mode)) for mode in (True, False))
     assert file_of(old) == text != file_of(new)
     assert new.uses_defaults, "a client must ask the system for its mode"
 
@@ -224,7 +224,7 @@ def test_a_number_on_which_releases_differ_follows_the_mode_until_a_suggested_li
     def read(values, *, is_mode_0_5):
         text = document("{{ " + expression + " }}", "{" + ", ".join(map(": ".join, values.items())) + "}")
         return reading.read(
-            [reading.Source("a.yaml", text.encode())], running.Running(is_mode_0_5=is_mode_0_5)
+            [reading.Source("a.yaml", text.encode())], running.RunningSystem(is_mode_0_5=is_mode_0_5)
         )
 
     for is_mode_0_5 in (True, False):

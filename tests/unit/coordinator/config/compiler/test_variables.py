@@ -145,7 +145,7 @@ def test_a_registered_feature_requires_tiercast_2(table, entry, change, monkeypa
 def test_an_upgrade_keeps_the_meaning_of_braces(text):
     flat = compiled()
     flat.roles["b001-shop1"].params["environment"] = {"X": text}
-    escaped = upgrade.upgraded(flat)
+    escaped = upgrade.to_source(flat)
     result = check_text(model.canonical(escaped).decode())
     assert result.valid, result.findings
     assert equivalence.same_system(flat, result.document)
@@ -158,7 +158,7 @@ def test_a_file_with_only_comments_adds_nothing():
 
 
 def test_explain_gives_the_line_of_every_value():
-    result = explanation.of_role(reading.traced([reading.Source("a.yaml", TEXT.encode())]), "b002-shop1")
+    result = explanation.of_role(reading.read_traced([reading.Source("a.yaml", TEXT.encode())]), "b002-shop1")
     lines = {
         item.name: (item.value, item.line) for item in (*result.values, *result.variables, *result.references)
     }

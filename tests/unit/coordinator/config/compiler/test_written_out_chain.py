@@ -62,4 +62,4 @@ def test_the_source_is_the_written_out_chain_in_250_lines():
     assert len(TEXT.splitlines()) <= 250
     assert len(example.document.sites) == 101
     assert expansion.expand(example.document).roles == expansion.expand(by_hand.document).roles
-    assert equivalence.kept(by_hand.document, example.document, [TEXT]) is by_hand.document
+    assert equivalence.preserve_notation(by_hand.document, example.document, [TEXT]) is by_hand.document
