@@ -279,8 +279,21 @@ BY_MODULE: dict[str, str] = {
         "of=find"
     ),
     "coordinator.config.upward_keys": "Matcher.of=matching_prefix of=of_document shown=format_key",
-    "coordinator.domains.accounts": "Rank.word=label",
-    "coordinator.domains.login_limits": "place=source_key_of",
+    "coordinator.domains.accounts": (
+        "Person.called=qualified_name Rank.word=label Sites.joined=union TokenRecord.expired=is_expired "
+        "TokenRecord.of=with_rights called=qualified_name entities_of=entities_prefix known=list_accounts "
+        "people_of=people_prefix"
+    ),
+    "coordinator.domains.login_limits": (
+        "Kept=SavedLimits LoginLimiter.entered=record_success LoginLimiter.kept=snapshot "
+        "Tries=LoginLimiter place=source_key_of"
+    ),
+    "coordinator.domains.password_workers": "CrowdedError=TooManyAttemptsError PasswordWorkers.hashed=hash",
+    "coordinator.domains.requesters": "remember=from_person",
+    "coordinator.domains.scopes": (
+        "added=additive_scopes highest=highest_rank reach=can_access reach_key=can_access_key "
+        "within=is_subset"
+    ),
     "coordinator.features": "newer=newer_features",
     "coordinator.hop.artifacts.artifact_cache": "Depot=ArtifactCache",
     "coordinator.hop.artifacts.turns": "Turns.place=slot",

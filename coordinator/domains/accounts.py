@@ -73,7 +73,7 @@ class Sites(msgspec.Struct, frozen=True, array_like=True):
         """
         return (self.names, self.labels), *self.others
 
-    def joined(self, other: "Sites") -> "Sites":
+    def union(self, other: "Sites") -> "Sites":
         """Return the union of two site limits, which allows every site that either limit allows."""
         first, *others = dict.fromkeys((*self.choices, *other.choices))
         return Sites(*first, tuple(others))
@@ -102,16 +102,16 @@ class Person(msgspec.Struct, frozen=True):
     is_demoted: bool = False
     """Whether the account's access role was lowered after the token had been created."""
 
-    def called(self, master: str) -> str:
+    def qualified_name(self, master: str) -> str:
         """Return the account's unique name. For an account of the master domain, the name omits the domain."""
-        return called(self.name, self.domain, master)
+        return qualified_name(self.name, self.domain, master)
 
 
 NOBODY = Person("", Rank.VIEWER, "")
 """The placeholder account that is used for the coordinator's own actions and for unauthenticated callers."""
 
 
-def called(name: str, domain: str, master: str) -> str:
+def qualified_name(name: str, domain: str, master: str) -> str:
     """Return an account's name for display: `name` for an account of the master domain, and `name@domain` for any
     other account.
     """
@@ -195,13 +195,13 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
             is_demoted,
         )
 
-    def of(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
+    def with_rights(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
         """Return a copy of the token's record, updated for the account's new access role (`rank`) and site limit
         (`sites`). The token's access role never rises above its `cap`.
         """
         return msgspec.structs.replace(self, rank=min(self.cap, rank), sites=sites)
 
-    def expired(self, wall: float) -> bool:
+    def is_expired(self, wall: float) -> bool:
         return bool(self.expires) and wall >= self.expires
 
 
@@ -219,21 +219,21 @@ class EntityRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key(self) -> bytes:
-        return entities_of(self.domain) + self.name.encode()
+        return entities_prefix(self.domain) + self.name.encode()
 
 
-def people_of(domain: str) -> bytes:
+def people_prefix(domain: str) -> bytes:
     """Return the key prefix of a domain's accounts."""
     return PEOPLE + domain.encode() + b"/"
 
 
-def entities_of(domain: str) -> bytes:
+def entities_prefix(domain: str) -> bytes:
     """Return the key prefix of a domain's entities."""
     return ENTITIES + domain.encode() + b"/"
 
 
 def person_key(domain: str, name: str) -> bytes:
-    return people_of(domain) + name.encode()
+    return people_prefix(domain) + name.encode()
 
 
 def token_key(identifier: str) -> bytes:
@@ -263,20 +263,20 @@ async def authenticate(
             hint="run `tiercast login`, or select a context with --context",
         )
     if (item := await store.get(token_key(identifier))) is not None:
-        record, person = _verified(text, item.value)
-        return _person(record, wall) if record.expired(wall) else person
+        record, person = _verify(text, item.value)
+        return _person(record, wall) if record.is_expired(wall) else person
     return _person(_matching(text, await find_token(store, identifier, fallback)), wall)
 
 
 @functools.lru_cache(maxsize=256)  # a client sends the same token with thousands of requests per second
-def _verified(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
+def _verify(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
     record = _matching(text, TOKEN.decode(stored))
     return record, record.person
 
 
 def _matching(text: str, record: TokenRecord | None) -> TokenRecord:
     if record is None or record.id != tokens.identifier(text) or not tokens.matches(text, record.digest):
-        raise _unknown()
+        raise _unknown_token_error()
     return record
 
 
@@ -286,11 +286,11 @@ async def of_certificate(store: port.Store, identifier: str, wall: float) -> Per
     """
     record = await find_token(store, identifier)
     if record is None:
-        raise _unknown()
+        raise _unknown_token_error()
     return _person(record, wall)
 
 
-def _unknown() -> errors.UnauthenticatedError:
+def _unknown_token_error() -> errors.UnauthenticatedError:
     return errors.UnauthenticatedError(
         "this token is unknown or was revoked",
         hint="run `tiercast login`, or ask an administrator for a new token",
@@ -299,9 +299,9 @@ def _unknown() -> errors.UnauthenticatedError:
 
 def _person(record: TokenRecord, wall: float) -> Person:
     """Return the account of a token. Raises `UnauthenticatedError` if the token has expired."""
-    if record.expired(wall) and record.kind is Kind.SSO:
+    if record.is_expired(wall) and record.kind is Kind.SSO:
         raise errors.UnauthenticatedError("this session has expired", hint="run `tiercast login --sso`")
-    if record.expired(wall):
+    if record.is_expired(wall):
         raise errors.UnauthenticatedError(
             "this token has expired", hint="run `tiercast login`, or ask an administrator for a new token"
         )
@@ -328,9 +328,9 @@ async def find(store: port.Store, domain: str, name: str) -> PersonRecord | None
     return None if item is None else PERSON.decode(item.value)
 
 
-async def known(store: port.Store, domain: str = "") -> tuple[PersonRecord, ...]:
+async def list_accounts(store: port.Store, domain: str = "") -> tuple[PersonRecord, ...]:
     """Return the accounts of one domain or of all domains. A domain has at most `limits.PEOPLE_PER_DOMAIN`."""
-    scan = await store.scan(people_of(domain) if domain else PEOPLE)
+    scan = await store.scan(people_prefix(domain) if domain else PEOPLE)
     return tuple(PERSON.decode(item.value) for item in scan.items)
 
 
@@ -356,5 +356,5 @@ async def _tokens_under(store: port.Store, prefix: bytes) -> tuple[TokenRecord, 
 
 async def entities(store: port.Store, domain: str = "") -> tuple[EntityRecord, ...]:
     """Return the entities of one domain or of all domains. A domain has at most `limits.ENTITIES_PER_DOMAIN`."""
-    scan = await store.scan(entities_of(domain) if domain else ENTITIES)
+    scan = await store.scan(entities_prefix(domain) if domain else ENTITIES)
     return tuple(ENTITY.decode(item.value) for item in scan.items)

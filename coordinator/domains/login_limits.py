@@ -33,7 +33,7 @@ _PACES = {"source": OF_SOURCE, "here": OF_ACCOUNT_HERE, "account": OF_ACCOUNT}
 KEPT_MOST = 1000  # of each kind, at most 250 bytes each, so that they fit one small value of the store
 
 
-class Kept(msgspec.Struct, frozen=True, array_like=True):
+class SavedLimits(msgspec.Struct, frozen=True, array_like=True):
     """The saved state of the login rate limits, which the next leader restores."""
 
     spent: tuple[tuple[_Key, float], ...] = ()
@@ -43,7 +43,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     entered: tuple[_Key, ...] = ()
 
 
-class Tries:
+class LoginLimiter:
     """Tracks the login attempts of all source addresses and accounts in token buckets."""
 
     def __init__(self, kept: int = limits.TRIES_KEPT) -> None:
@@ -68,7 +68,7 @@ class Tries:
             self._tries.spend(key, pace, 1.0, now)
         return 0.0
 
-    def entered(self, account: str, source: str, now: float) -> None:
+    def record_success(self, account: str, source: str, now: float) -> None:
         """Record a successful login. The attempt no longer counts against the rate limits, and the source address
         becomes a known address of the account.
         """
@@ -85,7 +85,7 @@ class Tries:
         if len(self._entered) > self._kept:
             self._entered.popitem(last=False)
 
-    def kept(self, now: float) -> Kept:
+    def snapshot(self, now: float) -> SavedLimits:
         """Return the state to save for the next leader: the buckets closest to their limits, and the latest
         sources of successful logins. Each list has at most `KEPT_MOST` entries.
         """
@@ -93,9 +93,9 @@ class Tries:
         spent = [(key, self._tries.peek(key, _PACES[key[0]], now).spent) for key in keys]
         spent = [item for item in spent if item[1] > 0.0]
         spent.sort(key=lambda item: item[1] / _PACES[item[0][0]].burst, reverse=True)
-        return Kept(tuple(spent[:KEPT_MOST]), tuple(self._entered)[-KEPT_MOST:])
+        return SavedLimits(tuple(spent[:KEPT_MOST]), tuple(self._entered)[-KEPT_MOST:])
 
-    def restore(self, kept: Kept, now: float, ago_s: float) -> None:
+    def restore(self, kept: SavedLimits, now: float, ago_s: float) -> None:
         """Restore the login rate limits that the previous leader saved `ago_s` seconds ago. The buckets that are
         closest to their limits are restored last, so that they are the last to be evicted.
         """

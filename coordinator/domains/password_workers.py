@@ -18,7 +18,7 @@ from coordinator.trust import passwords
 _Result = TypeVar("_Result")
 
 
-class CrowdedError(errors.TiercastError):
+class TooManyAttemptsError(errors.TiercastError):
     """A login, or a request that sets a password, was rejected because there are too many concurrent or recent
     attempts. A later attempt may succeed.
     """
@@ -30,19 +30,19 @@ class PasswordWorkers:
     """The threads that hash passwords, and their queue. `login_limits` decides who may attempt a login."""
 
     def __init__(self, cost: passwords.Cost, random: effects.Random) -> None:
-        self.tries = login_limits.Tries()
+        self.tries = login_limits.LoginLimiter()
         self._cost = cost
         self._random = random
         self._threads = anyio.CapacityLimiter(limits.PASSWORDS_AT_ONCE)
         self.inside = 0
         """The number of password operations that are running or queued."""
 
-    async def hashed(self, password: bytes) -> str:
-        """Return the hash of a password. Raises `CrowdedError` if the queue is full."""
+    async def hash(self, password: bytes) -> str:
+        """Return the hash of a password. Raises `TooManyAttemptsError` if the queue is full."""
         return await self._run(lambda: passwords.hashed(password, self._cost, self._random))
 
     async def matches(self, password: str, stored: str) -> bool:
-        """Return whether a password matches a stored hash. Raises `CrowdedError` if the queue is full."""
+        """Return whether a password matches a stored hash. Raises `TooManyAttemptsError` if the queue is full."""
         return await self._run(lambda: passwords.matches(password, stored, self._cost))
 
     async def _run(self, work: Callable[[], _Result]) -> _Result:
@@ -52,7 +52,7 @@ class PasswordWorkers:
     @contextlib.contextmanager
     def _queue_slot(self) -> Iterator[None]:
         if self.inside >= limits.PASSWORDS_WAITING:
-            raise CrowdedError("too many logins are in progress", hint="try again shortly")
+            raise TooManyAttemptsError("too many logins are in progress", hint="try again shortly")
         self.inside += 1
         try:
             yield

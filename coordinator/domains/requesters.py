@@ -26,7 +26,7 @@ class Requester(msgspec.Struct, frozen=True):
     groups: tuple[str, ...] = ()
 
 
-async def remember(store: port.Store, person: accounts.Person, wall: float) -> Requester:
+async def from_person(store: port.Store, person: accounts.Person, wall: float) -> Requester:
     """Describe the caller of a request, for storing with the work that the request queues."""
     record = await accounts.find_token(store, person.token)
     kind = accounts.Kind.FIRST if person.first else accounts.Kind.API if record is None else record.kind
@@ -48,7 +48,7 @@ async def current_rights(store: port.Store, requester: Requester, wall: float) -
     if requester.kind is accounts.Kind.FIRST:  # every first login revokes this token
         return accounts.Person(name, accounts.Rank.ADMINISTRATOR, "", domain)
     token = await accounts.find_token(store, requester.token) if requester.token else None
-    if token is not None and not token.expired(wall):
+    if token is not None and not token.is_expired(wall):
         return accounts.Person(name, token.rank, token.id, domain, token.scopes, sites=token.sites)
     if token is None and requester.kind is not accounts.Kind.LOGIN and wall < (requester.expires or math.inf):
         return None

@@ -61,7 +61,7 @@ def is_whole_role(scopes: tuple[Scope, ...]) -> bool:
     return not scopes or WHOLE_ROLE in scopes
 
 
-def added(scopes: tuple[Scope, ...]) -> tuple[Scope, ...]:
+def additive_scopes(scopes: tuple[Scope, ...]) -> tuple[Scope, ...]:
     """Return the scopes that add rights."""
     return tuple(scope for scope in scopes if scope.adds_rights)
 
@@ -70,7 +70,7 @@ def union(first: tuple[Scope, ...], second: tuple[Scope, ...]) -> tuple[Scope, .
     """Return scopes that grant the rights of both lists, for one access role."""
     both = tuple(dict.fromkeys((*first, *second)))
     if is_whole_role(first) or is_whole_role(second):
-        return (WHOLE_ROLE, *added(both)) if added(both) else ()
+        return (WHOLE_ROLE, *additive_scopes(both)) if additive_scopes(both) else ()
     return both
 
 
@@ -97,16 +97,16 @@ def parse(text: str) -> Scope:
     return Scope(area, prefix, access != READ)
 
 
-def reach(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
+def can_access(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
     """Return whether a token with these scopes may read from an area of the API or, if `writes` is set, write to
-    it. Operations on keys must also check each key with `reach_key`.
+    it. Operations on keys must also check each key with `can_access_key`.
     """
     return is_whole_role(scopes) or any(
         scope.area == area and (scope.writes or not writes) for scope in scopes
     )
 
 
-def reach_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool) -> bool:
+def can_access_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool) -> bool:
     """Return whether the scopes allow access to this key, or to every key with this prefix."""
     return is_whole_role(scopes) or any(
         scope.area == area and (scope.writes or not writes) and key.startswith(scope.prefix.encode())
@@ -114,12 +114,12 @@ def reach_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool)
     )
 
 
-def within(new: tuple[Scope, ...], own: tuple[Scope, ...], *, is_administrator: bool = True) -> bool:
+def is_subset(new: tuple[Scope, ...], own: tuple[Scope, ...], *, is_administrator: bool = True) -> bool:
     """Return whether the scopes `new` grant no rights beyond those of the scopes `own`. `is_administrator` says
     whether the holder of `own` is an administrator, whose role includes the rights that scopes can add.
     """
     if is_whole_role(own):
-        new = () if is_administrator else added(new)
+        new = () if is_administrator else additive_scopes(new)
     elif is_whole_role(new):
         return False
     return all(any(_includes(own_scope, scope) for own_scope in own) for scope in new)
@@ -133,7 +133,7 @@ def _includes(own_scope: Scope, scope: Scope) -> bool:
     return scope.prefix.startswith(own_scope.prefix)
 
 
-def highest(scopes: tuple[Scope, ...], area: str) -> int:
+def highest_rank(scopes: tuple[Scope, ...], area: str) -> int:
     """Return the highest access role that a token with these scopes may manage, as a number from 1 (viewer) to 3
     (administrator). Return 0 if the token may not manage any account.
     """

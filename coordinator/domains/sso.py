@@ -59,10 +59,10 @@ class Settings(msgspec.Struct, frozen=True):
         if not grants:
             return None
         highest = max(grant.rank for grant in grants)
-        return functools.reduce(_combined, (grant for grant in grants if grant.rank is highest))
+        return functools.reduce(_combine, (grant for grant in grants if grant.rank is highest))
 
 
-def _combined(first: Grant, second: Grant) -> Grant:
+def _combine(first: Grant, second: Grant) -> Grant:
     """Combine the rights of two groups that have the same access role.
 
     A token has only one site limit and one list of scopes. If the groups differ in both, a combined token would
@@ -76,13 +76,13 @@ def _combined(first: Grant, second: Grant) -> Grant:
     if first.sites == second.sites:
         return Grant(first.rank, first.sites, scopes.union(first.scopes, second.scopes))
     if set(first.scopes) == set(second.scopes) and first.sites is not None and second.sites is not None:
-        return Grant(first.rank, first.sites.joined(second.sites), first.scopes)
+        return Grant(first.rank, first.sites.union(second.sites), first.scopes)
     return second if second.sites is None and scopes.is_whole_role(second.scopes) else first
 
 
 def _covers(wide: Grant, narrow: Grant) -> bool:
     is_administrator = wide.rank is accounts.Rank.ADMINISTRATOR
-    return wide.sites in {None, narrow.sites} and scopes.within(
+    return wide.sites in {None, narrow.sites} and scopes.is_subset(
         narrow.scopes, wide.scopes, is_administrator=is_administrator
     )
 

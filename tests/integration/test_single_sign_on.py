@@ -163,7 +163,7 @@ async def test_the_error_for_too_many_groups_does_not_suggest_joining_another(sy
 async def test_a_queued_run_ends_with_a_revoked_session_or_an_unmapped_group_but_not_by_expiry(system):
     store, wall = system.world.store, system.world.clock.wall()
     person = await accounts.authenticate(store, await system.token(), wall)
-    requester = await requesters.remember(store, person, wall)
+    requester = await requesters.from_person(store, person, wall)
     assert (await requesters.current_rights(store, requester, person.expires)).rank == person.rank
     await system.ok(Verb.SSO_REVOKE, sso.Revoke(everyone=True))
     assert await requesters.current_rights(store, requester, wall) is None

@@ -114,7 +114,7 @@ def _store_keys() -> dict[str, Any]:
         state_keys.record(7), state_keys.body("digest"), state_keys.admission(SERVER), state_keys.rollout(names.RolloutId("rollout")),
         state_keys.seen("site"), state_keys.seen(""), state_keys.document(7), state_keys.draft("draft"), state_keys.draft_text("draft"),
         state_keys.draft_body("draft"), state_keys.kv_lease(7), state_keys.kv_request("digest"), state_keys.member(SERVER), state_keys.sealed(SERVER),
-        state_keys.audit(7), accounts.person_key("domain", "name"), accounts.token_key("id"), accounts.entities_of("domain"),
+        state_keys.audit(7), accounts.person_key("domain", "name"), accounts.token_key("id"), accounts.entities_prefix("domain"),
     )  # fmt: skip
     return {
         "key": [one.decode() for one in whole],

@@ -406,7 +406,7 @@ EXAMPLES: dict[str, Any] = {
 """Values of types that accept only some strings and numbers."""
 
 NOT_STORED = {
-    "in memory only": (login_limits.Kept, port.Point),
+    "in memory only": (login_limits.SavedLimits, port.Point),
     "part of a request": (stages.Options,),
     "part of a document": (job_role._Sites,),
     "only its digest is stored": (rollout_summaries.Summaries,),

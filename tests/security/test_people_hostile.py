@@ -123,7 +123,7 @@ async def test_a_field_of_another_type_missing_unknown_or_too_long_is_refused(me
         if required:
             status, _ = await running.send(method, path, {key: good[key] for key in good if key != required})
             assert status == 400
-        assert await accounts.known(running.served.ctx.store) == ()
+        assert await accounts.list_accounts(running.served.ctx.store) == ()
 
 
 @pytest.mark.parametrize(("method", "path"), GOOD, ids=[path for _, path in GOOD])
@@ -146,7 +146,7 @@ async def test_a_body_that_is_none_is_refused(method: str, path: str) -> None:
     async with serving() as running:
         for body, headers, statuses in bodies:
             assert (await running.send(method, path, body, **headers))[0] in statuses, (body[:20], headers)
-        assert await accounts.known(running.served.ctx.store) == ()
+        assert await accounts.list_accounts(running.served.ctx.store) == ()
 
 
 PLACES = (
@@ -176,7 +176,7 @@ async def test_a_name_in_the_path_leads_to_nobody(place: str) -> None:
         ):
             assert (await running.send(method, path))[0] in {400, 404, 405}, path
         assert (await running.send("POST", f"/domains/{place}/export"))[0] in {400, 404, 405}
-        assert [one.name for one in await accounts.known(running.served.ctx.store)] == ["vic"]
+        assert [one.name for one in await accounts.list_accounts(running.served.ctx.store)] == ["vic"]
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,7 @@ async def authenticate(call: service.Call) -> Any:
         account = await accounts.authenticate(ctx.store, request.password, ctx.clock.wall(), ctx.fallback)
     except errors.UnauthenticatedError as error:
         raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED) from error
-    if request.name not in {account.name, account.called(ctx.master_domain)}:
+    if request.name not in {account.name, account.qualified_name(ctx.master_domain)}:
         raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED)
     header = await service.header(ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.AuthenticateResponse(header=header, token=request.password)

@@ -52,7 +52,7 @@ async def add(
     if not missed:
         return
     wall = ctx.clock.wall()
-    requester = await requesters.remember(ctx.store, caller.person, wall)
+    requester = await requesters.from_person(ctx.store, caller.person, wall)
     placed = {job.role: job.server for job in missed}
     queued = job_table.Queued(
         run, caller.name, wall + request.when_back_s, placed, requester, dict(request.parameters)

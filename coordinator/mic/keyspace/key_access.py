@@ -67,7 +67,7 @@ class Rights:
     def may_read(self, key: bytes) -> None:
         """Raise `NotAllowedError` unless the account may read this key, or every key with this prefix."""
         if key.startswith(ack_keys.PREFIX):  # the handlers leave out the sites that the account cannot see
-            if not scopes.reach(self._person.scopes, STATUS_AREA, writes=False):
+            if not scopes.can_access(self._person.scopes, STATUS_AREA, writes=False):
                 self._check_scopes(key, writes=False)
         elif self._person.sites is not None:
             raise errors.NotAllowedError(
@@ -113,7 +113,8 @@ class Rights:
         allowed = {
             prefix
             for prefix in candidates
-            if prefix.startswith(root) and scopes.reach_key(self._person.scopes, AREA, prefix, writes=writes)
+            if prefix.startswith(root)
+            and scopes.can_access_key(self._person.scopes, AREA, prefix, writes=writes)
         }
         return tuple(sorted(prefix for prefix in allowed if not prefix.startswith(tuple(allowed - {prefix}))))
 
@@ -125,7 +126,7 @@ class Rights:
         self._check_scopes(key, writes=writes)
 
     def _check_scopes(self, key: bytes, *, writes: bool) -> None:
-        if not scopes.reach_key(self._person.scopes, AREA, key, writes=writes):
+        if not scopes.can_access_key(self._person.scopes, AREA, key, writes=writes):
             scope_list = ", ".join(map(str, self._person.scopes))
             action = "write" if writes else "read"
             raise errors.NotAllowedError(

@@ -61,7 +61,7 @@ class Grants:
     def _grant(self, record: accounts.TokenRecord) -> messages.Grant | None:
         ctx = self._ctx
         has_domain = record.domain == ctx.master_domain or record.domain in ctx.state.document.domains
-        if record.expired(ctx.clock.wall()) or not has_domain:
+        if record.is_expired(ctx.clock.wall()) or not has_domain:
             return None
         rights = key_access.Rights(record.person, ctx.master_domain)
         return messages.Grant(record.id, record.expires, rights.prefixes(writes=False))

@@ -64,7 +64,7 @@ def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
 
     The check is needed because a caller who sets an account's password gains all rights of that account.
     """
-    highest_rank = scopes.highest(caller.person.scopes, AREA)
+    highest_rank = scopes.highest_rank(caller.person.scopes, AREA)
     if max(ranks, default=0) > highest_rank:
         needed = max(ranks).label
         scope_list = ", ".join(map(str, caller.person.scopes))
@@ -142,7 +142,7 @@ async def followed(
     rights = {person.name: (person.rank, person.sites) for person in changed}
     domain_tokens = await accounts.tokens_of(ctx.store, domain)
     own = (token for token in domain_tokens if token.name in rights and token.kind is not accounts.Kind.FIRST)
-    return puts(*(token.of(*rights[token.name]) for token in own))
+    return puts(*(token.with_rights(*rights[token.name]) for token in own))
 
 
 async def check_added_rights(
@@ -153,11 +153,11 @@ async def check_added_rights(
     """
     by_name = {person.name: person for person in changed}
     for token in await accounts.tokens_of(ctx.store, domain):
-        if (person := by_name.get(token.name)) is None or token.expired(ctx.clock.wall()):
+        if (person := by_name.get(token.name)) is None or token.is_expired(ctx.clock.wall()):
             continue
-        after, added = token.of(person.rank, person.sites), scopes.added(token.scopes)
+        after, added = token.with_rights(person.rank, person.sites), scopes.additive_scopes(token.scopes)
         gains = after.rank > token.rank or (token.sites is not None and after.sites != token.sites)
-        if gains and added and not scopes.within(added, caller.person.scopes):
+        if gains and added and not scopes.is_subset(added, caller.person.scopes):
             listed_scopes = ", ".join(map(str, added))
             raise errors.NotAllowedError(
                 f"this change would extend the token {token.id} of {token.name}, which has rights that your token lacks: {listed_scopes}",
@@ -188,7 +188,7 @@ async def listed(
                 person.name, person.domain, person.rank.label, bool(person.password), token_counts[person.domain, person.name], person.note,
                 person.made, person.by, site_limits.view(person.sites),
             )
-            for person in await accounts.known(ctx.store, domain)
+            for person in await accounts.list_accounts(ctx.store, domain)
         )
     )  # fmt: skip
 
@@ -197,7 +197,7 @@ async def add(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.AddPerson
 ) -> apitypes_people.Done:
     """Add an account. Raises `UsageError` for an invalid name, role or password, `NotAllowedError` if the caller
-    may not create the account, `CrowdedError` if too many passwords are waiting to be hashed, and `ConflictError`
+    may not create the account, `TooManyAttemptsError` if too many passwords are waiting to be hashed, and `ConflictError`
     if the name is taken.
     """
     domain, name = domain_meant(ctx, caller, request.domain), name_meant(request.name)
@@ -207,7 +207,7 @@ async def add(
     site_limits.check_rank(name, rank, sites)
     plain = passwords.checked(request.password, name) if request.password else b""
     ctx.may_change()
-    stored = await ctx.password_workers.hashed(plain) if plain else ""
+    stored = await ctx.password_workers.hash(plain) if plain else ""
     async with ctx.write_lock:
         existing = await accounts.find(ctx.store, domain, name)
         if existing is not None:
@@ -223,7 +223,7 @@ async def add(
                 f"account {name} already exists in domain {domain}",
                 hint="run `tiercast admin list` to see the existing accounts",
             )
-        if len(await accounts.known(ctx.store, domain)) >= limits.PEOPLE_PER_DOMAIN:
+        if len(await accounts.list_accounts(ctx.store, domain)) >= limits.PEOPLE_PER_DOMAIN:
             raise errors.NoSpaceError(
                 f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
             )
@@ -313,7 +313,7 @@ async def set_password(
     plain = passwords.checked(request.password, name)
     if own and person.password:
         await proven(ctx, caller, person, request.present)
-    stored = await ctx.password_workers.hashed(plain)
+    stored = await ctx.password_workers.hash(plain)
     async with ctx.write_lock:
         current = await find(ctx, domain, name)
         if not own:
@@ -342,14 +342,14 @@ async def proven(
     """Verify an account's password, subject to the limits on login attempts.
 
     `person` is None if the account does not exist; the check then takes just as long, and `tried` is the name that
-    the caller gave. Raises `UnauthenticatedError` if the name or password is wrong, and `CrowdedError` after too
+    the caller gave. Raises `UnauthenticatedError` if the name or password is wrong, and `TooManyAttemptsError` after too
     many attempts.
     """
     if person is not None:
         tried = account(person.name, person.domain)
     wait_s = ctx.password_workers.tries.take(tried, caller.source, ctx.clock.monotonic())
     if wait_s > 0:
-        raise password_workers.CrowdedError(
+        raise password_workers.TooManyAttemptsError(
             f"too many login attempts for {tried!r} from {caller.source or 'this address'}",
             hint=f"try again in {durations.written(wait_s)}",
         )
@@ -358,4 +358,4 @@ async def proven(
             f"wrong name or password (for {tried!r})",
             hint="if you forgot the password, an administrator can set a new one with `tiercast admin passwd NAME`",
         )
-    ctx.password_workers.tries.entered(tried, caller.source, ctx.clock.monotonic())
+    ctx.password_workers.tries.record_success(tried, caller.source, ctx.clock.monotonic())

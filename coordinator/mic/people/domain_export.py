@@ -39,7 +39,7 @@ async def export(
     async with ctx.write_lock:
         ctx.may_change()
         domain_accounts, entities = (
-            await accounts.known(ctx.store, domain),
+            await accounts.list_accounts(ctx.store, domain),
             await accounts.entities(ctx.store, domain),
         )
         keeping.check_reach(
@@ -95,7 +95,7 @@ async def take(
             entity for entity in new if _display_name(entity) in {*import_plan.added, *import_plan.conflicts}
         ]
         changed = [person for person in wanted if isinstance(person, accounts.PersonRecord)]
-        before = {person.name: person.rank for person in await accounts.known(ctx.store, domain)}
+        before = {person.name: person.rank for person in await accounts.list_accounts(ctx.store, domain)}
         keeping.check_reach(
             caller,
             *(person.rank for person in changed),
@@ -158,7 +158,7 @@ async def _plan_import(
     exist.
     """
     existing: dict[str, _Record] = {
-        _display_name(person): person for person in await accounts.known(ctx.store, domain)
+        _display_name(person): person for person in await accounts.list_accounts(ctx.store, domain)
     }
     existing |= {_display_name(item): item for item in await accounts.entities(ctx.store, domain)}
     added = [item for item in new if _display_name(item) not in existing]

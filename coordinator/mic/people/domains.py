@@ -26,7 +26,7 @@ async def listed(
 ) -> apitypes_people.DomainsView:
     """List all domains if the caller belongs to the master domain, and only the caller's domain otherwise."""
     own, master, document = caller.person.domain, ctx.master_domain, ctx.state.document
-    people, entities = await accounts.known(ctx.store), await accounts.entities(ctx.store)
+    people, entities = await accounts.list_accounts(ctx.store), await accounts.entities(ctx.store)
     domains_with_data = {item.domain for item in people} | {item.domain for item in entities}
     visible_domains = sorted({*document.domains, *domains_with_data}) if own == master else [own]
     return apitypes_people.DomainsView(
@@ -148,11 +148,14 @@ async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept
 
     Hold the write lock if a decision depends on the result.
     """
-    entities, people = await accounts.entities(ctx.store), await accounts.known(ctx.store)
+    entities, people = await accounts.entities(ctx.store), await accounts.list_accounts(ctx.store)
     master, attached = ctx.master_domain, dict[names.RoleName, tuple[str, ...]]()
     for entity in entities:
         role = names.RoleName(entity.role)
-        attached[role] = (*attached.get(role, ()), accounts.called(entity.name, entity.domain, master))
+        attached[role] = (
+            *attached.get(role, ()),
+            accounts.qualified_name(entity.name, entity.domain, master),
+        )
     account_counts, entity_counts = (
         Counter(item.domain for item in people),
         Counter(item.domain for item in entities),

@@ -22,7 +22,9 @@ async def not_the_last(
     ):
         return
     others = [
-        account for account in await accounts.known(ctx.store, person.domain) if account.name != person.name
+        account
+        for account in await accounts.list_accounts(ctx.store, person.domain)
+        if account.name != person.name
     ]
     if any(_is_admin_with_password(ctx, account) for account in others) or await firsts(ctx):
         return
@@ -44,7 +46,7 @@ async def still_enters(
     ctx: context.RequestContext, domain: str, new: Sequence[accounts.PersonRecord]
 ) -> None:
     """Raise `RefusedError` if importing the accounts in `new` would leave no administrator who can log in."""
-    after = {person.name: person for person in (*await accounts.known(ctx.store, domain), *new)}
+    after = {person.name: person for person in (*await accounts.list_accounts(ctx.store, domain), *new)}
     if (
         domain == ctx.master_domain
         and not any(_is_admin_with_password(ctx, person) for person in after.values())
@@ -56,7 +58,8 @@ async def still_enters(
 async def somebody_enters(ctx: context.RequestContext) -> None:
     """Raise `RefusedError` if no administrator of the master domain has a password."""
     if not any(
-        _is_admin_with_password(ctx, person) for person in await accounts.known(ctx.store, ctx.master_domain)
+        _is_admin_with_password(ctx, person)
+        for person in await accounts.list_accounts(ctx.store, ctx.master_domain)
     ):
         raise errors.RefusedError(
             "the one-time secret cannot be revoked, because no other administrator of the master domain can log in",

@@ -21,7 +21,7 @@ async def login(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Login
 ) -> apitypes_people.Issued:
     """Verify a password and issue a login token. Raises `UnauthenticatedError` if the name or password is wrong,
-    `CrowdedError` after too many attempts, `UsageError` for an invalid token lifetime, or the error of a failed
+    `TooManyAttemptsError` after too many attempts, `UsageError` for an invalid token lifetime, or the error of a failed
     commit.
     """
     ctx.may_change()
@@ -51,7 +51,7 @@ def _authenticated_caller(
 ) -> context.Caller:
     """Return a copy of `caller` that carries the identity of the account that has just been authenticated."""
     result = accounts.Person(person.name, person.rank, "", person.domain)
-    return msgspec.structs.replace(caller, name=result.called(ctx.master_domain), person=result)
+    return msgspec.structs.replace(caller, name=result.qualified_name(ctx.master_domain), person=result)
 
 
 async def _one_time_secrets_to_revoke(
@@ -80,7 +80,7 @@ async def claim(
     name, ttl_s = keeping.name_meant(request.name), tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     plain = passwords.checked(request.password, name)
     ctx.may_change()
-    stored = await ctx.password_workers.hashed(plain)
+    stored = await ctx.password_workers.hash(plain)
     domain = ctx.master_domain
     async with ctx.write_lock:
         if await accounts.find(ctx.store, domain, name) is not None:
@@ -144,7 +144,7 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
     keeping.name_meant(name)
     plain = passwords.checked(password, name)
     ctx.may_change()
-    stored = await ctx.password_workers.hashed(plain)
+    stored = await ctx.password_workers.hash(plain)
     caller = context.Caller("root", "this machine", "server.reset-admin", "")
     domain = ctx.master_domain
     async with ctx.write_lock:

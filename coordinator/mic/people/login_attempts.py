@@ -31,7 +31,7 @@ async def recall(ctx: context.RequestContext) -> None:
         _LOG.warning("could not load the saved login attempts", reason=redaction.reason(error))
         return
     now, ago_s = ctx.clock.monotonic(), ctx.clock.wall() - saved.wall
-    ctx.password_workers.tries.restore(login_limits.Kept(saved.spent, saved.entered), now, ago_s)
+    ctx.password_workers.tries.restore(login_limits.SavedLimits(saved.spent, saved.entered), now, ago_s)
 
 
 class _Saved:
@@ -58,7 +58,7 @@ async def save(ctx: context.RequestContext) -> float:
 
 
 async def _write(ctx: context.RequestContext) -> None:
-    counts = ctx.password_workers.tries.kept(ctx.clock.monotonic())
+    counts = ctx.password_workers.tries.snapshot(ctx.clock.monotonic())
     put = commands.put(
         keys.TRIES, msgspec.msgpack.encode(records.Tried(ctx.clock.wall(), counts.spent, counts.entered))
     )

@@ -62,7 +62,7 @@ async def build_token(
     person, wall, new = wanted.person, ctx.clock.wall(), tokens.new_token(ctx.deps.random)
     every = await accounts.tokens_of(ctx.store)
     # Single sign-on sessions come last, and are swept first because they have the lower limit.
-    expired = [token for token in reversed(every) if token.expired(wall)][:SWEPT]
+    expired = [token for token in reversed(every) if token.is_expired(wall)][:SWEPT]
     own = sorted(
         (
             token
@@ -200,7 +200,7 @@ def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
     invalid, and `NotAllowedError` if they are wider than the creator's own scopes.
     """
     token_scopes = parse_scopes(texts, person.scopes)
-    if not scopes.within(token_scopes, person.scopes):
+    if not scopes.is_subset(token_scopes, person.scopes):
         raise errors.NotAllowedError(
             f"a token cannot create a token with wider scopes than its own ({', '.join(map(str, person.scopes))})"
         )
@@ -230,7 +230,7 @@ async def listed(
         tuple(
             apitypes_people.TokenView(
                 token.id, token.name, token.domain, token.rank.label, str(token.kind), tuple(map(str, token.scopes)), _note(token),
-                token.made, token.by, token.expires, token.expired(wall),
+                token.made, token.by, token.expires, token.is_expired(wall),
             )
             for token in sorted(result, key=lambda token: (token.domain, token.name, token.made))
         )

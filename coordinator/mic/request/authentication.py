@@ -68,7 +68,7 @@ class Reception:
                 f"your account's domain {person.domain} is no longer in the document",
                 hint=f"ask an administrator of {master}",
             )
-        return msgspec.structs.replace(caller, name=person.called(master), person=person)
+        return msgspec.structs.replace(caller, name=person.qualified_name(master), person=person)
 
     async def refused(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:
         """Record a rejected request in the audit log, unless too many similar entries were just written. This

@@ -165,7 +165,7 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
     if (
         person.scopes
         and not request.any_scope
-        and not scopes.reach(person.scopes, area(verb), writes=request.mutates)
+        and not scopes.can_access(person.scopes, area(verb), writes=request.mutates)
     ):
         granted = ", ".join(map(str, person.scopes))
         wanted = scopes.Scope(area(verb), writes=request.mutates)

@@ -12,7 +12,7 @@ _NAME = re.compile(role.SECRET_NAME)
 
 
 def may_see(caller: context.Caller, name: str) -> bool:
-    return scopes.reach_key(caller.person.scopes, AREA, name.encode(), writes=False)
+    return scopes.can_access_key(caller.person.scopes, AREA, name.encode(), writes=False)
 
 
 def check(caller: context.Caller, name: str) -> None:
@@ -21,7 +21,7 @@ def check(caller: context.Caller, name: str) -> None:
         raise errors.UsageError(f"invalid secret name {name[:80]!r}", hint=role.SECRET_NAME_RULE)
     person = caller.person
     is_administrator = person.rank is accounts.Rank.ADMINISTRATOR
-    if not scopes.within((scopes.Scope(AREA, name),), person.scopes, is_administrator=is_administrator):
+    if not scopes.is_subset((scopes.Scope(AREA, name),), person.scopes, is_administrator=is_administrator):
         raise errors.NotAllowedError(
             f"this token has no scope for the secret {name}",
             hint=f"use a token with the scope {scopes.Scope(AREA, name[: name.rfind('/') + 1] or name)}",

@@ -37,17 +37,17 @@ class _Calls:
 async def provider(
     ctx: context.RequestContext, caller: context.Caller, settings: sso.Settings
 ) -> AsyncIterator["provider_client.Provider"]:
-    """Connect to the identity provider for the duration of one request. Raises `CrowdedError` if there are too many
+    """Connect to the identity provider for the duration of one request. Raises `TooManyAttemptsError` if there are too many
     calls to the provider, or any error of `provider.discover`.
     """
     calls = ctx.component(_Calls)
     if not calls.by_source.admits(login_limits.source_key_of(caller.source), _PACE, ctx.clock.monotonic()):
-        raise password_workers.CrowdedError(
+        raise password_workers.TooManyAttemptsError(
             f"too many single sign-on requests from {caller.source or 'this address'}",
             hint="try again in a minute",
         )
     if calls.running >= limits.SSO_CALLS_IN_FLIGHT:
-        raise password_workers.CrowdedError(
+        raise password_workers.TooManyAttemptsError(
             f"too many logins are waiting for the identity provider (limit {limits.SSO_CALLS_IN_FLIGHT})",
             hint="try again shortly; local accounts can still log in with a password",
         )

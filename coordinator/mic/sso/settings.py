@@ -47,7 +47,7 @@ async def show(
         api.GroupView(group, grant.rank.label, site_limits.view(grant.sites), tuple(map(str, grant.scopes)))
         for group, grant in sorted(current.groups.items())
     )
-    sessions = sum(not session.expired(wall) for session in await accounts.sso_sessions(ctx.store))
+    sessions = sum(not session.is_expired(wall) for session in await accounts.sso_sessions(ctx.store))
     return api.SettingsView(**{**msgspec.structs.asdict(current), "groups": groups, "sessions": sessions})
 
 
@@ -250,7 +250,7 @@ async def _commit(
 ) -> people.Done:
     """Commit the operations, and delete the `ended` sessions in the same transaction."""
     wall = ctx.clock.wall()
-    if active := sum(not session.expired(wall) for session in ended):
+    if active := sum(not session.is_expired(wall) for session in ended):
         detail += f"; ended {wording.count(active, 'session')}"
     await keeping.commit(ctx, caller, operations + keeping.drops(ended), detail)
     return people.Done(detail)

@@ -214,7 +214,7 @@ class Migration(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Tried(msgspec.Struct, frozen=True, array_like=True):
-    """The saved counts of login attempts, in the form of `domains.login_limits.Kept`."""
+    """The saved counts of login attempts, in the form of `domains.login_limits.SavedLimits`."""
 
     wall: float
     """The Unix time at which the counts were taken."""

@@ -27,7 +27,7 @@ async def check(
     """Return the obstacles to a downgrade, and what would merely stop working."""
     protocol = max(number for number, release in features.RELEASES.items() if release == request.release)
     obstacles = [*_unfinished(ctx), *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)]]
-    people = await accounts.known(ctx.store) if protocol < features.SITE_LIMITS.since else ()
+    people = await accounts.list_accounts(ctx.store) if protocol < features.SITE_LIMITS.since else ()
     if limited := [person.name for person in people if person.sites is not None]:
         message = f"these accounts are limited to sites, and would get access to every site: {wording.listing(limited)}"
         obstacles.append(Obstacle("site_limit", message, "remove the accounts with `tiercast admin remove`"))

@@ -174,7 +174,7 @@ async def test_a_domain_travels_with_its_passwords_and_without_its_tokens() -> N
     there, _ = await other.begun()
     code, rehearsed = await take(other, there, file, dry_run=True)
     assert (code, rehearsed["added"], rehearsed["dry_run"]) == ("", ["bea", "entity users"], True)
-    assert await accounts.known(there.ctx.store) == ()
+    assert await accounts.list_accounts(there.ctx.store) == ()
     code, done = await take(other, there, file)
     assert (code, done["added"], done["conflicts"]) == ("", ["bea", "entity users"], [])
     code, entered = await other.login(there, "bea", BRANCH)
@@ -255,5 +255,5 @@ async def test_a_file_that_cannot_be_used_changes_nothing(wrong: dict[str, Any])
         file = msgspec.structs.replace(file, digest=domain_export.digest(file))
     code, _ = await take(world, served, file)
     assert code in {"usage", "not_found"}
-    assert await accounts.known(served.ctx.store) == ()
+    assert await accounts.list_accounts(served.ctx.store) == ()
     assert names.RoleName("web1") in served.ctx.state.expanded.roles

@@ -88,7 +88,7 @@ def test_only_so_many_passwords_are_worked_at_together_and_only_so_many_wait(
         async def one() -> None:
             try:
                 await made.matches(WORDS, "")
-            except password_workers.CrowdedError:
+            except password_workers.TooManyAttemptsError:
                 busy.append(True)
 
         async with anyio.create_task_group() as tasks:

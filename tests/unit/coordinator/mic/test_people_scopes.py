@@ -44,34 +44,40 @@ def test_what_is_no_scope_is_refused(text: str) -> None:
 
 @given(st.lists(PLAIN | KEYED, min_size=1).map(tuple), AREAS, st.booleans(), st.binary(max_size=8))
 def test_a_scope_only_takes_away(held: tuple[scopes.Scope, ...], area: str, writes: bool, key: bytes) -> None:
-    assert scopes.reach((), area, writes=writes)
-    assert scopes.reach_key((), area, key, writes=writes)
+    assert scopes.can_access((), area, writes=writes)
+    assert scopes.can_access_key((), area, key, writes=writes)
     named = [one for one in held if one.area == area]
-    assert scopes.reach(held, area, writes=writes) <= bool(named)
-    assert scopes.reach_key(held, area, key, writes=writes) <= scopes.reach(held, area, writes=writes)
-    assert scopes.reach(held, area, writes=True) <= scopes.reach(held, area, writes=False)
+    assert scopes.can_access(held, area, writes=writes) <= bool(named)
+    assert scopes.can_access_key(held, area, key, writes=writes) <= scopes.can_access(
+        held, area, writes=writes
+    )
+    assert scopes.can_access(held, area, writes=True) <= scopes.can_access(held, area, writes=False)
 
 
 def test_a_prefix_is_of_keys_and_reading_is_not_writing() -> None:
     held = (scopes.parse("kv:/app/:rw"), scopes.parse("kv:/shared/:r"))
-    assert scopes.reach_key(held, "kv", b"/app/a", writes=True)
-    assert not scopes.reach_key(held, "kv", b"/application", writes=False)
-    assert scopes.reach_key(held, "kv", b"/shared/a", writes=False)
-    assert not scopes.reach_key(held, "kv", b"/shared/a", writes=True)
+    assert scopes.can_access_key(held, "kv", b"/app/a", writes=True)
+    assert not scopes.can_access_key(held, "kv", b"/application", writes=False)
+    assert scopes.can_access_key(held, "kv", b"/shared/a", writes=False)
+    assert not scopes.can_access_key(held, "kv", b"/shared/a", writes=True)
 
 
 @given(st.lists(RANKED, min_size=1).map(tuple), st.lists(RANKED | PLAIN, min_size=1).map(tuple))
 def test_a_scope_within_another_keeps_nobody_of_a_higher_rank(
     new: tuple[scopes.Scope, ...], own: tuple[scopes.Scope, ...]
 ) -> None:
-    if scopes.within(new, own):
-        assert scopes.highest(new, "people") <= scopes.highest(own, "people") <= scopes.highest((), "people")
+    if scopes.is_subset(new, own):
+        assert (
+            scopes.highest_rank(new, "people")
+            <= scopes.highest_rank(own, "people")
+            <= scopes.highest_rank((), "people")
+        )
 
 
 def test_a_scope_names_the_highest_rank_that_it_keeps_by_the_words_of_the_ranks() -> None:
     assert scopes.RANKED["people"] == tuple(one.label for one in accounts.Rank)
     assert [
-        scopes.highest((scopes.parse(f"people:{one.label}"),), "people") for one in accounts.Rank
+        scopes.highest_rank((scopes.parse(f"people:{one.label}"),), "people") for one in accounts.Rank
     ] == list(accounts.Rank)
-    assert scopes.highest((scopes.parse("people:r"),), "people") == 0
-    assert scopes.highest((scopes.parse("cfg"),), "people") == 0
+    assert scopes.highest_rank((scopes.parse("people:r"),), "people") == 0
+    assert scopes.highest_rank((scopes.parse("cfg"),), "people") == 0

@@ -219,15 +219,15 @@ async def test_whoever_proved_a_password_does_not_undo_the_one_that_was_set_mean
     world, served = await begun()
     await world.add(served, "vic")
     token = (await world.login(served, "vic"))[1]["token"]
-    hashed = served.ctx.password_workers.hashed
+    hashed = served.ctx.password_workers.hash
 
     async def after_the_administrator(password: bytes) -> str:
-        monkeypatch.setattr(served.ctx.password_workers, "hashed", hashed)
+        monkeypatch.setattr(served.ctx.password_workers, "hash", hashed)
         request = apitypes_people.SetPassword(name="vic", password=OTHER)
         assert (await world.ask(served, Verb.PERSON_PASSWORD, request))[0] == ""
         return await hashed(password)
 
-    monkeypatch.setattr(served.ctx.password_workers, "hashed", after_the_administrator)
+    monkeypatch.setattr(served.ctx.password_workers, "hash", after_the_administrator)
     own = apitypes_people.SetPassword(password="a third long password", present=WORDS)
     assert (await world.ask(served, Verb.PERSON_PASSWORD, own, token=token))[0] == "unauthenticated"
     assert (await world.login(served, "vic", password=OTHER))[0] == ""
@@ -316,7 +316,7 @@ async def test_a_person_that_cannot_be_is_not_added(wrong: dict[str, str]) -> No
     code, answer = await world.ask(served, Verb.PERSON_ADD, request)
     assert code == "usage"
     assert wrong.get("password", "-") not in answer["detail"]
-    assert await accounts.known(served.ctx.store) == ()
+    assert await accounts.list_accounts(served.ctx.store) == ()
 
 
 async def test_a_domain_has_room_for_so_many_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
