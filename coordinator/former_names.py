@@ -295,13 +295,34 @@ BY_MODULE: dict[str, str] = {
         "within=is_subset"
     ),
     "coordinator.features": "newer=newer_features",
-    "coordinator.hop.artifacts.artifact_cache": "Depot=ArtifactCache",
-    "coordinator.hop.artifacts.turns": "Turns.place=slot",
+    "coordinator.hop.ack_batch": "AckBatch.pending=has_pending",
+    "coordinator.hop.artifacts.artifact_cache": "ArtifactCache.tidy=remove_unused Depot=ArtifactCache",
+    "coordinator.hop.artifacts.install_blocks": "Blocks.starting_at=iter_from",
+    "coordinator.hop.artifacts.service": "Service.cut=close_connections Terms=DownloadTerms",
+    "coordinator.hop.artifacts.turns": (
+        "TransferQueue.count=record_sent TransferQueue.place=slot TransferQueue.rank=enqueue "
+        "Turn=TransferSlot Turns=TransferQueue"
+    ),
     "coordinator.hop.bundle_forwarder": "Courier=BundleForwarder",
-    "coordinator.hop.enrollment": "Door=JoinEndpoint",
-    "coordinator.hop.ledger": "Ledger.begin_trial=record_unconfirmed Ledger.trial=unconfirmed_start TRIAL=UNCONFIRMED",
+    "coordinator.hop.claims": "of=from_record",
+    "coordinator.hop.credentials": "Credentials.expired=is_expired Credentials.server=server_context",
+    "coordinator.hop.driver": "Side=EventForwarder",
+    "coordinator.hop.enrollment": "Door=JoinEndpoint Shown=PresentedIdentity",
+    "coordinator.hop.keys.connection": "framed=add_length_prefix",
+    "coordinator.hop.keys.replica": "Replica.between=changes_between Replica.changed=change_event Replica.keep_stored=run_writer",
+    "coordinator.hop.keys.service": "Service.ask=request_acks",
+    "coordinator.hop.ledger": (
+        "Ledger.begin_trial=record_unconfirmed Ledger.keep=record_running Ledger.kept=running_revision "
+        "Ledger.trial=unconfirmed_start TRIAL=UNCONFIRMED"
+    ),
+    "coordinator.hop.link": "LocalCredentials.server=server_context Own=LocalCredentials",
+    "coordinator.hop.mic_client": "Asker=ClientMachine Upstream.linked=is_connected",
+    "coordinator.hop.outbox.pipe": "Line=SharedWindow",
+    "coordinator.hop.parent_requests": "PendingRequests.answered=on_response Upward=PendingRequests",
     "coordinator.hop.probe": "knock=check_reachable",
-    "coordinator.hop.serve": "Strangers=UnauthenticatedHandler",
+    "coordinator.hop.resolver": "keep_answers=persist_addresses",
+    "coordinator.hop.serve": "Server.unknown=unauthenticated_count Strangers=UnauthenticatedHandler",
+    "coordinator.hop.streams": "admitted=authorize connecting=open_socket",
     "coordinator.host.settings": "Layout.word=quoted_root",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.limits": (

@@ -35,7 +35,7 @@ class PlainDriver(driver.Driver):
         listener.bind((_loopback(address), port))
         listener.setblocking(False)
         listener.listen(limits.LINKS)
-        server = _PlainServer(listener, self.server_id, driver.Side(self, None))
+        server = _PlainServer(listener, self.server_id, driver.EventForwarder(self, None))
         self._servers.append(server)
         return server
 
@@ -43,7 +43,7 @@ class PlainDriver(driver.Driver):
         if output.delay_s > 0:
             await asyncio.sleep(self._env.random.uniform(0.0, output.delay_s))
         try:
-            await _dial(output.parent, self.server_id, driver.Side(self, output.dial))
+            await _dial(output.parent, self.server_id, driver.EventForwarder(self, output.dial))
         except (OSError, TimeoutError, errors.IdentityError) as problem:
             self.feed(events.DialFailed(output.dial, redaction.reason(problem)))
 
@@ -51,7 +51,9 @@ class PlainDriver(driver.Driver):
 class _PlainServer(serve.Server):
     """Accepts connections like the product's server; an exchange of ids replaces the TLS handshake."""
 
-    def __init__(self, listener: socket.socket, server_id: names.ServerId, side: driver.Side) -> None:
+    def __init__(
+        self, listener: socket.socket, server_id: names.ServerId, side: driver.EventForwarder
+    ) -> None:
         super().__init__(listener, None, side)
         self._side = side
         self._server_id = server_id
@@ -65,7 +67,7 @@ class _PlainServer(serve.Server):
         return connection
 
 
-async def _dial(parent: events.Parent, own: names.ServerId, side: driver.Side) -> None:
+async def _dial(parent: events.Parent, own: names.ServerId, side: driver.EventForwarder) -> None:
     connected, peer = await _connect(parent.address, parent.port, own)
     connection = link.Link(side, lambda _: peer)
     await asyncio.get_running_loop().create_connection(lambda: connection, sock=connected)

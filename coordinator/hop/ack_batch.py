@@ -129,7 +129,7 @@ class AckBatch:
             time.sleep(PAUSE_S)
 
     @property
-    def pending(self) -> bool:
+    def has_pending(self) -> bool:
         """Return whether the batch contains any acks or heartbeats. If so, the caller must flush the batch before
         it handles another input.
         """

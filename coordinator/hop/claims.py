@@ -7,7 +7,7 @@ from coordinator.host import machine_record
 from coordinator.propagation.protocol import messages
 
 
-def of(record: machine_record.Record) -> messages.Claim:
+def from_record(record: machine_record.Record) -> messages.Claim:
     """Return the claim of this machine, whose record is given."""
     on_probation = record.probation_s > 0
     return messages.Claim(
@@ -17,4 +17,4 @@ def of(record: machine_record.Record) -> messages.Claim:
 
 def read(root: pathlib.Path, server_id: names.ServerId) -> messages.Claim:
     """Return the claim of the server in the directory `root`."""
-    return of(machine_record.current(root, server_id))
+    return from_record(machine_record.current(root, server_id))

@@ -78,7 +78,7 @@ class Credentials:
             self._watching.remove(on_change)
 
     @property
-    def expired(self) -> bool:
+    def is_expired(self) -> bool:
         """Return whether this server's certificate has expired according to this machine's clock."""
         return certificates.validity(self.identity.cert_pem)[1] < self._clock.wall()
 
@@ -87,7 +87,7 @@ class Credentials:
             self.__dict__.pop(attribute, None)
 
     @functools.cached_property
-    def server(self) -> ssl.SSLContext:
+    def server_context(self) -> ssl.SSLContext:
         return tls.server_context(self.identity, self._roots)
 
     @functools.cached_property

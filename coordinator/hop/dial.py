@@ -31,7 +31,7 @@ def response_s(connected: socket.socket) -> float:
 async def dial(
     address: str,
     port: int,
-    own: link.Own,
+    own: link.LocalCredentials,
     events: link.LinkEvents,
     *,
     local_address: str | None = None,

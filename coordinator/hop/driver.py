@@ -86,13 +86,13 @@ class DriverEnv(msgspec.Struct, frozen=True):
 
     clock: effects.Clock
     random: effects.Random
-    own: link.Own | None
+    own: link.LocalCredentials | None
     """The TLS credentials, or None if the driver only dials a Unix socket."""
     local_address: str | None = None
     """Source address of outgoing connections, for servers that share one machine."""
 
 
-class Side:
+class EventForwarder:
     """Forwards the connection events of one listener or one connection attempt to the driver."""
 
     def __init__(self, driver: "Driver", dial_number: int | None) -> None:
@@ -168,7 +168,7 @@ class Driver:
         Raises `InUseError` if the port is in use, and `UnreachableError` if the address is not local.
         """
         assert self._env.own is not None
-        own, side = self._env.own, Side(self, None)
+        own, side = self._env.own, EventForwarder(self, None)
         server = await serve.serve(address, port, own, side, strangers=strangers)
         self._servers.append(server)
         return server
@@ -177,7 +177,7 @@ class Driver:
         """Listen for children on a Unix socket. Raises `InUseError` if another process is listening on the socket,
         and `UsageError` if the path is too long.
         """
-        server = await serve.serve_unix(path, Side(self, None))
+        server = await serve.serve_unix(path, EventForwarder(self, None))
         self._servers.append(server)
         return server
 
@@ -188,14 +188,14 @@ class Driver:
         if self._busy:
             self._inbox.append(event)
             return
-        if self._table is not None and self._acks.pending:
+        if self._table is not None and self._acks.has_pending:
             self._acks.end()
         if self._closed:
             return
         self._busy = True
         try:
             for output in self._machine.handle(event, self._now()):
-                self._do(output)
+                self._execute(output)
             if self._inbox:
                 self._process_inbox()
         except Exception as problem:  # noqa: BLE001 a bug or a failing disk: never to be survived half-done
@@ -248,7 +248,7 @@ class Driver:
         was_busy, self._busy = self._busy, True
         try:
             for output in outputs:
-                self._do(output)
+                self._execute(output)
             if not was_busy:
                 self._process_inbox()
         except Exception as problem:
@@ -264,7 +264,7 @@ class Driver:
         """Handle the inputs that were queued while outputs were being performed."""
         while self._inbox:
             for output in self._machine.handle(self._inbox.popleft(), self._now()):
-                self._do(output)
+                self._execute(output)
 
     def _fail(self, problem: Exception) -> None:
         self._closed = True
@@ -339,7 +339,7 @@ class Driver:
 
     # --- output ---------------------------------------------------------------------------------------------------
 
-    def _do(self, output: object) -> None:
+    def _execute(self, output: object) -> None:
         if type(output) is events.Send:  # faster than `match`, for the two outputs of every revision
             self._send(output)
         elif type(output) is events.Store:
@@ -455,7 +455,7 @@ class Driver:
     async def _dial(self, output: events.Dial) -> None:
         if output.delay_s > 0:
             await asyncio.sleep(self._env.random.uniform(0.0, output.delay_s))
-        side, parent = Side(self, output.dial), output.parent
+        side, parent = EventForwarder(self, output.dial), output.parent
         try:
             if parent.port == 0:
                 await dial.dial_unix(parent.address, side)

@@ -44,7 +44,7 @@ success.
 """
 
 
-class Shown(msgspec.Struct, frozen=True):
+class PresentedIdentity(msgspec.Struct, frozen=True):
     """The certificate and the CAs that the listener presents to a joining machine."""
 
     identity: authority.Identity
@@ -55,7 +55,7 @@ class Shown(msgspec.Struct, frozen=True):
 class JoinEndpoint:
     """Handles the join requests of new machines on one listening port."""
 
-    def __init__(self, shown: Callable[[], Shown], ask: Ask, clock: effects.Clock) -> None:
+    def __init__(self, shown: Callable[[], PresentedIdentity], ask: Ask, clock: effects.Clock) -> None:
         """Create the join endpoint. `shown` returns the certificates to present. It is called for every connection,
         so that a renewed certificate takes effect. `ask` relays a request to the coordinator.
         """

@@ -67,11 +67,11 @@ class UnixPeer(msgspec.Struct, frozen=True):
 Peer = peers.PeerIdentity | UnixPeer
 
 
-class Own(Protocol):
+class LocalCredentials(Protocol):
     """The TLS credentials of the local end of a connection. `credentials.Credentials` implements this protocol."""
 
     @property
-    def server(self) -> ssl.SSLContext: ...
+    def server_context(self) -> ssl.SSLContext: ...
 
     @property
     def client(self) -> ssl.SSLContext: ...

@@ -37,7 +37,7 @@ Output = (
 _INNER = events.Dial | events.Send | events.Authenticated | events.Close | events.Store | events.Note
 
 
-class Asker:
+class ClientMachine:
     """The state machine with which a web role or a domain centre connects to the coordinator and sends it requests."""
 
     def __init__(self, me: subscriber.Me, content: mirror.Content) -> None:
@@ -128,13 +128,13 @@ def _accept_any_document(_body: bytes) -> object_verifier.Refusal | None:
 
 
 class Upstream:
-    """A client connection to the coordinator, which combines the `Asker` state machine with its driver. An instance
+    """A client connection to the coordinator, which combines the `ClientMachine` state machine with its driver. An instance
     must be created inside a running event loop.
     """
 
     def __init__(self, me: subscriber.Me, content: mirror.Content, ground: driver.DriverEnv) -> None:
         self._clock = ground.clock
-        self._machine = Asker(me, content)
+        self._machine = ClientMachine(me, content)
         self.driver = driver.Driver(self._machine, ground, self._perform)
         self._numbers = 0
         self._answers: dict[int, Callable[[str, bytes], None]] = {}
@@ -160,7 +160,7 @@ class Upstream:
         return max(accepted // 2, accepted - limits.REQUESTS_IN_FLIGHT)
 
     @property
-    def linked(self) -> bool:
+    def is_connected(self) -> bool:
         return self.away_since is None
 
     def redial(self) -> None:
@@ -178,10 +178,10 @@ class Upstream:
         """Send a request to the coordinator and return its (code, data). The code is empty on success. Raises
         `NoCoordinatorError` if no coordinator responds.
         """
-        if not self.linked:
+        if not self.is_connected:
             with anyio.move_on_after(LINK_WAIT_S):
                 await self._up.wait()
-        if not self.linked:
+        if not self.is_connected:
             hint = "running roles are not affected; try again shortly"
             raise errors.NoCoordinatorError("no coordinator is responding", hint=hint)
         self._numbers += 1

@@ -13,11 +13,11 @@ from coordinator.propagation.parent import requests
 
 Send = Callable[[int, str, bytes], None]
 """Makes the state machine send the request (number, verb, data). The resulting `Answered` must be passed to
-`Upward.answered`.
+`PendingRequests.on_response`.
 """
 
 
-class Upward:
+class PendingRequests:
     """Sends the requests of one process to the coordinator, and passes each response to the waiting caller. It must
     be used within one event loop.
     """
@@ -48,7 +48,7 @@ class Upward:
         send(number, verb, data)
         return await answer
 
-    def answered(self, number: int, code: str, data: bytes) -> None:
+    def on_response(self, number: int, code: str, data: bytes) -> None:
         """Deliver a response, which the state machine reported as `Answered`, to the caller that waits for request
         `number`.
         """
@@ -61,4 +61,4 @@ class Upward:
     def abandon(self) -> None:
         """Fail all pending requests, because their state machine has been discarded."""
         for number in tuple(self._waiting):
-            self.answered(number, requests.LOST, b"")
+            self.on_response(number, requests.LOST, b"")

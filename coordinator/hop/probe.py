@@ -23,7 +23,7 @@ class Listener:
         self._server.close()
 
 
-async def listen(address: str, port: int, own: link.Own) -> Listener:
+async def listen(address: str, port: int, own: link.LocalCredentials) -> Listener:
     """Listen for connectivity checks. Raises `UnreachableError` if the port is in use or the address is not
     local.
     """
@@ -36,7 +36,7 @@ async def listen(address: str, port: int, own: link.Own) -> Listener:
     try:
         return Listener(
             await asyncio.start_server(
-                attend, address, port, ssl=own.server, ssl_handshake_timeout=limits.HELLO_S
+                attend, address, port, ssl=own.server_context, ssl_handshake_timeout=limits.HELLO_S
             )
         )
     except OSError as error:
@@ -46,7 +46,10 @@ async def listen(address: str, port: int, own: link.Own) -> Listener:
 
 
 async def check_reachable(
-    place: tuple[str, int], own: link.Own, wanted: names.ServerId, local_address: str | None = None
+    place: tuple[str, int],
+    own: link.LocalCredentials,
+    wanted: names.ServerId,
+    local_address: str | None = None,
 ) -> None:
     """Check that the server with the id `wanted` responds at `place`, an address and port. Raises
     `UnreachableError` if nothing responds, and `IdentityError` if a different server responds.

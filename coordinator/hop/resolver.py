@@ -174,7 +174,7 @@ def _save(directory: pathlib.Path, name: str, addresses: tuple[str, ...]) -> Non
 _OF_PROCESS = contextvars.ContextVar[Resolver]("resolver")
 
 
-def keep_answers(server_directory: pathlib.Path) -> None:
+def persist_addresses(server_directory: pathlib.Path) -> None:
     """Make this process keep its addresses in a server's directory, and use that server's proxy. Call this before
     the event loop starts.
     """

@@ -69,7 +69,7 @@ class Server:
     def __init__(
         self,
         listener: socket.socket,
-        own: link.Own | None,
+        own: link.LocalCredentials | None,
         events: link.LinkEvents,
         links_max: int = limits.LINKS,
         strangers: UnauthenticatedHandler | None = None,
@@ -110,7 +110,7 @@ class Server:
         return len(self._handlers)
 
     @property
-    def unknown(self) -> int:
+    def unauthenticated_count(self) -> int:
         """Return the number of unauthenticated connections."""
         return len(self._unknown)
 
@@ -267,14 +267,14 @@ class Server:
             return connection
         connection = link.Link(self._events, self.own.peer)
         async with asyncio.timeout_at(until):
-            await tls_transport.start(connected, self.own.server, connection, server_side=True)
+            await tls_transport.start(connected, self.own.server_context, connection, server_side=True)
         return connection
 
 
 async def serve(
     address: str,
     port: int,
-    own: link.Own,
+    own: link.LocalCredentials,
     events: link.LinkEvents,
     *,
     links_max: int = limits.LINKS,

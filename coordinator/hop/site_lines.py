@@ -40,7 +40,7 @@ class _Line:
         self.counts: dict[Transport, int] = {}
 
 
-class Lines:
+class SiteBudgets:
     """The budgets of all sites that have a bandwidth limit."""
 
     def __init__(self) -> None:

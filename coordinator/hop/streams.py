@@ -74,7 +74,11 @@ class Stream:
     """One end of an authenticated connection that carries length-prefixed messages."""
 
     def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, own: link.Own, service: Service
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        own: link.LocalCredentials,
+        service: Service,
     ) -> None:
         """Wrap a TLS connection and identify its peer. If the peer is not trusted, close the connection and raise
         `IdentityError`.
@@ -168,17 +172,19 @@ async def accept_tls(
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
-async def accept(connected: socket.socket, until: float, own: link.Own, service: Service = STORE) -> Stream:
+async def accept(
+    connected: socket.socket, until: float, own: link.LocalCredentials, service: Service = STORE
+) -> Stream:
     """Accept a connection that starts with the service's preface. Raises `OSError` if the connection fails,
     `ProtocolError` for a wrong preface, and `IdentityError` for an untrusted peer.
     """
     async with asyncio.timeout_at(until):
         await read_preface(connected, service)
-        return Stream(*await accept_tls(connected, service, own.server), own, service)
+        return Stream(*await accept_tls(connected, service, own.server_context), own, service)
 
 
 @contextlib.asynccontextmanager
-async def connecting(
+async def open_socket(
     address: Address, service: Service, local_address: str | None
 ) -> AsyncIterator[socket.socket]:
     """Connect to a service and send its preface. The caller performs the TLS handshake inside the block, within the
@@ -202,19 +208,23 @@ async def connecting(
 
 
 async def dial(
-    address: str, port: int, own: link.Own, local_address: str | None = None, service: Service = STORE
+    address: str,
+    port: int,
+    own: link.LocalCredentials,
+    local_address: str | None = None,
+    service: Service = STORE,
 ) -> Stream:
     """Connect to a service, from the source address `local_address` if given. Raises `UnreachableError` if the
     connection fails, and `IdentityError` for an untrusted peer.
     """
-    async with connecting((address, port), service, local_address) as connected:
+    async with open_socket((address, port), service, local_address) as connected:
         reader, writer = await asyncio.open_connection(
             sock=connected, ssl=own.client, server_hostname="", limit=BUFFER_BYTES
         )
     return Stream(reader, writer, own, service)
 
 
-def admitted(
+def authorize(
     content: mirror.Content, peer: peers.PeerIdentity, admission: bytes, *, may_be_unassigned: bool = False
 ) -> objects.Admission:
     """Authorize a server that connects to the artifact service, the published-keys service or a site relay's etcd

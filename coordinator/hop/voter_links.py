@@ -24,7 +24,9 @@ _LOG = logs.Log("servershell.failover")
 Respond = Callable[[names.ServerId, bytes], Awaitable[bytes]]
 
 
-async def connect(contact: records.Contact, own: link.Own, local_address: str | None) -> streams.Stream:
+async def connect(
+    contact: records.Contact, own: link.LocalCredentials, local_address: str | None
+) -> streams.Stream:
     """Connect to another server that votes on failovers. On failure, raises one of the exception types in
     `PROBLEMS`.
     """
@@ -45,7 +47,7 @@ async def exchange(connection: streams.Stream, request: bytes) -> bytes:
 class Listener:
     """Accepts connections from failover voters on the server agent's port."""
 
-    def __init__(self, own: link.Own, respond: Respond) -> None:
+    def __init__(self, own: link.LocalCredentials, respond: Respond) -> None:
         self._own = own
         self._respond = respond
         self._open: set[streams.Stream] = set()

@@ -64,7 +64,9 @@ async def follow(
                 current = await anyio.to_thread.run_sync(read, layout)
                 seen = stamps
                 if here.own.identity != current.identity:
-                    must_reconnect = here.own.expired or here.own.identity.ca_pem != current.identity.ca_pem
+                    must_reconnect = (
+                        here.own.is_expired or here.own.identity.ca_pem != current.identity.ca_pem
+                    )
                     current = msgspec.structs.replace(current, returned=must_reconnect)
                     here.own.renew(current.identity)
                 here.own.trust(current.trust.content.roots, current.trust.content.revoked)

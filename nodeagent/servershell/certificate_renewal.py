@@ -199,7 +199,7 @@ class Renewing:
         now = self._env.clock.monotonic()
         self._driver.act(self._machine.takes((answer.trust, answer.admission), now))
         await anyio.to_thread.run_sync(self._keep, identity)
-        reconnect = own.expired or old.ca_pem != identity.ca_pem
+        reconnect = own.is_expired or old.ca_pem != identity.ca_pem
         own.renew(identity)
         if (
             reconnect

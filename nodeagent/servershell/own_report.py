@@ -67,7 +67,7 @@ class OwnReport:
 
     async def package(self, peer: peers.PeerIdentity, admission: bytes, application: str) -> bytes:
         """Return an application's revision. Raises `NotAllowedError` unless the peer is assigned to a site."""
-        streams.admitted(self._machine.content, peer, admission)
+        streams.authorize(self._machine.content, peer, admission)
         content = self._machine.revisions.of(application).content
         if content.target is None or (body := self._machine.verifier.bodies.get(content.digest)) is None:
             raise errors.NotAllowedError("this server runs no revision")

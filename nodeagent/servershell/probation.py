@@ -23,7 +23,7 @@ class Probation:
         self._root = root
         self._record = machine_record.current(root, server_id)
         self._stored = machine_record.stored(root)
-        self.claim = claims.of(self._record)
+        self.claim = claims.from_record(self._record)
         if self._stored is not None and self._record.moves > self._stored.moves:
             _LOG.info("the server's directory was moved or copied from another machine")
         self._store()
@@ -39,7 +39,7 @@ class Probation:
             elif _is_serving(parent, clock.monotonic()):
                 left_s = max(0.0, left_s - STEP_S)
             self._record = msgspec.structs.replace(self._record, probation_s=left_s)
-            self.claim = claims.of(self._record)
+            self.claim = claims.from_record(self._record)
             await anyio.to_thread.run_sync(self._store)
 
     def _store(self) -> None:

@@ -183,7 +183,7 @@ class ServerShell:
             place.layout, place.launcher, place.ground.random, terms, terms.running
         )
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
-        self._upward = parent_requests.Upward(self._ask)
+        self._upward = parent_requests.PendingRequests(self._ask)
         self._renewing = certificate_renewal.Renewing(
             place.layout, place.ground, self.machine, self.driver, self._upward.ask
         )
@@ -230,7 +230,7 @@ class ServerShell:
         """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
         if (began := self._cache.unconfirmed_start()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
-        if (running_record := self._cache.kept()) is not None:
+        if (running_record := self._cache.running_revision()) is not None:
             self.machine.revisions.restore(running_record, self._cache.body)
         self.machine.revisions.note_start()
 
@@ -317,11 +317,11 @@ class ServerShell:
         now = self._env.ground.clock.monotonic()
         self.driver.act(self.machine.ask(number, verb, data, now))
 
-    def _presented_identity(self) -> enrollment.Shown:
+    def _presented_identity(self) -> enrollment.PresentedIdentity:
         """Return this server's identity and CA certificates, which it presents to machines that want to join."""
         own = self._env.ground.own
         identity = own.identity if isinstance(own, credentials.Credentials) else self._env.identity
-        return enrollment.Shown(identity, self.machine.content.trust.content.roots)
+        return enrollment.PresentedIdentity(identity, self.machine.content.trust.content.roots)
 
     def _local_view(self) -> tuple[local_view.LocalView, bytes]:
         """Return the configuration as local programs see it: this server's view, and the whole document."""
@@ -532,7 +532,7 @@ class ServerShell:
             case events.Renew(new_key):
                 self._renewing.ask_now(new_key=new_key)
             case requests.Answered(number, code, data):
-                self._upward.answered(number, code, data)
+                self._upward.on_response(number, code, data)
             case events.ContentChanged():
                 self._renewing.notify()
                 self._window.notify()
@@ -570,7 +570,7 @@ class ServerShell:
             return
         assert isinstance(output, events.Keep), f"unknown output {output!r}"
         try:
-            self._cache.keep(output.kept)
+            self._cache.record_running(output.kept)
         except OSError as problem:
             _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
 

@@ -338,7 +338,7 @@ def test_a_full_listener_rejects_new_connections_and_recovers(run: Run, ours: au
             await parent.until(lambda: len(parent.links) == 2)
             for one in parent.links:
                 one.authenticated()
-            await conditions.eventually(lambda: server.unknown == 0)
+            await conditions.eventually(lambda: server.unauthenticated_count == 0)
             with pytest.raises(errors.UnreachableError):
                 await dial.dial(ADDRESS, server.port, of(ours, "child"), linkends.Recorder())
             for one in children:

@@ -145,7 +145,7 @@ def _framing() -> dict[str, Any]:
     return {
         "journal record": records.encode(records.Record(records.ENTRY, 7, 8, b"payload"), 9, 10).hex(),
         "journal record kind": list(kinds),
-        "ledger file framing": ledger._sealed(b"payload").hex(),
+        "ledger file framing": ledger._add_checksum(b"payload").hex(),
         "hop frame": wire.encode(messages.Bye("reason", 1.5)).hex(),
         "raft header": [peer_connection.HEAD.format, peer_connection.LAST, peer_connection.BULK],
         "store command": commands.encode(commands.Txn(success=(commands.put(b"key", b"value"),))).hex(),

@@ -18,7 +18,7 @@ def files(place: pathlib.Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize(
-    ("name", "data"), [("ledger/head", ledger._sealed(NEXT)), ("identity/current", NEXT)]
+    ("name", "data"), [("ledger/head", ledger._add_checksum(NEXT)), ("identity/current", NEXT)]
 )
 def test_a_server_with_newer_data_does_not_start(name: str, data: bytes, tmp_path: pathlib.Path) -> None:
     check.unpack("first", tmp_path)

@@ -41,7 +41,7 @@ class Tree:
             return self.signed.content
 
         def terms(client):
-            return service.Terms(
+            return service.DownloadTerms(
                 None if is_relay else self.bytes_per_s,
                 may_replicate=client.site == "central",
                 uses_uplink=not is_relay,
@@ -92,7 +92,7 @@ async def tree(tmp_path):
         await opened.open()
         yield opened
         for served, listener in opened.listeners:
-            served.cut()
+            served.close_connections()
             await listener.close("the test has ended")
         tasks.cancel_scope.cancel()
     await anyio.sleep(0.02)  # for the TLS shutdown

@@ -77,9 +77,9 @@ def test_a_child_connects_during_a_flood_and_established_connections_are_unaffec
         links, files = Links(), open_files()
         server = await serve.serve(ADDRESS, 0, own("parent"), links)
         before = await dial.dial(ADDRESS, server.port, own("before"), Links())
-        await conditions.eventually(lambda: links.here and not server.unknown)
+        await conditions.eventually(lambda: links.here and not server.unauthenticated_count)
         with open_connections(server.port, 50):
-            await conditions.eventually(lambda: server.unknown == limits.UNKNOWN)
+            await conditions.eventually(lambda: server.unauthenticated_count == limits.UNKNOWN)
             late = await dial.dial(ADDRESS, server.port, own("late"), Links())
             await conditions.eventually(lambda: len(links.here) == 2)
             await conditions.eventually(lambda: server.connections <= limits.UNKNOWN + 2)

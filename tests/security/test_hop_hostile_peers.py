@@ -84,7 +84,7 @@ class Stage:
         )
         self.driver = driver.Driver(machine, env, self._perform)
         self.join_endpoint = enrollment.JoinEndpoint(
-            lambda: enrollment.Shown(own), self._join, clock.SystemClock()
+            lambda: enrollment.PresentedIdentity(own), self._join, clock.SystemClock()
         )
         self.port = 0
         self.parent = cluster.sid(name)

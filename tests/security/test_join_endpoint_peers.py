@@ -126,7 +126,7 @@ async def listening_stage(**changes: Any) -> AsyncIterator[Stage]:
     stage = Stage()
     stage.answer = changes.get("answer", stage.answer)
     own = credentials.Credentials(stage.identity, clock.SystemClock())
-    shown = enrollment.Shown(stage.identity)
+    shown = enrollment.PresentedIdentity(stage.identity)
     endpoint = enrollment.JoinEndpoint(lambda: shown, stage.ask, changes.get("clock", clock.SystemClock()))
     listening = await serve.serve(ADDRESS, 0, own, stage, strangers=endpoint)
     stage.place = join_client.ServerAddress(ADDRESS, listening.port)

@@ -116,7 +116,7 @@ def test_a_port_of_a_hop_gives_up_an_old_ca_with_all_that_it_has_opened() -> Non
             ends = [LinkRecorder(), LinkRecorder()]
             for who, reported in zip((old, new), ends, strict=True):
                 await dial.dial(ADDRESS, server.port, who, reported)
-            await conditions.eventually(lambda: server.connections == 2 and not server.unknown)
+            await conditions.eventually(lambda: server.connections == 2 and not server.unauthenticated_count)
             own.trust(rotation.roots[1:])
             await conditions.eventually(lambda: ends[0].reasons)
             assert machine.gone() == ["the peer's certificate was issued by a retired CA"]
@@ -163,7 +163,7 @@ def test_a_handshake_that_began_before_the_ca_went_opens_nothing_after_it() -> N
     async def main() -> None:
         rotation = Rotation()
         own = rotation.own(rotation.new, PARENT)
-        before = own.server
+        before = own.server_context
         own.trust(rotation.roots[1:])
         own.__dict__["server"] = before
         report = LinkRecorder()

@@ -87,7 +87,7 @@ class ShellProcess(process.Process):
             case events.UnconfirmedStarted(version):
                 self._begin_unconfirmed(version)
             case events.Keep(kept):
-                self._ledger.keep(kept)
+                self._ledger.record_running(kept)
             case events.ReadClock():
                 self.call(_NodeInput(events.WallClock(self.now), self.machine))
             case events.AllStopped() | requests.RequestReceived() | requests.Answered():
@@ -176,7 +176,7 @@ class Server:
         made = core.Shell(me, content, bodies, boot, joined, floor)
         if (began := cache.unconfirmed_start()) is not None:
             made.running.resume(began, self.machine)
-        if (kept := cache.kept()) is not None:
+        if (kept := cache.running_revision()) is not None:
             made.revisions.restore(kept, cache.body)
         self.shell = ShellProcess(self._env, self, made, cache)
         self._spawned = boot * BOOTS_PER_START

@@ -57,7 +57,7 @@ class Forwarder:
 
     def __init__(
         self,
-        upward: parent_requests.Upward,
+        upward: parent_requests.PendingRequests,
         leader: Callable[[], Leader | None],
         tls: Callable[[], listener.Tls],
     ) -> None:

@@ -145,7 +145,7 @@ class WatchStream:
 
     async def _follow(self) -> None:
         while True:
-            changed = self._reads.copy.changed
+            changed = self._reads.copy.change_event
             async with self._turn:
                 await self._catch_up()
             with anyio.move_on_after(watches.PROGRESS_S) as idle:
@@ -223,7 +223,7 @@ class WatchStream:
 
     async def _advance(self, number: int, watch: _Watch, new: snapshot.Snapshot) -> None:
         """Send a watch the changes up to the snapshot `new`."""
-        differences = await self._reads.copy.between(watch.seen, new, *watch.span.bounds)
+        differences = await self._reads.copy.changes_between(watch.seen, new, *watch.span.bounds)
         parts = _event_batches(watch, new, differences, deleted_at=new.revision)
         if len(parts) > 1:  # a client that leaves after any part must not keep a deleted key
             parts = _event_batches(watch, new, differences, deleted_at=watch.revision + 1)

@@ -158,7 +158,7 @@ class ArtifactCache:
             raise job.error
         return has_ended and job.error is None
 
-    async def tidy(self, unused: Callable[[tuple[store.StoredArtifact, ...]], list[str]]) -> None:
+    async def remove_unused(self, unused: Callable[[tuple[store.StoredArtifact, ...]], list[str]]) -> None:
         """Free disk space by removing old transfer files (packs) and unused artifacts. `unused` receives the stored
         artifacts and returns the digests to remove. Errors are logged, not raised.
         """

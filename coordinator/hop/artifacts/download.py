@@ -40,7 +40,7 @@ class Route(msgspec.Struct, frozen=True):
 class Uplink(msgspec.Struct, frozen=True):
     """The credentials, addresses and clock with which a process connects to the servers that supply its artifacts."""
 
-    own: link.Own
+    own: link.LocalCredentials
     local_address: str | None
     route: Callable[[], Route]
     clock: effects.Clock

@@ -28,7 +28,7 @@ class Blocks:
         self._kept: dict[int, tuple[int, int]] = {}
         """The size and the position in the file of each compressed block, by the block's offset in the stream."""
 
-    def starting_at(self, offset: int) -> Iterator[bytes]:
+    def iter_from(self, offset: int) -> Iterator[bytes]:
         """Yield the compressed blocks from `offset` on. Raises `DamagedError` if the release is incomplete."""
         while offset < sum(size for _, size in self._files):
             with self._lock:

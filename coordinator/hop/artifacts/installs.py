@@ -48,7 +48,7 @@ class Service:
         *,
         is_relay: bool,
         pace: Callable[[int], Awaitable[None]] | None = None,
-        lines: Callable[[], site_lines.Lines] | None = None,
+        lines: Callable[[], site_lines.SiteBudgets] | None = None,
     ) -> None:
         """Create the service. `ask` relays a request to the coordinator. At a coordinator, `pace` waits until the uplink
         may carry a number of bytes, and `lines` returns the budgets of the sites.
@@ -106,7 +106,7 @@ class Service:
         if self._blocks is None or self._blocks.folder != store.files(permit.digest):
             level = 1 if self._is_relay else 6  # the clients of a relay are on its own network
             self._blocks = install_blocks.Blocks(store.files(permit.digest), store.scratch, level)
-        blocks = self._blocks.starting_at(int(request[3]))
+        blocks = self._blocks.iter_from(int(request[3]))
         while block := await anyio.to_thread.run_sync(next, blocks, b""):
             await self._send_paced(connected, permit, _frame(DATA, block))
 

@@ -37,7 +37,7 @@ _URGENT = admission.Rank(stage=-1)
 _LOG = logs.Log("artifacts")
 
 
-class Terms(msgspec.Struct, frozen=True):
+class DownloadTerms(msgspec.Struct, frozen=True):
     """The conditions, such as the bandwidth limit, under which one client may download artifacts."""
 
     bytes_per_s: float | None = None
@@ -47,11 +47,11 @@ class Terms(msgspec.Struct, frozen=True):
     """Whether the client is at another site than the coordinator, so that it takes turns with other sites."""
 
 
-async def _everything(_client: objects.Admission, _digest: str) -> bool:
+async def _allow_all(_client: objects.Admission, _digest: str) -> bool:
     return True
 
 
-async def _nothing(_client: objects.Admission, _digest: str) -> bool:
+async def _allow_none(_client: objects.Admission, _digest: str) -> bool:
     return False
 
 
@@ -60,10 +60,10 @@ class Policy(msgspec.Struct, frozen=True):
 
     content: Callable[[], Awaitable[mirror.Content]]
     """Returns the newest trust bundle and membership records."""
-    terms: Callable[[objects.Admission], Terms] = lambda _client: Terms()
+    terms: Callable[[objects.Admission], DownloadTerms] = lambda _client: DownloadTerms()
     fetches_on_demand: bool = False
     serves_unassigned: Callable[[names.ServerId], bool] = lambda _server: False
-    serves_site: Callable[[objects.Admission, str], Awaitable[bool]] = _everything
+    serves_site: Callable[[objects.Admission, str], Awaitable[bool]] = _allow_all
     """Returns whether the client's site may have the artifact with this digest."""
     rank: Callable[[objects.Admission, str], admission.Rank] = lambda _client, _digest: admission.Rank()
     """Returns how soon the client's site needs the artifact with this digest."""
@@ -71,9 +71,9 @@ class Policy(msgspec.Struct, frozen=True):
     """Returns the limit for all transfers to other sites together."""
     uplink: Callable[[], pacing.Pacer | None] = lambda: None
     """Returns the schedule of the uplink, if the service has to share it with other senders."""
-    lines: Callable[[], site_lines.Lines | None] = lambda: None
+    lines: Callable[[], site_lines.SiteBudgets | None] = lambda: None
     """Returns the budgets of the sites, if the service has to share them with other senders."""
-    is_urgent: Callable[[objects.Admission, str], Awaitable[bool]] = _nothing
+    is_urgent: Callable[[objects.Admission, str], Awaitable[bool]] = _allow_none
     """Returns whether the client's site needs the artifact with this digest for an urgent change."""
 
 
@@ -84,11 +84,11 @@ class Service:
         self._cache = artifacts
         self._policy = policy
         self._scopes: set[anyio.CancelScope] = set()
-        self._lines = site_lines.Lines()
+        self._lines = site_lines.SiteBudgets()
         self._uplink = pacing.Uplink()
-        self._turns = turns.Turns(artifacts.spawn, policy.uplink_bytes_per_s)
+        self._turns = turns.TransferQueue(artifacts.spawn, policy.uplink_bytes_per_s)
 
-    def cut(self) -> None:
+    def close_connections(self) -> None:
         """Close all artifact connections. The clients will reconnect and resume their downloads."""
         for scope in tuple(self._scopes):
             scope.cancel()
@@ -118,7 +118,7 @@ class Service:
         if not isinstance(hello, messages.Hello):
             raise errors.NotAllowedError("the client did not send its membership record")
         is_expected = self._policy.serves_unassigned(stream.peer.server_id)
-        return streams.admitted(
+        return streams.authorize(
             await self._policy.content(), stream.peer, hello.admission, may_be_unassigned=is_expected
         )
 
@@ -191,7 +191,7 @@ class Service:
             rank = functools.partial(self._rank, client, want.digest, is_urgent=is_urgent)
             # An upload waits for the other coordinators, so they do not queue.
             if terms.uses_uplink and not terms.may_replicate and offer.size > UNQUEUED_BYTES:
-                self._turns.rank(turn, rank())
+                self._turns.enqueue(turn, rank())
             else:
                 turn.serve()
             if not turn.is_served:
@@ -203,7 +203,7 @@ class Service:
                 data = await chunks.read(request)
                 await self._pace(stream, client, pacing.Piece(traffic, len(data)))
                 await download.send(stream, messages.Data(data))
-                self._turns.count(turn, len(data) if terms.uses_uplink else 0)
+                self._turns.record_sent(turn, len(data) if terms.uses_uplink else 0)
                 if request.offset + request.length >= offer.size:
                     self._turns.leave(turn)  # the next transfer starts while this one drains
 
@@ -211,11 +211,11 @@ class Service:
         return _URGENT if is_urgent else self._policy.rank(client, digest)
 
     async def _await_turn(
-        self, stream: streams.Stream, turn: turns.Turn, rank: Callable[[], admission.Rank]
+        self, stream: streams.Stream, turn: turns.TransferSlot, rank: Callable[[], admission.Rank]
     ) -> None:
         while not await turn.wait(QUEUED_S):
             await download.send(stream, _QUEUED)
-            self._turns.rank(turn, rank())
+            self._turns.enqueue(turn, rank())
 
     async def _prepare(self, stream: streams.Stream, want: messages.ArtifactRequest) -> str:
         """Wait until the requested artifact has been packed for transfer.
@@ -248,7 +248,7 @@ class Service:
         if terms.uses_uplink:
             await self.pace_uplink(piece.size_bytes)
 
-    def lines(self) -> site_lines.Lines:
+    def lines(self) -> site_lines.SiteBudgets:
         """Return the budgets of the sites."""
         return self._policy.lines() or self._lines
 

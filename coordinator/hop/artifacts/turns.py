@@ -9,7 +9,7 @@ from coordinator.artifacts import admission
 from coordinator.hop.artifacts import artifact_cache
 
 
-class Turn:
+class TransferSlot:
     """The position of one transfer in the queue."""
 
     def __init__(self) -> None:
@@ -33,38 +33,38 @@ class Turn:
         return self.is_served
 
 
-class Turns:
+class TransferQueue:
     """The queue of one coordinator. A background task measures the uplink while the queue is not empty."""
 
     def __init__(self, spawn: artifact_cache.Spawn, limit: Callable[[], float | None]) -> None:
         """Create an empty queue. `limit` returns the configured limit of the uplink in bytes per second."""
         self._spawn, self._limit = spawn, limit
-        self._queue: admission.Queue[Turn] | None = None
-        self._served: frozenset[Turn] = frozenset()
+        self._queue: admission.Queue[TransferSlot] | None = None
+        self._served: frozenset[TransferSlot] = frozenset()
 
     @contextlib.contextmanager
-    def slot(self) -> Iterator[Turn]:
+    def slot(self) -> Iterator[TransferSlot]:
         """Provide a turn, which enters the queue with `rank` and leaves it at the end of the block."""
-        turn = Turn()
+        turn = TransferSlot()
         try:
             yield turn
         finally:
             self.leave(turn)
 
-    def rank(self, turn: Turn, rank: admission.Rank) -> None:
+    def enqueue(self, turn: TransferSlot, rank: admission.Rank) -> None:
         """Add a transfer to the queue, or change its rank."""
         if self._queue is None:
             self._queue = admission.Queue(anyio.current_time())
             self._spawn(self._measure)
         self._queue.join(turn, rank)
-        self._follow(self._queue)
+        self._sync_slots(self._queue)
 
-    def leave(self, turn: Turn) -> None:
+    def leave(self, turn: TransferSlot) -> None:
         if self._queue is not None:
             self._queue.leave(turn)
-            self._follow(self._queue)
+            self._sync_slots(self._queue)
 
-    def count(self, turn: Turn, sent_bytes: int) -> None:
+    def record_sent(self, turn: TransferSlot, sent_bytes: int) -> None:
         if self._queue is not None:
             self._queue.record_sent(turn, sent_bytes)
 
@@ -74,11 +74,11 @@ class Turns:
             while self._queue.served:
                 await anyio.sleep_until(self._queue.deadline)
                 self._queue.end_round(self._limit(), anyio.current_time())
-                self._follow(self._queue)
+                self._sync_slots(self._queue)
         finally:
             self._queue = None
 
-    def _follow(self, queue: admission.Queue[Turn]) -> None:
+    def _sync_slots(self, queue: admission.Queue[TransferSlot]) -> None:
         for turn in self._served.difference(queue.served):
             turn.pause()
         for turn in queue.served:

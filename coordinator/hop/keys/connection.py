@@ -16,7 +16,7 @@ from coordinator.hop import link, streams, tls_transport
 _HEADER_BYTES = streams.HEADER_BYTES
 
 
-def framed(message: bytes) -> bytes:
+def add_length_prefix(message: bytes) -> bytes:
     """Prefix a message with its length. A parent can write the resulting bytes to many connections."""
     return len(message).to_bytes(_HEADER_BYTES, "big") + message
 
@@ -42,7 +42,7 @@ class Connection(asyncio.Protocol):
         return self._last_contact_at + streams.KEYS.silent_s + self.pause_s - time.monotonic()
 
     def send(self, message: bytes) -> None:
-        self.transport.write(framed(message))
+        self.transport.write(add_length_prefix(message))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = typing.cast("asyncio.Transport", transport)
@@ -66,9 +66,11 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, _error: Exception | None) -> None:
         self.on_lost()
 
-    async def dial(self, address: streams.Address, own: link.Own, local_address: str | None = None) -> None:
+    async def dial(
+        self, address: streams.Address, own: link.LocalCredentials, local_address: str | None = None
+    ) -> None:
         """Connect to a parent and authenticate it. Raises `UnreachableError` or `IdentityError`."""
-        async with streams.connecting(address, streams.KEYS, local_address) as connected:
+        async with streams.open_socket(address, streams.KEYS, local_address) as connected:
             await tls_transport.start(connected, own.client, self, server_side=False)
         try:
             own.peer(self.transport)

@@ -84,7 +84,7 @@ class Follower:
         await self._copy.load()
         self._receiver = receiver.Receiver(self._copy.current)
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._copy.keep_stored)
+            tasks.start_soon(self._copy.run_writer)
             await self._follow_routes()
 
     async def _follow_routes(self) -> None:
@@ -160,7 +160,7 @@ class Follower:
         def take(message: bytes) -> None:
             try:
                 if not scope.cancel_called:
-                    update = self._take(message, route)
+                    update = self._handle_update(message, route)
                     line.pause_s = update.pause_s
                     if update.wants_ack:
                         questions.put_nowait(update)
@@ -198,7 +198,7 @@ class Follower:
         finally:
             line.transport.abort()
 
-    def _take(self, message: bytes, route: Route) -> messages.Update:
+    def _handle_update(self, message: bytes, route: Route) -> messages.Update:
         """Decode and verify an update from the parent, and return it. If the update completes a snapshot of the
         published keys, pass the snapshot to the local replica.
         """

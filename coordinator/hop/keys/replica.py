@@ -107,7 +107,7 @@ class Replica:
             listener()
         self._offered.set()
 
-    async def keep_stored(self) -> None:
+    async def run_writer(self) -> None:
         """Keep writing the newest snapshot to disk until cancelled. If the disk is too slow, intermediate
         snapshots are skipped.
         """
@@ -218,11 +218,11 @@ class Replica:
                 self._keys.insert(index, key)
 
     @property
-    def changed(self) -> anyio.Event:
+    def change_event(self) -> anyio.Event:
         """Return an event that is set the next time that readers get a new revision of the published keys."""
         return self._changed
 
-    async def between(
+    async def changes_between(
         self, old: snapshot.Snapshot, new: snapshot.Snapshot, start: bytes, end: bytes
     ) -> list[snapshot.Change]:
         """Return the changes between two snapshots, for the keys from `start` up to, but not including, `end`."""

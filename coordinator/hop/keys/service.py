@@ -82,7 +82,7 @@ class _Child:
 class Service:
     """Serves the published keys to all connected children."""
 
-    def __init__(self, source: Source, own: link.Own, clock: effects.Clock) -> None:
+    def __init__(self, source: Source, own: link.LocalCredentials, clock: effects.Clock) -> None:
         self._source, self._own, self._clock = source, own, clock
         self._children: dict[names.SiteName, dict[tuple[names.ServerId, bool], _Child]] = {}
         self._is_closed = False
@@ -133,7 +133,7 @@ class Service:
         del self._postponed[site]
         self.notify(site)
 
-    def ask(self, site: names.SiteName) -> None:
+    def request_acks(self, site: names.SiteName) -> None:
         """Ask the connected children of a site which revision of the published keys they have stored. A site relay
         answers for its servers. The attribute `stored` is updated when the responses arrive.
         """
@@ -177,7 +177,9 @@ class Service:
             with contextlib.ExitStack() as on_failure:
                 async with asyncio.timeout_at(until):
                     await streams.read_preface(connected, streams.KEYS)
-                    await tls_transport.start(connected.dup(), self._own.server, line, server_side=True)
+                    await tls_transport.start(
+                        connected.dup(), self._own.server_context, line, server_side=True
+                    )
                 on_failure.callback(line.transport.abort)
                 peer = self._own.peer(line.transport)
                 async with asyncio.timeout(HELLO_S):
@@ -194,7 +196,7 @@ class Service:
             _LOG.debug("a connection for keys was not accepted", reason=redaction.reason(error))
 
     def _authorize(self, peer: peers.PeerIdentity, admission: bytes, *, is_relay: bool) -> objects.Admission:
-        member = streams.admitted(self._source.content(), peer, admission)
+        member = streams.authorize(self._source.content(), peer, admission)
         if self._is_closed or not self._own.counts(peer) or not self._source.accepts(member, is_relay):
             raise errors.NotAllowedError(f"this parent does not serve published keys to server {member.name}")
         return member
@@ -306,7 +308,7 @@ class Service:
         """
         children = self._children.get(site, {})
         idle = [child for child in children.values() if not child.window.awaits_ack]
-        self.ask(site)
+        self.request_acks(site)
         deadline = self._clock.monotonic() + REPORT_S
         while any(child.window.awaits_ack for child in idle) and self._clock.monotonic() < deadline:  # noqa: ASYNC110 acks arrive through callbacks
             await asyncio.sleep(REPORT_CHECK_S)
@@ -323,7 +325,7 @@ class Service:
 
 
 def _frame(update: messages.Update, *, wants_ack: bool = False, wants_servers: bool = False) -> bytes:
-    return connection.framed(
+    return connection.add_length_prefix(
         _ENCODE(msgspec.structs.replace(update, wants_ack=wants_ack, wants_servers=wants_servers))
     )
 

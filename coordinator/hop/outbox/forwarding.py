@@ -34,7 +34,7 @@ class Forwarder:
         assert ground.own is not None
         self._own, self._local_address = ground.own, ground.local_address
         self._server, self._content, self._coordinator = server, content, coordinator
-        self._line = pipe.Line()
+        self._line = pipe.SharedWindow()
 
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Serve one connection until it ends. Errors are logged, not raised."""
@@ -52,7 +52,7 @@ class Forwarder:
 
     async def _forward(self, below: pipe.Pipe, hello: bytes) -> None:
         content = self._content()
-        member = streams.admitted(content, below.peer, messages.HELLO.decode(hello).admission)
+        member = streams.authorize(content, below.peer, messages.HELLO.decode(hello).admission)
         own = content.admissions.get(self._server)
         if own is None or own.content.site != member.site:
             raise errors.NotAllowedError(f"this site relay does not serve server {member.name}")

@@ -27,7 +27,7 @@ FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeErr
 _PART, _END, _ACK, _KEEPALIVE, _REFUSAL = b"P", b"E", b"A", b"K", b"R"
 
 
-class Line:
+class SharedWindow:
     """Lets several pipes take turns within one window."""
 
     def __init__(self) -> None:
@@ -37,16 +37,16 @@ class Line:
         self.pipes = 0
 
 
-async def _unlimited(_size_bytes: int) -> None:
+async def _no_pacing(_size_bytes: int) -> None:
     pass
 
 
 class Pipe:
     """One end of a connection. Only one task at a time may send, and only one may receive."""
 
-    def __init__(self, stream: streams.Stream, line: Line) -> None:
+    def __init__(self, stream: streams.Stream, line: SharedWindow) -> None:
         self.peer = stream.peer
-        self.pace: Callable[[int], Awaitable[None]] = _unlimited
+        self.pace: Callable[[int], Awaitable[None]] = _no_pacing
         """Waits until the bandwidth limit allows this many more bytes from the peer."""
         self._stream, self._line = stream, line
         self._unacknowledged: collections.deque[window.Sent] = collections.deque()
@@ -119,7 +119,7 @@ async def tasks() -> AsyncIterator[anyio.abc.TaskGroup]:
 
 
 @contextlib.asynccontextmanager
-async def _opened(stream: streams.Stream, line: Line) -> AsyncIterator[Pipe]:
+async def _open_pipe(stream: streams.Stream, line: SharedWindow) -> AsyncIterator[Pipe]:
     pipe = Pipe(stream, line)
     line.pipes += 1
     try:
@@ -132,11 +132,11 @@ async def _opened(stream: streams.Stream, line: Line) -> AsyncIterator[Pipe]:
 
 
 @contextlib.asynccontextmanager
-async def accept(connected: socket.socket, until: float, own: link.Own) -> AsyncIterator[Pipe]:
+async def accept(connected: socket.socket, until: float, own: link.LocalCredentials) -> AsyncIterator[Pipe]:
     """Accept a connection. If the block raises a `TiercastError`, the reason is sent to the peer."""
     stream = await streams.accept(connected, until, own, streams.OUTBOX)
     try:
-        async with _opened(stream, Line()) as pipe:
+        async with _open_pipe(stream, SharedWindow()) as pipe:
             yield pipe
     except errors.TiercastError as error:
         await stream.send(_REFUSAL + error.message.encode())
@@ -153,9 +153,9 @@ async def accept(connected: socket.socket, until: float, own: link.Own) -> Async
 @contextlib.asynccontextmanager
 async def dial(
     address: streams.Address,
-    own: link.Own,
+    own: link.LocalCredentials,
     local_address: str | None,
-    line: Line,
+    line: SharedWindow,
     parents: Callable[[], parent_search.Order],
 ) -> AsyncIterator[Pipe]:
     """Connect to a parent. The block fails with `UnreachableError` when `parents` comes to prefer another one, because
@@ -170,7 +170,7 @@ async def dial(
 
     stream = await streams.dial(*address, own, local_address, streams.OUTBOX)
     try:
-        async with _opened(stream, line) as pipe, tasks() as group:
+        async with _open_pipe(stream, line) as pipe, tasks() as group:
             group.start_soon(follow_parent)
             yield pipe
     finally:

@@ -26,7 +26,7 @@ from coordinator.store import port
 class Publisher:
     """Sends the published keys to the sites during one leadership term."""
 
-    def __init__(self, ctx: context.RequestContext, own: link.Own) -> None:
+    def __init__(self, ctx: context.RequestContext, own: link.LocalCredentials) -> None:
         self._ctx = ctx
         source = service.Source(lambda: ctx.state.content, self._accepts, self._current, self._heartbeat_s)
         self.service = service.Service(source, own, ctx.clock)
@@ -99,7 +99,7 @@ class Publisher:
         return msgspec.msgpack.encode(update)
 
     def ask_servers(self, site: names.SiteName) -> None:
-        self.service.ask(site)
+        self.service.request_acks(site)
 
     def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
         roles = self._ctx.state.expanded.by_server.get(member.name, ())

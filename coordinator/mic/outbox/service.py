@@ -36,7 +36,7 @@ _LOG = logs.Log("outbox")
 class Service:
     """Serves the stream `OUTBOX` during one leadership term."""
 
-    def __init__(self, ctx: context.RequestContext, own: link.Own) -> None:
+    def __init__(self, ctx: context.RequestContext, own: link.LocalCredentials) -> None:
         self._ctx, self._own = ctx, own
         self._scopes: set[anyio.CancelScope] = set()
 
@@ -64,7 +64,7 @@ class Service:
             self._scopes.add(scope)
             try:
                 async with pipe.accept(connected, until, self._own) as child:
-                    streams.admitted(self._ctx.state.content, child.peer, b"")
+                    streams.authorize(self._ctx.state.content, child.peer, b"")
                     with anyio.fail_after(streams.OUTBOX.silent_s):
                         hello = messages.HELLO.decode(await child.receive())
                     session = _Session(self._ctx, child, hello)

@@ -66,7 +66,7 @@ class IcRole:
         self._outboxes: forwarding.Forwarder
         self._etcd: relay_etcd.RelayEtcd | None = None
         self._params = core_params.IcParams()
-        self._upward = parent_requests.Upward(self._ask)
+        self._upward = parent_requests.PendingRequests(self._ask)
         self._ready = anyio.Event()
         self._drained = anyio.Event()
         self._listening = False
@@ -212,7 +212,7 @@ class IcRole:
             self._without, self._listening = role.Report(role.Health.DEGRADED, code, detail), False
             _LOG.warning("stopped serving", code=code, reason=redaction.reason(problem))
             self._context.changed()
-            self._artifacts.service.cut()
+            self._artifacts.service.close_connections()
             await self._driver.close(f"this site relay cannot store revisions: {redaction.reason(problem)}")
             self._upward.abandon()
             while not await anyio.to_thread.run_sync(_has_room, self._context.state_directory):  # noqa: ASYNC110 nothing tells when there is
@@ -245,8 +245,10 @@ class IcRole:
         forwards new machines' requests to the coordinator.
         """
 
-        def shown() -> enrollment.Shown:
-            return enrollment.Shown(self._local_state.own.identity, self._content().trust.content.roots)
+        def shown() -> enrollment.PresentedIdentity:
+            return enrollment.PresentedIdentity(
+                self._local_state.own.identity, self._content().trust.content.roots
+            )
 
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         install = functools.partial(self._upward.ask, join_messages.INSTALL)
@@ -264,7 +266,7 @@ class IcRole:
         assert self._driver is not None
         assert self._relay is not None
         if self._without is not None:
-            self._upward.answered(number, requests.UNREACHABLE, b"")
+            self._upward.on_response(number, requests.UNREACHABLE, b"")
             return
         self._driver.act(self._relay.ask(number, verb, data, self._context.clock.monotonic()))
 
@@ -293,7 +295,7 @@ class IcRole:
             case requests.RequestReceived():
                 self._context.background(functools.partial(self._respond, self._relay, output))
             case requests.Answered(number, code, data):
-                self._upward.answered(number, code, data)
+                self._upward.on_response(number, code, data)
             case state_machine.Drained():
                 self._drained.set()
             case _:
@@ -387,7 +389,7 @@ class IcRole:
             with anyio.move_on_after(limits.DRAIN_S):
                 await self._drained.wait()
             self._driver.act(server_state.farewell(self._relay.publisher, "the site relay is stopping"))
-        self._artifacts.service.cut()
+        self._artifacts.service.close_connections()
         with anyio.CancelScope(shield=True):
             await self._driver.close("the site relay is stopping")
 

@@ -83,7 +83,7 @@ class AtRelay:
             await anyio.sleep(TIDY_S)
             if self.artifact_cache.store.root.is_dir():
                 pinned, now = await self._needed(), self._context.clock.wall()
-                await self.artifact_cache.tidy(
+                await self.artifact_cache.remove_unused(
                     functools.partial(retention.unused_at_relay, pinned=pinned, now=now)
                 )
 

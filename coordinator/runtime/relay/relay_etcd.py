@@ -49,7 +49,9 @@ class RelayEtcd:
             role.Health.PROGRESSING, "no_certificate", "waiting for a certificate for the etcd port"
         )
 
-    async def run(self, keys: relay_keys.RelayKeys, upward: parent_requests.Upward, port: int) -> None:
+    async def run(
+        self, keys: relay_keys.RelayKeys, upward: parent_requests.PendingRequests, port: int
+    ) -> None:
         """Serve the relay's etcd port until cancelled."""
         try:
             from coordinator.api.etcd import forwarded_writes, replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
@@ -137,7 +139,7 @@ class RelayEtcd:
         client_certificates.check_issuer(client.issuer, content.trust.content.roots, "the client")
         if isinstance(client, peers.ProgramIdentity):
             certificate = client.token
-        elif streams.admitted(content, client, b"").site == self._context.site:
+        elif streams.authorize(content, client, b"").site == self._context.site:
             certificate = ""
         else:
             raise errors.NotAllowedError(

@@ -57,7 +57,7 @@ class AtCoordinator:
         self._known = home.content
         self._share_at = 0.0
         self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
-        self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.Terms] = {}
+        self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.DownloadTerms] = {}
         self._terms_document: expansion.Expanded | None = None
         self.artifact_cache = artifact_services.create(
             context, home, settings.Layout(context.server_directory).artifacts, self._route
@@ -70,7 +70,7 @@ class AtCoordinator:
             rank=self._rank,
             uplink_bytes_per_s=self._uplink_bytes_per_s,
             uplink=lambda: None if (ctx := leader()) is None else ctx.component(pacing.Uplink),
-            lines=lambda: None if (ctx := leader()) is None else ctx.component(site_lines.Lines),
+            lines=lambda: None if (ctx := leader()) is None else ctx.component(site_lines.SiteBudgets),
             is_urgent=self._is_urgent,
         )
         self.service = service.Service(self.artifact_cache, policy)
@@ -114,7 +114,7 @@ class AtCoordinator:
             others,
         )
 
-    def _terms(self, client: objects.Admission) -> service.Terms:
+    def _terms(self, client: objects.Admission) -> service.DownloadTerms:
         """Every chunk asks, so the terms are kept for as long as the document stays the same."""
         document, key = self._document(client.site), (client.name, client.site)
         if document is not self._terms_document:
@@ -123,9 +123,11 @@ class AtCoordinator:
             self._client_terms[key] = self._terms_in(document, client)
         return self._client_terms[key]
 
-    def _terms_in(self, document: expansion.Expanded | None, client: objects.Admission) -> service.Terms:
+    def _terms_in(
+        self, document: expansion.Expanded | None, client: objects.Admission
+    ) -> service.DownloadTerms:
         is_remote = client.site != self._context.site
-        return service.Terms(
+        return service.DownloadTerms(
             bandwidth.bytes_per_s(document.document, client.site)
             if document is not None and is_remote
             else None,
@@ -175,7 +177,7 @@ class AtCoordinator:
                 _LOG.debug("cannot read the list of artifacts", reason=error.message)
                 continue
             in_backups = frozenset() if ctx is None else export.needed_artifacts(ctx)
-            await self.artifact_cache.tidy(functools.partial(self._unused, records, in_backups))
+            await self.artifact_cache.remove_unused(functools.partial(self._unused, records, in_backups))
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
             await replication.pull(self.artifact_cache, [(one.digest, one.name) for one in stored])
             await self._share()

@@ -416,7 +416,7 @@ class MicRole:
         leader_driver = driver.Driver(served.machine, local_state.driver_env(context), served.perform)
         key_publisher = publishing.Publisher(served.ctx, local_state.own)
         outboxes = outbox_service.Service(served.ctx, local_state.own)
-        served.ctx.component(site_lines.Lines).connections = functools.partial(
+        served.ctx.component(site_lines.SiteBudgets).connections = functools.partial(
             _connections, served.ctx, leader_driver, key_publisher
         )
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
@@ -454,10 +454,10 @@ class MicRole:
         )
         await self._former.follow(runtime_former.of(self._context, self._context.view().body))
 
-    def _join_credentials(self) -> enrollment.Shown:
+    def _join_credentials(self) -> enrollment.PresentedIdentity:
         """Return the certificate and CAs to present to joining machines."""
         content = self._local_state.content if self._running is None else self._running.mic.ctx.state.content
-        return enrollment.Shown(self._local_state.own.identity, content.trust.content.roots)
+        return enrollment.PresentedIdentity(self._local_state.own.identity, content.trust.content.roots)
 
     async def _rotate(self, verb: str) -> rotate_keys.Progress:
         """Start a CA or key rotation, or return its progress, for a control-socket request. Raises
@@ -518,7 +518,7 @@ class MicRole:
         self._move.copies.active, self._passing = False, None
         self._move.copies.cut()
         if self._artifacts is not None:
-            self._artifacts.service.cut()
+            self._artifacts.service.close_connections()
         if self._driver is not None:
             with anyio.CancelScope(shield=True):
                 await self._driver.close(reason)

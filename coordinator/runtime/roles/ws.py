@@ -99,7 +99,7 @@ class WsRole:
             context.clock,
             context.random,
             self._meters,
-            ready=lambda: link.linked,
+            ready=lambda: link.is_connected,
             own=self._own,
             admin=self._params.admin or _on_master_site(context),
         )
@@ -228,7 +228,7 @@ class WsRole:
             return role.Report(role.Health.DEGRADED, "certificate", self._unusable)
         if self._expiry:
             return role.Report(role.Health.HEALTHY, role.CERTIFICATE_EXPIRES, self._expiry)
-        if self._link is not None and not self._link.linked:
+        if self._link is not None and not self._link.is_connected:
             return role.Report(role.Health.HEALTHY, "no_coordinator", "no coordinator is responding")
         return role.Report(role.Health.HEALTHY)
 

@@ -74,7 +74,7 @@ class Certificate:
         self,
         context: role.Context,
         here: server_state.ServerState,
-        link: mic_client.Upstream | parent_requests.Upward,
+        link: mic_client.Upstream | parent_requests.PendingRequests,
     ) -> None:
         self._context = context
         self._local_state = here

@@ -128,7 +128,7 @@ def group_of(
         )
     return transport.Group(
         {member_id.member: (member_id.address, limits.PORT_RAFT) for member_id in member_ids},
-        lambda: here.own.server,
+        lambda: here.own.server_context,
         lambda: here.own.client,
         _identify(here, {member_id.server: member_id.member for member_id in member_ids}, clock),
     )

@@ -248,7 +248,7 @@ class Releases:
         }
         retained = await anyio.to_thread.run_sync(self._recent_digests, ready, set[str](self._planned()))
         retained |= needed.kept | needed.artifacts.keys() | needed.releases.keys()
-        await self._artifact_cache.tidy(
+        await self._artifact_cache.remove_unused(
             lambda stored: (
                 [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]
             )

@@ -81,7 +81,7 @@ class Reader:
         previous: snapshot.Snapshot | None = None
         allowed: tuple[bytes, ...] = ()
         while True:
-            current, changed = await self._ready(selection), self._copy.changed
+            current, changed = await self._ready(selection), self._copy.change_event
             before, allowed = allowed, selection.allowed()
             if previous is None or before != allowed or previous.generation != current.generation:
                 keys = self._copy.keys(self._copy.span(*selection.bounds))
@@ -90,7 +90,7 @@ class Reader:
                     len(keys), functools.partial(_events, present, allowed, current.revision)
                 )
                 yield self._changes(current, events, reset=True)
-            elif changes := await self._copy.between(previous, current, *selection.bounds):
+            elif changes := await self._copy.changes_between(previous, current, *selection.bounds):
                 events = await _build(
                     len(changes), functools.partial(_events, changes, allowed, current.revision)
                 )
@@ -118,7 +118,7 @@ class Reader:
                     f"{_name(selection.key)} is not published to this server (published prefixes: {listed})",
                     hint="add the prefix to `keys.publish` in the document, or read the key from the coordinator",
                 )
-            await self._copy.changed.wait()
+            await self._copy.change_event.wait()
 
     def _age_s(self, current: snapshot.Snapshot) -> float:
         return round(current.age_s(self._copy.clock.monotonic()), 3)

@@ -122,7 +122,9 @@ class Uplink:
         nonce = env.random.token(16)
         hello = messages.Hello(route.admission.raw, nonce, route.me.claim())
         try:
-            async with pipe.dial(address, env.own, env.local_address, pipe.Line(), route.parents) as parent:
+            async with pipe.dial(
+                address, env.own, env.local_address, pipe.SharedWindow(), route.parents
+            ) as parent:
                 with anyio.fail_after(streams.OUTBOX.silent_s):
                     await parent.send(msgspec.msgpack.encode(hello))
                     session = sending.Session(nonce, _verified(await parent.receive(), route))

@@ -88,7 +88,10 @@ class Listener:
     """Sends this server's report to each server of the system that asks for it."""
 
     def __init__(
-        self, own: link.Own, ack: Callable[[], messages.AckState | None], agent: Agent | None = None
+        self,
+        own: link.LocalCredentials,
+        ack: Callable[[], messages.AckState | None],
+        agent: Agent | None = None,
     ) -> None:
         self._own, self._ack, self._agent = own, ack, agent
 

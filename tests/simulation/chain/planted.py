@@ -368,9 +368,9 @@ def backup_from_a_rotation_cannot_be_restored():
 
 @bug(stored("transfers_share_the_bandwidth_of_a_site"))
 def each_transfer_has_its_own_budget():
-    wait = site_lines.Lines.wait
+    wait = site_lines.SiteBudgets.wait
     replace(
-        site_lines.Lines,
+        site_lines.SiteBudgets,
         "wait",
         lambda lines, site, direction, piece, *rest: wait(
             lines, f"{site} {piece.traffic}", direction, piece, *rest

@@ -22,7 +22,9 @@ CALL = SimpleNamespace(token="secret", peer=lambda: "10.1.0.5", time_remaining=l
 class Relay:
     def __init__(self):
         self.sent = {}
-        self.upward = parent_requests.Upward(lambda number, _verb, data: self.sent.update({number: data}))
+        self.upward = parent_requests.PendingRequests(
+            lambda number, _verb, data: self.sent.update({number: data})
+        )
         leader = forwarded_writes.Leader(operations.KV_WRITE.since, None)
         self.forwarder = forwarded_writes.Forwarder(self.upward, lambda: leader, None)
 
@@ -34,7 +36,9 @@ class Relay:
         number, data = self.sent.popitem()
         write = operations.KV_WRITE.decode_request(data)
         assert (write.token, write.within_s) == ("secret", 90.0)
-        self.upward.answered(number, code, operations.KV_WRITE.encode_response(written or messages.Written()))
+        self.upward.on_response(
+            number, code, operations.KV_WRITE.encode_response(written or messages.Written())
+        )
 
 
 async def test_writes_that_their_clients_have_given_up_cannot_overflow_a_slow_connection():
@@ -90,8 +94,8 @@ async def test_a_large_response_arrives_part_by_part(is_cut):
             written = remainders.next_part(operations.KV_WRITE.decode_request(data).rest)
             assert len(written.response) <= limits.KV_FORWARDED_BYTES
             if is_cut:
-                return relay.upward.answered(number, requests.UNREACHABLE, b"")
-            relay.upward.answered(number, "", operations.KV_WRITE.encode_response(written))
+                return relay.upward.on_response(number, requests.UNREACHABLE, b"")
+            relay.upward.on_response(number, "", operations.KV_WRITE.encode_response(written))
         return None
 
     async with anyio.create_task_group() as tasks:

@@ -85,7 +85,7 @@ def linked(machine: Machine, count: int) -> tuple[driver.Driver, list[link.Link]
     links = []
     for number in range(count):
         peer = peers.PeerIdentity(names.ServerId(f"s{number}"), names.ClusterId("c"), False)
-        one = link.Link(driver.Side(made, None), lambda _, peer=peer: peer)  # type: ignore[misc]
+        one = link.Link(driver.EventForwarder(made, None), lambda _, peer=peer: peer)  # type: ignore[misc]
         one.connection_made(Transport())  # type: ignore[arg-type]
         links.append(one)
     return made, links

@@ -44,7 +44,7 @@ class Own:
     """An identity that has been damaged since it was loaded."""
 
     @property
-    def server(self) -> ssl.SSLContext:
+    def server_context(self) -> ssl.SSLContext:
         raise ValueError("damaged")
 
     @property

@@ -363,7 +363,7 @@ def test_the_accepted_version_never_decreases() -> None:
 
 def test_a_head_of_another_version_is_not_forgotten() -> None:
     disk = CrashingDisk()
-    disk.files["head"] = ledger._sealed(b"\x93\x01\x02\x03")
+    disk.files["head"] = ledger._add_checksum(b"\x93\x01\x02\x03")
     with pytest.raises(errors.NewerError, match="newer version"):
         ledger.Ledger(disk)
     assert "head" in disk.files

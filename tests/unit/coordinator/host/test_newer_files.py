@@ -44,8 +44,8 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
         header_of(later()),
         lambda place: snapshot.decode("snapshot-1", _read(place, "snapshot-1")),
     ),
-    "head": (ledger._sealed(later()), lambda place: ledger.Ledger(disk.DirectoryDisk(place))),
-    "newest": (ledger._sealed(later()), lambda place: ledger.Ledger(disk.DirectoryDisk(place))),
+    "head": (ledger._add_checksum(later()), lambda place: ledger.Ledger(disk.DirectoryDisk(place))),
+    "newest": (ledger._add_checksum(later()), lambda place: ledger.Ledger(disk.DirectoryDisk(place))),
     "identity/current": (later(), lambda place: authority.Identity.load(disk.DirectoryDisk(place))),
     "identity/authority/current": (
         msgspec.msgpack.encode({"format": 2, "keys": []}),
@@ -98,7 +98,7 @@ def test_a_newer_file_is_named_and_nothing_is_changed(name: str, tmp_path: pathl
 
 def test_a_newer_ledger_is_seen_before_a_damaged_file_is_set_aside(tmp_path: pathlib.Path) -> None:
     (tmp_path / "head").write_bytes(b"TCL1 damaged")
-    (tmp_path / "newest").write_bytes(ledger._sealed(later()))
+    (tmp_path / "newest").write_bytes(ledger._add_checksum(later()))
     before = tree(tmp_path)
     with pytest.raises(errors.NewerError):
         ledger.Ledger(disk.DirectoryDisk(tmp_path))
@@ -112,7 +112,7 @@ def test_a_ledger_with_another_mark_in_every_file_is_newer_and_in_one_file_damag
         (tmp_path / name).write_bytes(b"TCL2" + b"another checksum and payload")
     with pytest.raises(errors.NewerError):
         ledger.Ledger(disk.DirectoryDisk(tmp_path))
-    (tmp_path / "boot").write_bytes(ledger._sealed(msgspec.msgpack.encode(7)))
+    (tmp_path / "boot").write_bytes(ledger._add_checksum(msgspec.msgpack.encode(7)))
     opened = ledger.Ledger(disk.DirectoryDisk(tmp_path))
     assert opened.load().damaged == ("head",)
     assert opened.load().boot == 7

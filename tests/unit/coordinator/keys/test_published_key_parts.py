@@ -249,14 +249,14 @@ async def test_a_full_disk_delays_readers_but_not_forwarding(tmp_path, monkeypat
     copy.offer(store.snapshot())
     await copy.store()
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(copy.keep_stored)
+        tasks.start_soon(copy.run_writer)
         with monkeypatch.context() as disk:
             disk.setattr(os, "fdatasync", full)
             disk.setattr(os, "fsync", full)
             copy.offer(store.write(0, b"new"))
             await failed.wait()
             assert (copy.verified.revision, copy.current.revision) == (2, 1)
-        await copy.changed.wait()
+        await copy.change_event.wait()
         assert (copy.current.revision, copy.problem) == (2, None)
         tasks.cancel_scope.cancel()
     assert journal.Journal(tmp_path).load(0.0).revision == 2

@@ -262,5 +262,5 @@ async def test_a_backup_and_a_download_leave_no_pack_behind(system):
     assert (await system.ask(Verb.BACKUP_FINISH, backups.Finish(begun["id"])))[0] == ""
     await system.put("shop/3", "3")
     assert (await system.ask(Verb.ARTIFACT_DOWNLOAD, artifacts.Download(name="shop/3")))[1]["data"]
-    await system.artifact_cache.tidy(lambda _held: [])
+    await system.artifact_cache.remove_unused(lambda _held: [])
     assert store.listing(folder) == store.listing(system.artifact_cache.store.packs) == []

@@ -122,7 +122,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     root.write(authority.TRUST_FILE, first.first_trust())
     here = server_state.load(layout, world.clock)
     received: list[runtime_credentials.Papers] = []
-    before = here.own.server
+    before = here.own.server_context
     after = first.with_new_ca(world.clock.wall())
     body = signing.TrustBody(
         1, 2, (first.signer().unendorsed(),), (first.ca_pem, after.ca_pem), (names.ServerId("id-x"),)
@@ -136,7 +136,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
         ledger.Ledger(disk.DirectoryDisk(layout.ledger)).store({mirror.TRUST_KEY: raw})
         await mic_world.until(lambda: here.own.identity == renewed and here.own.revoked)
         tasks.cancel_scope.cancel()
-    assert here.own.server is not before
+    assert here.own.server_context is not before
     assert here.own.revoked == {"id-x"}
     assert received[-1].trust.content == body
     assert [one.returned for one in received].count(True) == 1, (

@@ -23,9 +23,11 @@ def content() -> mirror.Content:
     return bootstrap.content(made, mic_world.CLUSTER)
 
 
-def linked(held: mirror.Content, speaks: int = messages.PROTOCOL) -> tuple[mic_client.Asker, list[object]]:
+def linked(
+    held: mirror.Content, speaks: int = messages.PROTOCOL
+) -> tuple[mic_client.ClientMachine, list[object]]:
     me = subscriber.Me(mic_world.CLUSTER, messages.ChildKind.WS, "ws1", mic_world.FIRST)
-    asker = mic_client.Asker(me, held)
+    asker = mic_client.ClientMachine(me, held)
     outputs: list[object] = [*asker.follow((PARENT,), 0.0)]
     (dialled,) = [one for one in outputs if isinstance(one, events.Dial)]
     outputs += asker.handle(events.Opened(dialled.dial, LINK, mic_world.FIRST), 0.1)
@@ -44,7 +46,7 @@ def test_a_link_of_asks_offers_nothing_upwards_though_its_server_has_a_configura
 
 def test_an_ask_without_a_link_ends_at_once() -> None:
     me = subscriber.Me(mic_world.CLUSTER, messages.ChildKind.WS, "ws1", mic_world.FIRST)
-    asker = mic_client.Asker(me, content())
+    asker = mic_client.ClientMachine(me, content())
     assert asker.ask(1, "cfg.status", b"", 0.0) == (requests.Answered(1, requests.UNREACHABLE, b""),)
 
 
@@ -52,7 +54,9 @@ def test_after_a_long_outage_mic_is_looked_for_without_long_waits() -> None:
     parents = tuple(events.Parent(names.ServerName(f"c{n}"), f"10.1.0.{n}", 7401) for n in (1, 2, 3))
     waits: dict[messages.ChildKind, float] = {}
     for kind in (messages.ChildKind.WS, messages.ChildKind.SHELL):
-        asker = mic_client.Asker(subscriber.Me(mic_world.CLUSTER, kind, "", mic_world.FIRST), content())
+        asker = mic_client.ClientMachine(
+            subscriber.Me(mic_world.CLUSTER, kind, "", mic_world.FIRST), content()
+        )
         outputs = asker.follow(parents, 0.0)
         for now in range(1, 60):
             (dial,) = [one for one in outputs if isinstance(one, events.Dial)]
