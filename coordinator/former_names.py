@@ -323,8 +323,24 @@ BY_MODULE: dict[str, str] = {
     "coordinator.hop.resolver": "keep_answers=persist_addresses",
     "coordinator.hop.serve": "Server.unknown=unauthenticated_count Strangers=UnauthenticatedHandler",
     "coordinator.hop.streams": "admitted=authorize connecting=open_socket",
-    "coordinator.host.settings": "Layout.word=quoted_root",
-    "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
+    "coordinator.host.compatibility": (
+        "affected=affected_roles known=parse_mode recorded=recorded_mode requested=requested_mode "
+        "sharing=roles_sharing_directory"
+    ),
+    "coordinator.host.descriptors": "available=raise_limit",
+    "coordinator.host.durations": "written=format_duration",
+    "coordinator.host.file_pair": "FilePair.give_up=discard_previous",
+    "coordinator.host.logs": "Flood=RepetitionFilter Log.bound=bind",
+    "coordinator.host.machine_record": "stored=load",
+    "coordinator.host.private_key": "is_of=matches_certificate",
+    "coordinator.host.process_tree": "end_now=kill_and_wait",
+    "coordinator.host.procfs": "Stat.running=is_running",
+    "coordinator.host.secret_input": "file=read_file oddity=whitespace_warning piped=read_stdin readings=decodings",
+    "coordinator.host.settings": "Layout.word=quoted_root given=dir_option",
+    "coordinator.host.staging": "emptied=undo_creation filled=stage_files",
+    "coordinator.host.ticks": "reading=watch_readable until=poll_until watching=poll_in_background",
+    "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S there=file_exists",
+    "coordinator.host.yaml_edit": "changed=edit_to_match",
     "coordinator.limits": (
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
         "SENDS_UNDER_WAY=SENDS_IN_FLIGHT SSO_CALLS_UNDER_WAY=SSO_CALLS_IN_FLIGHT"

@@ -577,7 +577,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.cli.commands.keys.kv_programs:begun": "coordinator.cli.commands.keys.user_command:spawn",
     "coordinator.mic.people.login_attempts:keep": "coordinator.mic.people.login_attempts:save",
     "coordinator.mic.people.accounts:counted": "coordinator.support.wording:count",
-    "nodeagent.supervision.launcher:end_now": "coordinator.host.process_tree:end_now",
+    "nodeagent.supervision.launcher:end_now": "coordinator.host.process_tree:kill_and_wait",
     "nodeagent.supervision.launcher:send": "coordinator.host.process_tree:send",
 }
 """Maps the former `module:name` of each renamed or moved class or function to its current `module:name`, which

@@ -85,7 +85,7 @@ class _Launcher(launcher.LinuxLauncher):
     def end(self) -> int:
         """Kill the processes that are still running, and return their number."""
         left = [process for process in self.started if self.alive(process)]
-        process_tree.end_now(left, PORT_S)
+        process_tree.kill_and_wait(left, PORT_S)
         return len(left)
 
 

@@ -63,7 +63,7 @@ def _runs(process: observe.Process) -> bool:
     environment before it releases its sockets.
     """
     stat = procfs.stat(process.pid)
-    return stat is not None and stat.running and stat.start_ticks == process.start_ticks
+    return stat is not None and stat.is_running and stat.start_ticks == process.start_ticks
 
 
 def _mentions(pid: int, directory: bytes) -> bool:

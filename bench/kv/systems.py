@@ -94,7 +94,12 @@ def begin(running: cluster.World) -> None:
         if running.run("status").code == 0:
             break
     succeed(
-        running, "apply", str(document), "--yes", "--timeout", durations.written(BEGIN_S).replace(" ", "")
+        running,
+        "apply",
+        str(document),
+        "--yes",
+        "--timeout",
+        durations.format_duration(BEGIN_S).replace(" ", ""),
     )
 
 

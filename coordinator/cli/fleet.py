@@ -314,4 +314,4 @@ def _offline_state(server: base.ServerView) -> str:
         return "in maintenance"
     if not server.revision:
         return condition_text.NOT_INSTALLED
-    return "offline" if server.since_s is None else f"offline for {durations.written(server.since_s)}"
+    return "offline" if server.since_s is None else f"offline for {durations.format_duration(server.since_s)}"

@@ -371,7 +371,7 @@ def run(arguments: Sequence[str], console: session.Session) -> int:
     """Run one command and return its exit code."""
     try:
         console.arguments = arguments
-        console.requested_mode = compatibility.requested(console.environment)
+        console.requested_mode = compatibility.requested_mode(console.environment)
         console.mode = compatibility.oldest(console.requested_mode)
         returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
     except Exception as error:  # noqa: BLE001 every failure must end with a message and an exit code

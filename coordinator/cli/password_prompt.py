@@ -54,7 +54,7 @@ def read_new_password(console: session.Session, *, from_stdin: bool, whose: str)
     """
     if from_stdin:
         password = _line(console)
-        if odd := secret_input.oddity(password):
+        if odd := secret_input.whitespace_warning(password):
             console.message(f"warning about the new password: {odd}")
         return password
     _require_terminal(console)
@@ -109,10 +109,10 @@ def _line(console: session.Session) -> str:
 
 def _read_variants(console: session.Session, *, new: bool) -> tuple[str, ...]:
     line, console.stdin = secret_input.next_line(console.stdin)
-    result = secret_input.readings(line, secret_input.PIPED, new=True)
+    result = secret_input.decodings(line, secret_input.PIPED, new=True)
     if new:
         return result
-    others = secret_input.readings(line, secret_input.PIPED, new=False)[1:]
+    others = secret_input.decodings(line, secret_input.PIPED, new=False)[1:]
     return (
         *result,
         *(item for item in others if item.encode(errors="ignore").decode() == item),

@@ -308,7 +308,7 @@ class _NotifyingClient:
             self._reported = True
             version, _, age = answer.as_of.partition(", ")
             revision = version.partition(".")[2] or "unknown"
-            ago = durations.written(float(age)) if _SECONDS.fullmatch(age) else "some time"
+            ago = durations.format_duration(float(age)) if _SECONDS.fullmatch(age) else "some time"
             self._session.message(
                 f"the coordinator is not responding; this is cached data from revision {revision}, {ago} ago"
             )

@@ -59,6 +59,6 @@ def format_waiting(rows: Sequence[base.Blocking], left_out: int, wall_s: float) 
 def format_since(span_s: float, wall_s: float) -> str:
     """Return `for 3 h 10 m`, `since Tuesday` or `since 2026-11-02`, depending on the length of the span."""
     if span_s < _DAY_S:
-        return f"for {durations.written(span_s)}"
+        return f"for {durations.format_duration(span_s)}"
     moment = dt.datetime.fromtimestamp(wall_s - span_s, dt.UTC)
     return f"since {moment:%A}" if span_s < _WEEK_DAYS * _DAY_S else f"since {moment:%Y-%m-%d}"

@@ -55,7 +55,7 @@ class Poller:
         started = clock.monotonic()
         while (now := clock.monotonic()) < deadline:
             response = self.get(
-                path, index, min(poll_s(), deadline - now), f"{durations.written(now - started)}  "
+                path, index, min(poll_s(), deadline - now), f"{durations.format_duration(now - started)}  "
             )
             if response is not None and is_current(view := response.as_(kind)):
                 has_changed, index, self.body = view.index != index, view.index, response.body

@@ -41,4 +41,4 @@ class RetryBudget:
         """
         if self.tries == 1:
             return ""
-        return f", tried for {durations.written(self._clock.monotonic() - self._begun)}"
+        return f", tried for {durations.format_duration(self._clock.monotonic() - self._begun)}"

@@ -119,7 +119,7 @@ class BundleForwarder:
             except (OSError, errors.TiercastError) as error:
                 _LOG.info("the imported bundle is not used", reason=redaction.reason(error))
             if self.bundle is None:
-                await ticks.until(has_file, IDLE_S, self._wake)
+                await ticks.poll_until(has_file, IDLE_S, self._wake)
             else:
                 await ticks.wait(self._wake, BUSY_S)
 

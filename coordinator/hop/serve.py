@@ -139,7 +139,7 @@ class Server:
         """Recreate the Unix socket if a temporary-file cleaner has removed it. Open connections are unaffected."""
         if self._closing is not None:
             return
-        if not unix_socket.there(self._path):
+        if not unix_socket.file_exists(self._path):
             try:
                 listener = _bind_unix_socket(self._path)
             except OSError as error:

@@ -57,15 +57,15 @@ def recent(*modes: str) -> str:
     return next((mode for mode in RECENT_MODES if mode in modes), OFF)
 
 
-def known(value: str) -> str:
+def parse_mode(value: str) -> str:
     """Return the mode of this name, or `OFF` for an unknown name."""
     return value if value in {MODE_0_3, *RECENT_MODES} else oldest(value)
 
 
-def requested(environment: Mapping[str, str]) -> str:
+def requested_mode(environment: Mapping[str, str]) -> str:
     """Return the mode that `TIERCAST_COMPAT` turns on. Raises `UsageError` if the variable has an unknown value."""
     value = settings.variable(environment, VARIABLE).strip()
-    mode = known(value.removesuffix(".0"))
+    mode = parse_mode(value.removesuffix(".0"))
     if value and not mode:
         raise errors.UsageError(
             f"{VARIABLE} has the unknown value {value[:32]!r}",
@@ -74,7 +74,7 @@ def requested(environment: Mapping[str, str]) -> str:
     return mode
 
 
-def recorded(directory: str | pathlib.Path) -> str | None:
+def recorded_mode(directory: str | pathlib.Path) -> str | None:
     """Return the mode that is recorded in a server's directory. Return None if the server agent has not recorded a
     mode.
     """
@@ -87,7 +87,7 @@ def recorded(directory: str | pathlib.Path) -> str | None:
 
 def server_mode(directory: str | pathlib.Path, *, default: str = OFF) -> str:
     """Return the mode of the server in `directory`, or `default` if no mode is recorded there."""
-    mode = recorded(directory)
+    mode = recorded_mode(directory)
     return default if mode is None else mode
 
 
@@ -106,7 +106,7 @@ def update_server(layout: settings.Layout, *, explicit: str, published: str | No
     - If the server has recorded a mode before, it keeps that mode.
     - Otherwise, the mode is 0.2 if the server has already run release 0.2.0, and 0.1 if it has not.
     """
-    before = recorded(layout.root)
+    before = recorded_mode(layout.root)
     known = before if published is None else published
     if known is None:
         known = MODE_0_2 if _ran_later_release(layout) else MODE
@@ -133,7 +133,7 @@ def fill(text: str, values: Mapping[str, str]) -> str:
     return text
 
 
-def sharing(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRole"]:
+def roles_sharing_directory(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRole"]:
     """Return the programs that share one working directory in mode 0.1. `node` lists the roles of one
     worker process, and the shared directory is the folder of that process.
     """
@@ -152,8 +152,8 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
     return sorted(placeholders.union(f"{{{reference}}}" for reference in role.references))
 
 
-def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
+def affected_roles(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
     """Return the roles that restart when mode 0.1 is switched on or off. `node` lists the roles of
     one worker process. These roles restart together or not at all.
     """
-    return node if sharing(node) or any(map(differing_placeholders, node)) else ()
+    return node if roles_sharing_directory(node) or any(map(differing_placeholders, node)) else ()

@@ -174,7 +174,7 @@ def _edit_yaml(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
     from coordinator.host import yaml_edit  # noqa: PLC0415 30 ms, as in `parsed`
 
     try:
-        return yaml_edit.changed(text, msgspec.json.decode(msgspec.json.encode(wanted))).encode()
+        return yaml_edit.edit_to_match(text, msgspec.json.decode(msgspec.json.encode(wanted))).encode()
     except ValueError:
         raise errors.UsageError(
             f"{real} was written by hand and cannot be updated without losing some of its content",

@@ -5,7 +5,7 @@ import resource
 RESERVED = 2048  # for the store, the site relays and the logs, which clients must never starve
 
 
-def available(wanted: int) -> int:
+def raise_limit(wanted: int) -> int:
     """Increase the soft limit on open files to allow `wanted` connections, as far as the hard limit permits. Return
     how many connections the resulting limit allows, up to `wanted`.
     """

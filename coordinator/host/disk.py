@@ -81,7 +81,7 @@ class DirectoryDisk:
             if pair.write(data):
                 return True
         except OSError:
-            self._pairs.pop(name).give_up()
+            self._pairs.pop(name).discard_previous()
             raise
         self._pairs.pop(name).close()
         return False

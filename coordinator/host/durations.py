@@ -21,7 +21,7 @@ def seconds(text: str) -> float:
         ) from None
 
 
-def written(span_s: float) -> str:
+def format_duration(span_s: float) -> str:
     """Format a duration, rounded: `480 ms`, `12.3 s`, `5 m 20 s`, `3 h 10 m`, `2 d 4 h`."""
     if span_s < 1:
         return f"{span_s * 1000:.0f} ms"

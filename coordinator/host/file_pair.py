@@ -57,7 +57,7 @@ class FilePair:
         os.fsync(self._directory)
         return True
 
-    def give_up(self) -> None:
+    def discard_previous(self) -> None:
         """Delete the file's previous version after a failed write, to free its disk space, and close the
         descriptors.
         """

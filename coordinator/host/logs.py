@@ -7,7 +7,7 @@ Invariants:
 
 - No secret is written. A field whose name suggests a secret is hidden, and bytes are shown only as their length. An
   exception is shown as its stack, without any text that may contain input (see `redaction`).
-- Text from unknown peers can neither fill the disk (see `Flood`) nor send control sequences to a terminal.
+- Text from unknown peers can neither fill the disk (see `RepetitionFilter`) nor send control sequences to a terminal.
 """
 
 import logging
@@ -46,7 +46,7 @@ class Log:
         self._logger = logging.getLogger(f"{ROOT}.{name}")
         self._facts = dict(facts or {})
 
-    def bound(self, **facts: Fact) -> "Log":
+    def bind(self, **facts: Fact) -> "Log":
         """Return a copy of this logger that also adds the given fields to every line."""
         bound = Log.__new__(Log)
         bound._logger = self._logger  # noqa: SLF001 the class's own field
@@ -77,7 +77,7 @@ class Log:
             logger.handle(logger.makeRecord(logger.name, level, "", 0, "%s", (phrase,), failure, extra=extra))
 
 
-class Flood(logging.Filter):
+class RepetitionFilter(logging.Filter):
     """A log filter that limits how often each message is written per time window. If repetitions of a message were
     dropped, the next line with that message reports their number.
     """
@@ -169,7 +169,7 @@ def configure(
     stream = sys.stderr if stream is None else stream
     text = form == "text" or (form == "auto" and stream.isatty())
     handler = logging.StreamHandler(stream)
-    handler.addFilter(Flood())
+    handler.addFilter(RepetitionFilter())
     json = None if text else JsonFormatter(dict(facts or {}))
     handler.setFormatter(JournalFormatter(json) if journal else json or TextFormatter())
     sys.excepthook = _log_uncaught

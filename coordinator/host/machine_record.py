@@ -59,7 +59,7 @@ class Record(msgspec.Struct, frozen=True):
 
 def current(root: pathlib.Path, server_id: names.ServerId) -> Record:
     """Return the record for this machine. Nothing is written."""
-    before, facts = stored(root), read_facts(root)
+    before, facts = load(root), read_facts(root)
     if before is None or before.server_id != server_id:
         return Record(server_id, facts, _digest(facts))
     if not facts.contradicts(before.facts):
@@ -67,7 +67,7 @@ def current(root: pathlib.Path, server_id: names.ServerId) -> Record:
     return Record(server_id, facts, _digest((before.machine, facts)), before.moves + 1, PROBATION_S)
 
 
-def stored(root: pathlib.Path) -> Record | None:
+def load(root: pathlib.Path) -> Record | None:
     """Return the record in the server's directory, or None if it is missing or damaged."""
     try:
         return msgspec.json.decode((root / FILE).read_bytes(), type=Record)

@@ -47,7 +47,7 @@ def _load_key(data: bytes) -> types.PrivateKeyTypes:
     return serialization.load_pem_private_key(match.group().encode(), None)
 
 
-def is_of(key_pem: str, cert_pem: str) -> bool:
+def matches_certificate(key_pem: str, cert_pem: str) -> bool:
     """Return whether a private key matches the first certificate in `cert_pem`. Raises `UsageError` if the
     certificate cannot be read.
     """

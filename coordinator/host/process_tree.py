@@ -78,7 +78,7 @@ def send(process: effects.ProcessId, signal: int) -> None:
                 syscalls.pidfd_send_signal(descriptor, signal)
 
 
-def end_now(processes: Iterable[effects.ProcessId], within_s: float) -> None:
+def kill_and_wait(processes: Iterable[effects.ProcessId], within_s: float) -> None:
     """Kill the processes and block until they have exited, so that their ports and files are free.
 
     If the kernel cannot kill a process, for example one that is blocked on a failed disk, stop waiting after

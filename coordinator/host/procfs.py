@@ -26,7 +26,7 @@ class Stat(msgspec.Struct, frozen=True):
     start_ticks: int
 
     @property
-    def running(self) -> bool:
+    def is_running(self) -> bool:
         """Return whether the process is still running. A zombie counts as exited."""
         return self.state not in ZOMBIE_STATES
 
@@ -75,7 +75,7 @@ def processes(session: int | None = None) -> Iterator[Stat]:
     """Yield all running processes, excluding zombies. If `session` is given, yield only its members."""
     for name in os.listdir(PROC):  # noqa: PTH208 this runs after every probe
         result = stat(name) if name.isdigit() and _may_be_in(int(name), session) else None
-        if result is not None and result.running and session in {None, result.session}:
+        if result is not None and result.is_running and session in {None, result.session}:
             yield result
 
 

@@ -21,7 +21,7 @@ LINE_BYTES = 64 * 1024
 PIPED = "standard input"
 
 
-def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
+def read_file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
     """Read a secret from the first line of a file, and return its possible decodings. If `new` is set, the user is
     choosing a new secret, which has only one decoding. Raises `UsageError`, whose message never reveals the secret.
     """
@@ -30,14 +30,14 @@ def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
             data = _line(opened)
     except OSError as error:
         raise errors.UsageError(f"cannot read {path}: {redaction.reason(error)}") from error
-    return readings(data, f"the first line of {path}", new=new)
+    return decodings(data, f"the first line of {path}", new=new)
 
 
-def piped(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
+def read_stdin(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
     """Read a secret from the first line of standard input, and return its possible decodings. If `new` is set, the
     user is choosing a new secret, which has only one decoding.
     """
-    return readings(_line(stdin), PIPED, new=new)
+    return decodings(_line(stdin), PIPED, new=new)
 
 
 def first_line(stream: BinaryIO, *, waits: Callable[[bytes], bool]) -> tuple[bytes, bool]:
@@ -75,7 +75,7 @@ def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
     return rest.readline(), rest
 
 
-def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
+def decodings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
     """Return the possible decodings of the first line of `data`, with the standard one first. Raises `UsageError`
     if the line is not printable text.
     """
@@ -99,7 +99,7 @@ def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
     return (text,)
 
 
-def oddity(secret: str) -> str:
+def whitespace_warning(secret: str) -> str:
     """Return a warning about whitespace that is easy to miss when typing the secret, or an empty string."""
     if secret != secret.strip() or any(item.isspace() and item != " " for item in secret):
         return "the text begins or ends with whitespace, or contains whitespace other than spaces; you will have to type that whitespace too"

@@ -114,6 +114,6 @@ class Layout:
         )
 
 
-def given(directory: str | None) -> str:
+def dir_option(directory: str | None) -> str:
     """Return the `--dir` option to append to a suggested command, or an empty string if no directory was given."""
     return "" if directory is None else f" --dir {shlex.quote(directory)}"

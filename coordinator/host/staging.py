@@ -36,7 +36,7 @@ def check_unused(root: pathlib.Path) -> None:
 
 
 @contextlib.contextmanager
-def filled(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
+def stage_files(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
     """Yield a staging directory for the files of a new server, and move those files into `root` when the `with`
     statement ends.
 
@@ -50,12 +50,12 @@ def filled(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
         yield disk.DirectoryDisk(root / _STAGE)
         _move_up(root)
     except BaseException:
-        emptied(root, existed=existed)
+        undo_creation(root, existed=existed)
         raise
 
 
-def emptied(root: pathlib.Path, *, existed: bool) -> None:
-    """Undo the creation of a server's directory by removing the files that `filled` has written. Unless `existed`
+def undo_creation(root: pathlib.Path, *, existed: bool) -> None:
+    """Undo the creation of a server's directory by removing the files that `stage_files` has written. Unless `existed`
     is set, remove the directory `root` too.
     """
     _clear(root)

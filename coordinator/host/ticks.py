@@ -37,20 +37,24 @@ async def wait(wake: anyio.Event, timeout_s: float) -> None:
         timer.cancel()
 
 
-async def until(is_due: Callable[[], object], interval_s: float, wake: anyio.Event | None = None) -> None:
+async def poll_until(
+    is_due: Callable[[], object], interval_s: float, wake: anyio.Event | None = None
+) -> None:
     """Call `is_due` at every multiple of `interval_s`, and return when its result is true or when `wake` is set."""
     event = wake or anyio.Event()
-    with watching(is_due, interval_s, event.set):
+    with poll_in_background(is_due, interval_s, event.set):
         await event.wait()
 
 
 async def repeat(action: Callable[[], None], interval_s: float) -> None:
     """Call `action` at every multiple of `interval_s`, until the task is cancelled."""
-    await until(action, interval_s)
+    await poll_until(action, interval_s)
 
 
 @contextlib.contextmanager
-def watching(is_due: Callable[[], object], interval_s: float, end: Callable[[], None]) -> Iterator[None]:
+def poll_in_background(
+    is_due: Callable[[], object], interval_s: float, end: Callable[[], None]
+) -> Iterator[None]:
     """While the block runs, call `is_due` at every multiple of `interval_s`. When its result is true, call `end`,
     which must end the block. An exception from `is_due` also ends the block, and is then raised.
     """
@@ -77,7 +81,7 @@ def watching(is_due: Callable[[], object], interval_s: float, end: Callable[[], 
 
 
 @contextlib.contextmanager
-def reading(descriptor: int, read: Callable[[], bool | None]) -> Iterator[None]:
+def watch_readable(descriptor: int, read: Callable[[], bool | None]) -> Iterator[None]:
     """While the block runs, call `read` whenever `descriptor` is readable, as long as `read` returns True."""
     loop = asyncio.get_running_loop()
     loop.add_reader(descriptor, lambda: read() or loop.remove_reader(descriptor))

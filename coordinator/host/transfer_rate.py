@@ -29,6 +29,8 @@ class Rate:
             return ""
         bytes_per_s = (done - before) / (now - began)
         left = (
-            f", {durations.written(max(1, round((total - done) / bytes_per_s)))} left" if done < total else ""
+            f", {durations.format_duration(max(1, round((total - done) / bytes_per_s)))} left"
+            if done < total
+            else ""
         )
         return f"{units.written_size(round(bytes_per_s))}/s{left}"

@@ -30,7 +30,7 @@ def make_folder(path: str) -> None:
     pathlib.Path(path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
-def there(path: str) -> bool:
+def file_exists(path: str) -> bool:
     """Return whether a file exists at a socket's path, regardless of which user owns the file."""
     return os.path.lexists(path)
 
@@ -69,7 +69,7 @@ async def _recreate_when_removed(path: str, mode: int) -> anyio.abc.SocketListen
     """Wait until the socket file has been deleted, then create the file again and return its listener."""
     report = False
     while True:
-        await ticks.until(lambda: not there(path), CHECK_INTERVAL_S)
+        await ticks.poll_until(lambda: not file_exists(path), CHECK_INTERVAL_S)
         try:
             fresh = await _listen(path, mode)
         except OSError as problem:

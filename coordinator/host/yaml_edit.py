@@ -13,7 +13,7 @@ _Edit = tuple[int, int, str]
 """An edit that replaces the text between two offsets with a new text."""
 
 
-def changed(text: str, wanted: Mapping[str, Any]) -> str:
+def edit_to_match(text: str, wanted: Mapping[str, Any]) -> str:
     """Edit the YAML `text` so that it parses to `wanted`, and return the new text. `wanted` is a map of plain JSON
     data.
 

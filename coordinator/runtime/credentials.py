@@ -71,7 +71,7 @@ async def follow(
                     here.own.renew(current.identity)
                 here.own.trust(current.trust.content.roots, current.trust.content.revoked)
                 on_change(current)
-        await ticks.until(have_changed, POLL_INTERVAL_S)
+        await ticks.poll_until(have_changed, POLL_INTERVAL_S)
 
 
 def _file_stamps(paths: tuple[pathlib.Path, ...]) -> object:

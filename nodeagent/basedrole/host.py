@@ -147,7 +147,7 @@ class Host:
             return is_announced != all(lane.announces_health for lane in self._lanes.values())
 
         while True:
-            await ticks.until(poll, 2 * HEALTH_POLL_S if is_announced else HEALTH_POLL_S)
+            await ticks.poll_until(poll, 2 * HEALTH_POLL_S if is_announced else HEALTH_POLL_S)
             is_announced = not is_announced
 
     async def _sleep(self) -> None:

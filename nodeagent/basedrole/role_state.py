@@ -282,7 +282,7 @@ class Slot:
             detail = f"{verdict.detail}; {self._describe_running()}"
             return self._make_ack(messages.Level.ACCEPTED, verdict.outcome, verdict.code, detail)
         if draining_s := self.draining_s:
-            detail = f"waiting up to {durations.written(draining_s)} for the program to stop (stop.timeout)"
+            detail = f"waiting up to {durations.format_duration(draining_s)} for the program to stop (stop.timeout)"
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING, detail)
         if self._awaits and self.running != self.desired:
             pending = self._awaits, AWAITED[self._awaits]

@@ -193,7 +193,7 @@ def retry(directory: str | None) -> None:
     """Retry the roles and revisions that failed or were rejected on this server."""
     ask_server(directory, "retry")
     click.echo(
-        f"retrying the roles and revisions that failed or were rejected; check the result with `tiercast server status{settings.given(directory)}`",
+        f"retrying the roles and revisions that failed or were rejected; check the result with `tiercast server status{settings.dir_option(directory)}`",
         err=True,
     )
 

@@ -88,7 +88,7 @@ def join(  # noqa: PLR0913 one parameter per option
     network.
     """
     if line == STDIN:
-        (line,) = secret_input.piped(sys.stdin.buffer, new=True)
+        (line,) = secret_input.read_stdin(sys.stdin.buffer, new=True)
     elif line in sys.argv and len(line) < LINE_CHARACTERS and pathlib.Path(sys.argv[0]).is_file():
         _reexec_without_token(line)
     from coordinator.host import clock, durations, proxy_setting  # noqa: PLC0415 heavy from here on

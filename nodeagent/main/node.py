@@ -136,7 +136,7 @@ class Node:
         path = self._layout.logs / f"{self._spec.node}.log"
         while True:
             output.rotate(path, limits.LOG_ROTATE_BYTES)
-            await ticks.until(lambda: output.is_full(path, limits.LOG_ROTATE_BYTES), LOG_LOOKED_AT_S)
+            await ticks.poll_until(lambda: output.is_full(path, limits.LOG_ROTATE_BYTES), LOG_LOOKED_AT_S)
 
     async def _follow_active(self) -> None:
         """Watch which instances are active, so that a role that refers to a program with standbys gets the address

@@ -59,7 +59,7 @@ def promote(role: str, directory: str | None, *, yes: bool) -> None:
     deadline = timer.monotonic() + WAIT_S
     while not (response := ask(None)).is_active:
         if timer.monotonic() >= deadline:
-            hint = f"check the role's state with `tiercast server status{settings.given(directory)}`"
+            hint = f"check the role's state with `tiercast server status{settings.dir_option(directory)}`"
             raise errors.TimedOutError(f"{role} did not become active within {WAIT_S:g} s", hint=hint)
         pause.wait(POLL_S)
     click.echo(f"{role} is active on this server, with fencing number {response.fence}")

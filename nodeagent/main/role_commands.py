@@ -37,7 +37,7 @@ class _Server:
     def __init__(self, directory: str | None) -> None:
         from nodeagent.main import control_client  # noqa: PLC0415 too slow to import for the help
 
-        self.option = settings.given(directory)
+        self.option = settings.dir_option(directory)
         self.layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
         self.ask = functools.partial(control_client.request, self.layout)
 
@@ -156,14 +156,16 @@ def restart(directory: str | None, role: str, timeout: float) -> int:
         time.sleep(POLL_S)
         state, elapsed_s = server.find(role)[1], time.monotonic() - began
         if state.level == "ready":
-            click.echo(f"{role}: ready after {durations.written(elapsed_s)}")
+            click.echo(f"{role}: ready after {durations.format_duration(elapsed_s)}")
             return 0
         failed_since = (failed_since or elapsed_s) if state.health == "failed" else None
         has_failed = failed_since is not None and elapsed_s - failed_since >= FAILED_S
         if has_failed or elapsed_s >= timeout:
             break
     outcome = (
-        "failed after the restart" if has_failed else f"is not ready after {durations.written(elapsed_s)}"
+        "failed after the restart"
+        if has_failed
+        else f"is not ready after {durations.format_duration(elapsed_s)}"
     )
     click.echo(f"error: {role} {outcome}: {_printable(state.detail or state.health)}", err=True)
     click.echo(f"  hint: run `tiercast server logs {role}{server.option}` to see the role's output", err=True)
@@ -222,7 +224,7 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
         click.echo(f"[output truncated to the last {shown_size} of {total_size}]", err=True)
     click.echo(_printable(result.output), nl=False)
     cause = f" ({_printable(run.detail)})" if run.detail else ""
-    click.echo(f"{role}: {run.result} after {durations.written(run.duration_s)}{cause}", err=True)
+    click.echo(f"{role}: {run.result} after {durations.format_duration(run.duration_s)}{cause}", err=True)
     return 0 if run.result == job_messages.SUCCEEDED else FAILED
 
 

@@ -117,7 +117,7 @@ class Renewing:
                 continue
             self._wake = anyio.Event()
             if self._due_at is None:
-                await ticks.until(
+                await ticks.poll_until(
                     functools.partial(self._needs_attention, self._own),
                     IDLE_POLL_FACTOR * POLL_INTERVAL_S,
                     self._wake,

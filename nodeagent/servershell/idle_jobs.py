@@ -53,7 +53,7 @@ class IdleJobs:
 
         async with anyio.create_task_group() as tasks:
             while True:
-                await ticks.until(has_work, POLL_INTERVAL_S)
+                await ticks.poll_until(has_work, POLL_INTERVAL_S)
                 idle = {}
                 for item in tuple(filter(self._is_candidate, self._shell.nodes.values())):
                     activity = await anyio.to_thread.run_sync(self._last_runs, self._folders(item))

@@ -22,7 +22,7 @@ class Probation:
     def __init__(self, root: pathlib.Path, server_id: names.ServerId) -> None:
         self._root = root
         self._record = machine_record.current(root, server_id)
-        self._stored = machine_record.stored(root)
+        self._stored = machine_record.load(root)
         self.claim = claims.from_record(self._record)
         if self._stored is not None and self._record.moves > self._stored.moves:
             _LOG.info("the server's directory was moved or copied from another machine")

@@ -265,7 +265,7 @@ def read_followed(
 
 def _is_running(process: effects.ProcessId) -> bool:
     stat = procfs.stat(process.pid) if process.boot_id == procfs.boot_id() else None
-    return stat is not None and stat.running and stat.start_ticks == process.start_ticks
+    return stat is not None and stat.is_running and stat.start_ticks == process.start_ticks
 
 
 def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:

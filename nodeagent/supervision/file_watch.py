@@ -48,7 +48,7 @@ class FileWatch:
                 self._descriptor = descriptor = syscalls.inotify_init()
                 self._resources.callback(os.close, descriptor)
                 self._resources.enter_context(
-                    ticks.reading(descriptor, lambda: self._read_events(descriptor))
+                    ticks.watch_readable(descriptor, lambda: self._read_events(descriptor))
                 )
             return syscalls.inotify_add_watch(
                 self._descriptor, self._folder, _MOVED_TO | _DELETE | _CLOSE_WRITE

@@ -155,7 +155,7 @@ def end(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proce
         present = find(directory, role)
         if not present:
             break
-        process_tree.end_now(present, GONE_WITHIN_S)
+        process_tree.kill_and_wait(present, GONE_WITHIN_S)
         ended.update(dict.fromkeys(present))
     for path in (directory / RECORDS).glob("*.json"):
         if role is None or path == _record_path(directory, role):

@@ -126,4 +126,4 @@ def _read_progress(path: pathlib.Path) -> Progress | None:
 
 def _is_running(process: effects.ProcessId) -> bool:
     stat = procfs.stat(process.pid) if process.boot_id == procfs.boot_id() else None
-    return stat is not None and stat.running and stat.start_ticks == process.start_ticks
+    return stat is not None and stat.is_running and stat.start_ticks == process.start_ticks

@@ -30,4 +30,4 @@ def marked(directory: pathlib.Path) -> tuple[int, ...]:
 
 def runs(pid: int) -> bool:
     found = procfs.stat(pid)
-    return found is not None and found.running
+    return found is not None and found.is_running

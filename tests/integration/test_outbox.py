@@ -66,7 +66,7 @@ def backlog(world, server):
 
 
 def is_running(pid):
-    return (stat := procfs.stat(pid)) is not None and stat.running
+    return (stat := procfs.stat(pid)) is not None and stat.is_running
 
 
 def restart(world, server):

@@ -274,7 +274,7 @@ def test_a_tree_that_forks_ignores_signals_and_goes_into_the_background_ends(ser
     left = [
         one for pid in pids.read_text(encoding="utf-8").split() if (one := procfs.stat(int(pid))) is not None
     ]
-    assert [one for one in left if one.running] == []
+    assert [one for one in left if one.is_running] == []
 
 
 def test_nothing_acknowledged_is_lost_while_redis_moves_to_its_standby(servers: Servers) -> None:

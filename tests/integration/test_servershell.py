@@ -118,7 +118,7 @@ def server(tmp_path: pathlib.Path) -> Iterator[Server]:
 
 def alive(pid: int) -> bool:
     found = procfs.stat(pid)
-    return found is not None and found.running
+    return found is not None and found.is_running
 
 
 def test_a_server_boots_from_its_own_copy_without_any_parent(server: Server) -> None:

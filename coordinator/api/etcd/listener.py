@@ -123,7 +123,7 @@ class Port:
         self._serve_http = serve_http
         self._certificates = certificates
         self.http2 = http2_server.Server(
-            self._begin, connections.ClientConnections(descriptors.available(limits.KV_ETCD_CONNECTIONS))
+            self._begin, connections.ClientConnections(descriptors.raise_limit(limits.KV_ETCD_CONNECTIONS))
         )
         self._http: web.AppRunner | None = None
 

@@ -222,7 +222,7 @@ class _Handlers:
         """Forward an API request to the coordinator, and convert the coordinator's response to an HTTP response."""
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
-        mode = compatibility.known(request.headers.get(compatibility.HEADER, ""))
+        mode = compatibility.parse_mode(request.headers.get(compatibility.HEADER, ""))
         asking = forwarding.RequestMetadata(
             session.token(request), request.remote or "", request[_ID], trace, mode
         )

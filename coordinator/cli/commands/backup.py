@@ -50,7 +50,7 @@ def create(path: str, passphrase_file: str | None) -> int:
         )
     (passphrase,) = passphrase_option.read(passphrase_file, console.stdin, new=True, warn=console.message)
     passphrases.check(passphrase)
-    if odd := secret_input.oddity(passphrase):
+    if odd := secret_input.whitespace_warning(passphrase):
         console.message(f"check the passphrase: {odd}")
     transfer = artifact_transfer.Transfer(console, console.client())
     with interrupts.interruptible(), _new_archive(console, path) as output:

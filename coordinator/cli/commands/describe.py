@@ -102,7 +102,7 @@ def _last_known(view: base.Described) -> Iterator[str]:
     if server.linked or server.since_s is None:
         yield "The server did not respond. This is its last reported state."
     else:
-        yield f"The server is offline. This is its last known state, from {durations.written(server.since_s)} ago."
+        yield f"The server is offline. This is its last known state, from {durations.format_duration(server.since_s)} ago."
     if view.last_roles:
         rows = [
             (role.role, role_text.state_of(role), role.type, role.revision, role_text.detail_of(role))
@@ -144,5 +144,5 @@ def _restarts(program: base.ProgramView | None, now: float) -> str:
     """Format the restarts of a program, as in `3, last 5 m ago: crash`."""
     if program is None or not program.restarts:
         return "" if program is None else "0"
-    ago = durations.written(max(0.0, now - program.ended))
+    ago = durations.format_duration(max(0.0, now - program.ended))
     return f"{program.restarts}, last {ago} ago: {program.why}" if program.why else str(program.restarts)

@@ -56,6 +56,6 @@ def _cells(role: str, run: api.PastRun) -> tuple[str, ...]:
         f"{run.attempts} attempts" if run.attempts > 1 and run.result != job_messages.RUNNING else "",
         run.detail,
     )
-    duration = durations.written(run.duration_s) if run.duration_s else "-"
+    duration = durations.format_duration(run.duration_s) if run.duration_s else "-"
     started = printing.format_time(run.started)
     return role, run.result, run.server, started, duration, run.trigger, "; ".join(filter(None, notes))

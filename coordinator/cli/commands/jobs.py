@@ -155,10 +155,14 @@ def _cells(row: api.JobRow, now: float) -> tuple[str, ...]:
             run.result,
             row.server,
             _relative_time(run.started, now),
-            durations.written(run.duration_s) if timed else "-",
+            durations.format_duration(run.duration_s) if timed else "-",
         )
     return (row.role, *last, following, "; ".join(notes))
 
 
 def _relative_time(wall: float, now: float) -> str:
-    return f"in {durations.written(wall - now)}" if wall > now else f"{durations.written(now - wall)} ago"
+    return (
+        f"in {durations.format_duration(wall - now)}"
+        if wall > now
+        else f"{durations.format_duration(now - wall)} ago"
+    )

@@ -221,7 +221,7 @@ class RollingRestart:
             problem = error.message
         view = responses[0] if responses else None
         state = _state(view) if view is not None else problem
-        subject, elapsed = f"{target.role} on {target.server}", durations.written(elapsed_s)
+        subject, elapsed = f"{target.role} on {target.server}", durations.format_duration(elapsed_s)
         if state == "ready":
             self._console.say(f"{subject}: ready after {elapsed}")
             return exits.Exit.OK

@@ -72,7 +72,7 @@ def run(  # noqa: PLR0913 one parameter per option
         )
     if (when_back or 0.0) > jobs.WHEN_BACK_MAX_S:
         raise errors.UsageError(
-            f"--when-back is too long: {durations.written(when_back or 0.0)} (limit 30 days)"
+            f"--when-back is too long: {durations.format_duration(when_back or 0.0)} (limit 30 days)"
         )
     console = session.current()
     client, offline = console.client(), fleet.SkippedRoles()
@@ -218,7 +218,7 @@ class Runs:
         """Print the list of offline servers, and return the exit code for the worst result among the job runs."""
         states = {view.state for view in self.views.values()}
         if jobs.QUEUED in states:
-            waiting_for = durations.written(self._when_back_s)
+            waiting_for = durations.format_duration(self._when_back_s)
             offline.report(self._console, f"queued for up to {waiting_for} on")
             offline_code = exits.Exit.ABSENT
         else:
@@ -230,7 +230,7 @@ class Runs:
 
 def describe(view: jobs.RunView) -> str:
     """Format a finished job run as a line with the result, followed by the job's output, indented."""
-    duration = f" after {durations.written(view.duration_s)}" if view.duration_s else ""
+    duration = f" after {durations.format_duration(view.duration_s)}" if view.duration_s else ""
     cause = f"exit code {view.exit_code}" if view.exit_code is not None else view.detail
     if view.attempts > 1:
         cause = ", ".join(filter(None, (cause, f"{view.attempts} attempts")))

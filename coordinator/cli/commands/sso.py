@@ -164,7 +164,7 @@ def show(form: str) -> int:
         "OIDC scopes": " ".join(dict.fromkeys(("openid", *current.oidc_scopes))),
         "username claim": current.username_claim,
         "groups claim": current.groups_claim,
-        "sessions": f"{current.sessions:,} active; each lasts up to {durations.written(current.session_ttl_s)}",
+        "sessions": f"{current.sessions:,} active; each lasts up to {durations.format_duration(current.session_ttl_s)}",
     }
     console.say("\n".join(f"{name:<16}{value}" for name, value in facts.items() if value))
     if current.groups:

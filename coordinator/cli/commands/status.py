@@ -292,7 +292,7 @@ def reason_of(server: base.ServerView) -> str:
 
 def server_row(server: base.ServerView) -> tuple[str, ...]:
     reason = f"{reason_of(server)} (id {server.id})" if server.id else reason_of(server)
-    span = "" if server.since_s is None else durations.written(server.since_s)
+    span = "" if server.since_s is None else durations.format_duration(server.since_s)
     return (server.server, *condition_text.cells(server), server.site, span, server.revision, reason)
 
 

@@ -124,11 +124,11 @@ def _wait(
         mode, waits = _poll_standby(client, accepted)
         if mode == "active":
             structured = printing.format_structured(form, msgspec.json.encode(accepted))
-            console.say(structured or f"{place} is active after {durations.written(passed_s)}")
+            console.say(structured or f"{place} is active after {durations.format_duration(passed_s)}")
             return exits.Exit.OK
         if passed_s >= timeout_s:
             console.message(
-                f"error: {place} is not active after {durations.written(passed_s)}: {waits or mode}"
+                f"error: {place} is not active after {durations.format_duration(passed_s)}: {waits or mode}"
             )
             console.message(f"  hint: run `tiercast describe {accepted.to}` to see the standby's state")
             return exits.Exit.TIMED_OUT

@@ -21,12 +21,12 @@ def cells(server: base.ServerView) -> tuple[str, ...]:
     disk = machine.fullest_disk
     return (
         machine.os,
-        durations.written(machine.uptime_s),
+        durations.format_duration(machine.uptime_s),
         f"{machine.load[0]:.2f}",
         _share(machine.memory_available_bytes, machine.memory_bytes),
         "-" if disk is None else _share(disk.free_bytes, disk.size_bytes) + _SUFFIXES.get(disk.state, ""),
         f"{machine.clock_offset_s:+z.1f} s",
-        f"{durations.written(round(machine.age_s))} ago" if machine.age_s >= 1 else "now",
+        f"{durations.format_duration(round(machine.age_s))} ago" if machine.age_s >= 1 else "now",
     )
 
 
@@ -37,12 +37,12 @@ def _share(free_bytes: int, total_bytes: int) -> str:
 def describe(machine: machine_facts.Reading) -> Iterator[str]:
     """Yield the lines about a machine. Facts that are not current begin with their age."""
     is_current = machine.age_s < FRESH_S
-    yield "Machine" if is_current else f"Machine, as measured {durations.written(machine.age_s)} ago"
+    yield "Machine" if is_current else f"Machine, as measured {durations.format_duration(machine.age_s)} ago"
     loads = " ".join(f"{load:.2f}" for load in machine.load)
     available, total = map(units.written_size, (machine.memory_available_bytes, machine.memory_bytes))
     facts = [
         ("os", f"{machine.os}, kernel {machine.kernel}"),
-        ("uptime", durations.written(machine.uptime_s)),
+        ("uptime", durations.format_duration(machine.uptime_s)),
         ("load", f"{loads} on {wording.count(machine.cpus, 'CPU')}"),
         ("memory", f"{available} of {total} available"),
         *(("disk", f"{disk.summary} ({disk.label})") for disk in machine.disks),
@@ -60,7 +60,7 @@ def describe(machine: machine_facts.Reading) -> Iterator[str]:
 
 def outbox(known: backlog.Backlog, *, is_current: bool) -> str:
     """Describe the entries that a server has not delivered."""
-    waiting = f"{known.summary} undelivered, the oldest for {durations.written(known.age_s)}"
+    waiting = f"{known.summary} undelivered, the oldest for {durations.format_duration(known.age_s)}"
     damaged = f"{wording.count(known.damaged_files, 'file')} damaged" if known.damaged_files else ""
     parts = (
         waiting if known.entries else "no undelivered entries" if is_current else "unknown",
@@ -74,16 +74,16 @@ def outbox(known: backlog.Backlog, *, is_current: bool) -> str:
 
 def format_pending(known: backlog.Backlog) -> str:
     """Describe a server's entries that wait in the store."""
-    waiting = f"{known.summary} in the store, the oldest for {durations.written(known.age_s)}"
+    waiting = f"{known.summary} in the store, the oldest for {durations.format_duration(known.age_s)}"
     return "; ".join(filter(None, (waiting, known.cause)))
 
 
 def _clock(machine: machine_facts.Reading) -> str:
-    offset_s, error = machine.clock_offset_s, durations.written(max(machine.clock_error_s, 0.001))
+    offset_s, error = machine.clock_offset_s, durations.format_duration(max(machine.clock_error_s, 0.001))
     if abs(offset_s) <= machine.clock_error_s:
         return f"agrees with the coordinator's (within {error})"
     direction = "ahead of" if offset_s > 0 else "behind"
-    return f"{durations.written(abs(offset_s))} {direction} the coordinator's (within {error})"
+    return f"{durations.format_duration(abs(offset_s))} {direction} the coordinator's (within {error})"
 
 
 def low_disks(view: base.StatusView) -> Iterator[str]:
@@ -91,7 +91,7 @@ def low_disks(view: base.StatusView) -> Iterator[str]:
     disks = [low for low in view.low_disks if view.problems is None or not low.online]
     more = len(disks[NAMED:]) + (view.low_disks_count - len(view.low_disks) if view.problems is None else 0)
     for low in disks[:NAMED]:
-        age = f"{durations.written(low.age_s)} ago"
+        age = f"{durations.format_duration(low.age_s)} ago"
         suffix = f" ({age})" if low.online else f" ({age}; the server is offline)"
         yield f"disk nearly full: {low.server} has {low.disk.summary}{'' if low.age_s < FRESH_S else suffix}"
     if more:

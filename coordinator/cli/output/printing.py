@@ -135,7 +135,7 @@ def count(number: int, thing: str) -> str:
 
 def format_since(span_s: float | None) -> str:
     """Format how long a state has lasted, as in `for 5 m`."""
-    return "" if span_s is None else f"for {durations.written(span_s)}"
+    return "" if span_s is None else f"for {durations.format_duration(span_s)}"
 
 
 def format_time(wall_s: float) -> str:

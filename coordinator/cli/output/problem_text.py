@@ -25,7 +25,7 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
             "silenced" if one.silenced else one.severity,
             one.site,
             *([", ".join(one.applications)] if has_applications else []),
-            durations.written(max(1, round(wall - one.since))),
+            durations.format_duration(max(1, round(wall - one.since))),
             f"{one.summary}{one.code and f' ({one.code})'}: {one.cause}; run `{one.command}`",
         )
         for one in shown

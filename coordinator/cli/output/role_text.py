@@ -86,7 +86,7 @@ def _job_facts(job: jobs.JobRow) -> dict[str, str]:
 
 
 def _run(console: session.Session, run: job_messages.Run) -> str:
-    after = f" after {durations.written(run.duration_s)}" if run.duration_s else ""
+    after = f" after {durations.format_duration(run.duration_s)}" if run.duration_s else ""
     detail = f": {run.detail}" if run.detail else ""
     return console.coloured(session.clean(run.result)) + session.clean(f"{after} ({run.trigger}){detail}")
 
@@ -124,5 +124,5 @@ def format_exit(one: program_messages.Exit) -> str:
         outcome = f"ended by {one.signal}"
     elif one.status is not None:
         outcome = f"exited with status {one.status}"
-    after = f" after {durations.written(one.ran_s)}" if one.ran_s else ""
+    after = f" after {durations.format_duration(one.ran_s)}" if one.ran_s else ""
     return f"{outcome}{after}: {WHY.get(one.why, one.why)}"

@@ -8,7 +8,7 @@ from coordinator.support import states, wording
 
 def progress(view: base.RolloutView, elapsed_s: float) -> str:
     """Return a line such as `12.3 s  running: 4/6 servers ready, 1 offline; waiting for n2 (north): applying, ...`."""
-    line = f"{durations.written(elapsed_s)}  {view.state}: {format_counts(view)}"
+    line = f"{durations.format_duration(elapsed_s)}  {view.state}: {format_counts(view)}"
     if view.interrupted:
         return line + _format_interrupted(view)
     if view.blocking and view.state != "converged":
@@ -20,7 +20,7 @@ def short_progress(view: base.RolloutView, elapsed_s: float) -> str:
     """Return a short progress line for a terminal. The server that delays the rollout comes early in the line, so
     that it stays visible if the terminal cuts the line off.
     """
-    line = f"{durations.written(elapsed_s)}  {view.ready}/{view.asked} ready"
+    line = f"{durations.format_duration(elapsed_s)}  {view.ready}/{view.asked} ready"
     if view.interrupted:
         return line + _format_interrupted(view)
     if view.blocking:

@@ -112,7 +112,7 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
             blocking.server,
             STARTING if blocking.sync == "applying" and blocking.site in unchanging else _state_of(blocking),
             blocking.site,
-            durations.written(blocking.since_s),
+            durations.format_duration(blocking.since_s),
             blocking.reason,
         )
         for blocking in _blocking_servers(view)
@@ -155,7 +155,7 @@ def _offline_servers(view: base.StatusView) -> tuple[base.Blocking, ...]:
 
 
 def _span(server: base.ServerView) -> str:
-    return "" if server.since_s is None else durations.written(server.since_s)
+    return "" if server.since_s is None else durations.format_duration(server.since_s)
 
 
 def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:

@@ -266,7 +266,12 @@ async def _next_ack_request(
             "the connection for published keys was lost: the parent has stopped responding"
         )
     scope, question = anyio.CancelScope(), None
-    with ticks.watching(lambda: line.patience_s <= 0 or not is_chosen(), PARENT_CHECK_S, scope.cancel), scope:
+    with (
+        ticks.poll_in_background(
+            lambda: line.patience_s <= 0 or not is_chosen(), PARENT_CHECK_S, scope.cancel
+        ),
+        scope,
+    ):
         question = await questions.get()
     if isinstance(question, Exception):
         raise question

@@ -42,7 +42,7 @@ async def settle(ctx: context.RequestContext) -> None:
     published_recent = ctx.state.content.target.recent_mode
     stored = await ctx.store.get(keys.COMPATIBILITY)
     if stored is not None:
-        mode = compatibility.known(stored.value.decode(errors="replace"))
+        mode = compatibility.parse_mode(stored.value.decode(errors="replace"))
     elif (
         published == compatibility.MODE_0_2
         and not target.compatible_0_2
@@ -179,7 +179,7 @@ async def switch(
         nodes = (
             node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server)
         )
-        affected = [role for node in nodes for role in compatibility.affected(node.roles)]
+        affected = [role for node in nodes for role in compatibility.affected_roles(node.roles)]
         affected = [] if changed and not restarts else affected
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})

@@ -36,7 +36,7 @@ async def _outdated_join_tokens(ctx: context.RequestContext, goal: model.Documen
         if revision not in new_addresses:
             new_addresses[revision] = await _join_address(ctx, revision, goal)
         if new_addresses[revision]:
-            left = durations.written(line.expires - wall)
+            left = durations.format_duration(line.expires - wall)
             result.append(
                 f"join token {line.id} for {line.server or 'any server'} (valid for {left}): "
                 f"use --at {new_addresses[revision]} on that machine"

@@ -82,9 +82,7 @@ def _described(name: names.ServerName, known: backlog.Backlog | None) -> str:
     if known is None or not known.entries:
         return f"{name} {backlog.UNKNOWN}" if known is not None and known.is_unknown else ""
     amount = f"at least {known.summary}" if known.is_unknown else known.summary
-    return (
-        f"{name} has not delivered {amount} from its outbox, the oldest for {durations.written(known.age_s)}"
-    )
+    return f"{name} has not delivered {amount} from its outbox, the oldest for {durations.format_duration(known.age_s)}"
 
 
 def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:

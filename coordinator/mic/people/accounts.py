@@ -351,7 +351,7 @@ async def proven(
     if wait_s > 0:
         raise password_workers.TooManyAttemptsError(
             f"too many login attempts for {tried!r} from {caller.source or 'this address'}",
-            hint=f"try again in {durations.written(wait_s)}",
+            hint=f"try again in {durations.format_duration(wait_s)}",
         )
     if not await ctx.password_workers.matches(password, "" if person is None else person.password):
         raise errors.UnauthenticatedError(

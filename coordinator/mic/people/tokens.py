@@ -44,7 +44,7 @@ def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") ->
     """
     if not TTL_MIN_S <= seconds <= most:
         raise errors.UsageError(
-            f"invalid token lifetime: {durations.written(seconds)} "
+            f"invalid token lifetime: {durations.format_duration(seconds)} "
             f"(must be between {TTL_MIN_S:.0f} s and {most / 86400:.0f} days)",
             hint=f"for example, use {example}",
         )

@@ -147,7 +147,7 @@ async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Ou
             session.is_connected = False
             session.line.pace.fail()
             if anyio.current_time() - last_contact > limits.EXEC_SILENT_S:
-                detail = f"the server has not responded for {durations.written(limits.EXEC_SILENT_S)}, after which it ends the session"
+                detail = f"the server has not responded for {durations.format_duration(limits.EXEC_SILENT_S)}, after which it ends the session"
                 return outcome or _Outcome(exec_messages.UNKNOWN, detail=detail)
             await anyio.sleep(PAUSE_S)
     return outcome

@@ -227,7 +227,7 @@ def _stage(record: Record) -> tuple[names.ServerId, ...]:
 
 def _next_action(record: Record, observed: Observed, now: float) -> Decision:
     if record.awaits_confirmation and observed.confirm_by is not None and now >= observed.confirm_by:
-        confirm_time = durations.written(record.policy.confirm_s)
+        confirm_time = durations.format_duration(record.policy.confirm_s)
         return Revert(
             f"revision {record.version.revision} was not confirmed within {confirm_time}", is_expired=True
         )
@@ -304,7 +304,9 @@ def _failure(record: Record, step: rollout_record.Step, observed: Observed, now:
             return Stop(str(server))
         is_late = now - max(server.since, observed.since) > DEADLINE_S
         if is_late and server.health in {Health.UPDATING, Health.LOST}:
-            return Stop(f"{server}; not ready after {durations.written(DEADLINE_S)} in stage {step.stage}")
+            return Stop(
+                f"{server}; not ready after {durations.format_duration(DEADLINE_S)} in stage {step.stage}"
+            )
     return None
 
 
@@ -365,7 +367,7 @@ def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, ne
     tested = [(server, server.healthy_s) for server in stage if server.healthy_s is not None]
     unproven = [server for server, healthy_s in tested if healthy_s < step.healthy_s]
     if any(server.health is Health.HEALTHY for server in unproven):
-        text = f"stage {step.stage} is ready and must stay healthy for {durations.written(step.healthy_s)}"
+        text = f"stage {step.stage} is ready and must stay healthy for {durations.format_duration(step.healthy_s)}"
         return Wait("healthy_time", text, SKIP, Advance())
     if needs_proof and stage and len(unproven) == len(tested):
         waiting = _wait_for(

@@ -119,7 +119,7 @@ def _busy(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> I
     asking = [one for one in found if one.asks_programs and not postponing.isdisjoint(one.stopped)]
     roles: set[names.RoleName] = {role for one in asking for role in one.stopped if role in postponing}
     longest_s = max((replica_sets.postpones_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0)
-    message = f"programs on these servers can postpone their restart for up to {durations.written(longest_s)}"
+    message = f"programs on these servers can postpone their restart for up to {durations.format_duration(longest_s)}"
     yield from _note(BUSY, f"{message} (restart_when)", asking)
     busy = (
         one
@@ -153,6 +153,6 @@ def _reverts(record: rollout_record.Record) -> Iterator[str]:
     subject = "the migration" if record.migration else f"revision {record.first_version.revision}"
     reverted = f"{subject} is reverted, and its programs restart again or stop"
     if policy.auto_revert:
-        yield f"if a server fails before it has been healthy for {durations.written(policy.healthy_s)}, {reverted}"
+        yield f"if a server fails before it has been healthy for {durations.format_duration(policy.healthy_s)}, {reverted}"
     if record.awaits_confirmation:
-        yield f"unless you confirm within {durations.written(policy.confirm_s)} of its start, {reverted}"
+        yield f"unless you confirm within {durations.format_duration(policy.confirm_s)} of its start, {reverted}"

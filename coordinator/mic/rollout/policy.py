@@ -205,11 +205,11 @@ def settings(policy: Policy) -> Iterator[tuple[str, str, Origin]]:
     values = {
         "stages": ",".join(policy.stages),
         "by": "site" if policy.by_site else "server",
-        "stage_time": durations.written(policy.healthy_s),
+        "stage_time": durations.format_duration(policy.healthy_s),
         "keep": str(policy.keep),
         "keep_per": policy.keep_per,
         "window": policy.window,
-        "confirm": durations.written(policy.confirm_s) if policy.confirm_s else "",
+        "confirm": durations.format_duration(policy.confirm_s) if policy.confirm_s else "",
         "auto_revert": "true" if policy.auto_revert else "false",
     }
     return ((name, values[name], origin) for name, origin in policy.origins.items() if name in values)

@@ -202,14 +202,14 @@ def _check_usable(token: join_tokens.Join | None, key_digest: str, wall: float) 
     match token.state(wall):
         case "used":
             raise errors.NotAllowedError(
-                f"this join token was used by another machine {durations.written(max(0.0, wall - token.used))} ago (server {token.server_id})",
+                f"this join token was used by another machine {durations.format_duration(max(0.0, wall - token.used))} ago (server {token.server_id})",
                 hint=f"{create_hint}; if you do not recognise that server, remove it with `tiercast server expel {token.server_id}`",
             )
         case "revoked":
             raise errors.NotAllowedError("this join token was revoked", hint=create_hint)
         case "expired":
             raise errors.NotAllowedError(
-                f"this join token expired {durations.written(max(0.0, wall - token.expires))} ago",
+                f"this join token expired {durations.format_duration(max(0.0, wall - token.expires))} ago",
                 hint=create_hint,
             )
         case _:

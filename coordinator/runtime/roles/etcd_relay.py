@@ -95,7 +95,7 @@ class Relay:
         """The proxy's own former address, or None while the proxy is open. After the proxy closes, the coordinator
         on this server listens on that address, so pending connections are forwarded there.
         """
-        self._room = anyio.CapacityLimiter(descriptors.available(2 * limits.KV_ETCD_CONNECTIONS) // 2)
+        self._room = anyio.CapacityLimiter(descriptors.raise_limit(2 * limits.KV_ETCD_CONNECTIONS) // 2)
         self._forwarded: dict[anyio.CancelScope, endpoints.Endpoint] = {}
 
     async def run(self, address: str, number: int) -> None:

@@ -398,7 +398,7 @@ class MicRole:
                 compatibility.server_mode(
                     context.server_directory, default=compatibility.MODE if from_0_1 else compatibility.OFF
                 )
-                or compatibility.requested(os.environ)
+                or compatibility.requested_mode(os.environ)
             ),
             save_authority=functools.partial(authority.Authority.save, disk=local_state.root),
             lineage=store if isinstance(store, port.Lineage) else None,

@@ -70,7 +70,7 @@ def restore(
     )
     if missing:
         show(f"missing   the content of the artifacts {wording.listing(one.name for one in missing)}")
-    with _exclusive(root), staging.filled(root) as stage:
+    with _exclusive(root), staging.stage_files(root) as stage:
         # What increments share is unknown until they are unpacked, and each import checks the free space again.
         sizes = [0, *(one.size_bytes for one in manifest.artifacts)]
         store.check_space(

@@ -61,7 +61,7 @@ def initialise(
     layout.check()
     staging.check_unused(layout.root)
     check_address(wanted.address)
-    with staging.filled(layout.root) as root:
+    with staging.stage_files(layout.root) as root:
         wall = clock.wall()
         cluster = names.ClusterId(random.token(CLUSTER_BYTES))
         if etcd is not None:

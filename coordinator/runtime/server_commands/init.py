@@ -125,7 +125,7 @@ def init(  # noqa: PLR0913 one parameter per option
     try:
         contexts.write_context(path, context or name, url, result.ca_pem, result.token.text)
     except BaseException:
-        staging.emptied(layout.root, existed=existed)
+        staging.undo_creation(layout.root, existed=existed)
         raise
     click.echo(f"created cluster {result.cluster} in {layout.root}", err=True)
     if etcd_access is not None:

@@ -71,7 +71,7 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
     layout.check()
     staging.check_unused(layout.root)
     backup = _opened(passphrases.unsealed(file, passphrase))
-    with staging.filled(layout.root) as root:
+    with staging.stage_files(layout.root) as root:
         write_identity(root, backup.files)
     return backup
 

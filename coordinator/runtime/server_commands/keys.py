@@ -52,7 +52,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415
 
     (passphrase,) = _passphrases(passphrase_file, new=True)
-    if odd := secret_input.oddity(passphrase):
+    if odd := secret_input.whitespace_warning(passphrase):
         click.echo(f"check the passphrase: {odd}", err=True)
     backup = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
     click.echo(

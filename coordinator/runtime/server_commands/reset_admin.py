@@ -37,7 +37,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
 
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
     password = _password(name, from_stdin=from_stdin)
-    if odd := secret_input.oddity(password):
+    if odd := secret_input.whitespace_warning(password):
         click.echo(f"check the password: {odd}", err=True)
     path = layout.socket(control_socket.NAME)
     answer = control_socket.ask(path, control_socket.Ask("reset-admin", name=name, password=password))
@@ -54,7 +54,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
 def _password(name: str, *, from_stdin: bool) -> str:
     """Read the new password from standard input or a prompt. Raises `UsageError` if neither is available."""
     if from_stdin:
-        return secret_input.piped(sys.stdin.buffer, new=True)[0]
+        return secret_input.read_stdin(sys.stdin.buffer, new=True)[0]
     if not sys.stdin.isatty():
         raise errors.UsageError(
             "cannot prompt for the password without a terminal",

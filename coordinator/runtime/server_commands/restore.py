@@ -60,5 +60,5 @@ def restore(  # noqa: PLR0913 one parameter per option
         recovery_options.print_progress,
     )
     click.echo(
-        f"next: tiercast server run{settings.given(directory)}; then check `tiercast status`", err=True
+        f"next: tiercast server run{settings.dir_option(directory)}; then check `tiercast status`", err=True
     )

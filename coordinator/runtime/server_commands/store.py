@@ -180,7 +180,7 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
         err=True,
     )
     click.echo(
-        f"  on this server: tiercast server run{settings.given(directory)}; then apply a "
+        f"  on this server: tiercast server run{settings.dir_option(directory)}; then apply a "
         "configuration that has mic roles on exactly these servers",
         err=True,
     )
@@ -237,7 +237,7 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     for line in rejoin.rejoin(_store_env(directory), file):
         click.echo(line)
     click.echo(
-        f"next: tiercast server run{settings.given(directory)}; follow the progress with "
+        f"next: tiercast server run{settings.dir_option(directory)}; follow the progress with "
         "`tiercast store status`",
         err=True,
     )
@@ -330,4 +330,4 @@ def recover(  # noqa: PLR0913 one parameter per option
     note = adoption.adopt(env, result, etcd_access)
     click.echo(f"adopted   {result.version}" + (f"; {note}" if note else ""))
     click.echo(f"engine    {etcd_access.address if etcd_access is not None else 'raft'}")
-    click.echo(f"next: tiercast server run{settings.given(directory)}", err=True)
+    click.echo(f"next: tiercast server run{settings.dir_option(directory)}", err=True)

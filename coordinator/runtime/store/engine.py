@@ -99,7 +99,7 @@ def access_from_options(
     parsed = access.parse_address(address)
     ca_pem = "" if ca_file is None else _read(ca_file, pem.certificates)
     user, password = (
-        ("", "") if user_file is None else access.parse_user(secret_input.file(user_file, new=True)[0])
+        ("", "") if user_file is None else access.parse_user(secret_input.read_file(user_file, new=True)[0])
     )
     cert_pem, key_pem = _client_certificate(cert_file, key_file)
     return access.check(access.Access(parsed, ca_pem, user, password, cert_pem, key_pem))
@@ -117,7 +117,7 @@ def _client_certificate(cert_file: pathlib.Path | None, key_file: pathlib.Path |
             )
         return "", ""
     cert_pem, key_pem = _read(cert_file, pem.certificates), _read(key_file or cert_file, private_key.read)
-    if not private_key.is_of(key_pem, cert_pem):
+    if not private_key.matches_certificate(key_pem, cert_pem):
         raise errors.UsageError(
             f"the private key does not match the certificate in {cert_file}",
             hint="specify the matching key with --store-key",

@@ -58,7 +58,7 @@ def announced(places: Sequence[QueryTarget]) -> str:
     """Return the progress message to show while the servers in `places` are being queried."""
     listing = wording.listing(place.title for place in places)
     longest_s = math.ceil(len(places) / AT_ONCE) * ANSWER_S
-    return f"querying {listing}; this takes at most {durations.written(longest_s)}"
+    return f"querying {listing}; this takes at most {durations.format_duration(longest_s)}"
 
 
 class _RecordingSubscriber:

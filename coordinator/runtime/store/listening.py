@@ -42,7 +42,7 @@ async def listen(  # noqa: PLR0913 the parts of the environment, each by name
         await listener.listen(at.address, at.port)
         listener.start()
         say(
-            f"listening on {at.address} port {at.port} until all sites have connected, for at most {durations.written(limit_s)}"
+            f"listening on {at.address} port {at.port} until all sites have connected, for at most {durations.format_duration(limit_s)}"
         )
         incomplete_at = now
         while (now := clock.monotonic()) < min(deadline, incomplete_at + SETTLE_S):
@@ -53,7 +53,7 @@ async def listen(  # noqa: PLR0913 the parts of the environment, each by name
                 incomplete_at = now
             if sites and now - reported_at >= PROGRESS_S:
                 reported_at = now
-                say(f"waiting for {wording.listing(sites)}; {durations.written(deadline - now)} left")
+                say(f"waiting for {wording.listing(sites)}; {durations.format_duration(deadline - now)} left")
             await anyio.sleep(POLL_S)
     finally:
         with anyio.CancelScope(shield=True):

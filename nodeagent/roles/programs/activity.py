@@ -583,7 +583,9 @@ class Activity:
         """
         scope = anyio.CancelScope()
         with (
-            ticks.watching(lambda: self._desired_mode() != self.present, POLL_INTERVAL_S, scope.cancel),
+            ticks.poll_in_background(
+                lambda: self._desired_mode() != self.present, POLL_INTERVAL_S, scope.cancel
+            ),
             scope,
         ):
             await self._check()

@@ -54,7 +54,7 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
                 silent.set()
             return not silent.is_set()
 
-        with ticks.reading(reading, listen):
+        with ticks.watch_readable(reading, listen):
             try:
                 with anyio.move_on_after(within_s):
                     status = (await launcher.wait(process)).status

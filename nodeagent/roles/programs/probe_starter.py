@@ -128,8 +128,8 @@ class _Starter:
         self._control.sendall(_line(variables) + _line(command.argv))
         output, is_over = bytearray(), anyio.Event()
         with (
-            ticks.reading(self._output, lambda: captured.read(self._output, output)),
-            ticks.reading(self._control.fileno(), is_over.set),
+            ticks.watch_readable(self._output, lambda: captured.read(self._output, output)),
+            ticks.watch_readable(self._control.fileno(), is_over.set),
         ):
             await ticks.wait(is_over, within_s)
         captured.read(self._output, output)

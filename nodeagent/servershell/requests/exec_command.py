@@ -119,7 +119,7 @@ class Command(exec_stream.Stream):
             return exec_messages.STOPPED, self._stop_reason
         return (
             exec_messages.TIMED_OUT,
-            f"stopped after the timeout of {durations.written(self._order.timeout_s)}",
+            f"stopped after the timeout of {durations.format_duration(self._order.timeout_s)}",
         )
 
     def _spawn(self, setting: effects.Command) -> effects.ProcessId:

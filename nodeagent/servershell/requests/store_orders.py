@@ -127,7 +127,7 @@ class StoreOrders:
                             await anyio.to_thread.run_sync(self._start)
             except OSError as error:
                 _LOG.warning("could not resume copying the store", reason=redaction.reason(error))
-            await ticks.until(functools.partial(os.access, str(order), os.F_OK), AGAIN_S)
+            await ticks.poll_until(functools.partial(os.access, str(order), os.F_OK), AGAIN_S)
 
     def _start(self) -> None:
         """Start the process that copies the store, and record it on disk. Raises `OSError` on failure."""

@@ -86,6 +86,4 @@ class Postponement:
             f"{role} "
         ):  # every new text is an ack that crosses the site's line
             cause = reason[: limits.DETAIL_CHARACTERS // 3]
-            self.status_note = (
-                f"{role} {restarts.POSTPONES} for up to {durations.written(limit_s)} (restart_when: {cause})"
-            )
+            self.status_note = f"{role} {restarts.POSTPONES} for up to {durations.format_duration(limit_s)} (restart_when: {cause})"

@@ -128,7 +128,7 @@ class Failover:
         target = self._machine.content.target
         if target is not self._mode_target:
             self._mode_target = target
-            modes = (compatibility.requested(os.environ), "" if target is None else target.recent_mode)
+            modes = (compatibility.requested_mode(os.environ), "" if target is None else target.recent_mode)
             self.votes.is_mode_0_5 = compatibility.MODE_0_5 in modes
 
     async def _advance(self) -> None:

@@ -17,7 +17,7 @@ _LOG = logs.Log("servershell")
 class Mode:
     def __init__(self, layout: settings.Layout, content: mirror.Content) -> None:
         self._layout = layout
-        self._explicit = compatibility.requested(os.environ)
+        self._explicit = compatibility.requested_mode(os.environ)
         self._published: tuple[str | None] | None = None
         self.enabled = False
         """Whether the server is in mode 0.1, the only mode that changes how programs are started."""
@@ -44,10 +44,12 @@ class Mode:
         if self.enabled == before:
             return ()
         _LOG.info("compatibility mode", enabled=self.enabled)
-        return () if first else tuple(node.name for node in nodes if compatibility.affected(node.roles))
+        return () if first else tuple(node.name for node in nodes if compatibility.affected_roles(node.roles))
 
     def sharing(self, node: topology.Node) -> list[str]:
         """Return the roles of a worker process that use the process's folder as their working directory, as under
         release 0.1.0. The list is empty unless the compatibility mode is on.
         """
-        return [role.name for role in compatibility.sharing(node.roles)] if self.enabled else []
+        return (
+            [role.name for role in compatibility.roles_sharing_directory(node.roles)] if self.enabled else []
+        )

@@ -153,7 +153,7 @@ class Change:
             plan_text.suggest_alternative(self._console, applied.forecast)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
             return self._wait_for_releases(answer, applied)
-        confirm_time = durations.written(self._confirm_s)
+        confirm_time = durations.format_duration(self._confirm_s)
         self._console.message(
             f"the change is reverted unless you run `tiercast rollout confirm` within {confirm_time}"
         )

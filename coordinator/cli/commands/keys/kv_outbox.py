@@ -51,7 +51,7 @@ def _confirm(written: kv.LocalWrite, kind: str, wait_s: float | None, form: str)
 def note_ages(console: session.Session, reporters: Sequence[kv.Reporter]) -> None:
     """Print which of the values that were read come from servers that are offline."""
     offline = {
-        one.server: "unknown age" if one.age_s is None else f"{durations.written(one.age_s)} old"
+        one.server: "unknown age" if one.age_s is None else f"{durations.format_duration(one.age_s)} old"
         for one in reporters
         if not one.online
     }

@@ -102,7 +102,7 @@ def page(
     keys = local_socket.read(socket, key, prefix=prefix)
     if keys.age_s > limits.STALE_S:
         session.current().message(
-            f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to be current {durations.written(keys.age_s)} ago"
+            f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to be current {durations.format_duration(keys.age_s)} ago"
         )
     items = tuple(
         msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit]
@@ -173,7 +173,7 @@ def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: fl
         lines.append(f"offline, will catch up after reconnecting: {wording.listing(state.offline, NAMED)}")
     if state.waiting:
         lines.append(
-            f"not confirmed after {durations.written(wait_s)}: {wording.listing(state.waiting, NAMED)}"
+            f"not confirmed after {durations.format_duration(wait_s)}: {wording.listing(state.waiting, NAMED)}"
         )
     console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
     return exits.Exit.TIMED_OUT if state.waiting else exits.Exit.OK

@@ -159,7 +159,7 @@ def _check_options(
         raise errors.UsageError("--tty cannot be combined with --raw, because a terminal changes the output")
     if timeout_s is not None and not 0 < timeout_s <= limits.EXEC_TIMEOUT_MAX_S:
         raise errors.UsageError(
-            f"invalid --timeout: {durations.written(timeout_s)} (must be more than 0 and at most {durations.written(limits.EXEC_TIMEOUT_MAX_S)})"
+            f"invalid --timeout: {durations.format_duration(timeout_s)} (must be more than 0 and at most {durations.format_duration(limits.EXEC_TIMEOUT_MAX_S)})"
         )
 
 

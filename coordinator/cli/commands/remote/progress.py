@@ -49,7 +49,7 @@ class Progress:
             raise errors.UnreachableError(f"{server} is offline", hint="try again when the server is online")
         if self._console.clock.monotonic() - self._last_contact_at > self._timeout_s:
             raise errors.UnreachableError(
-                f"{server} has been unreachable for {durations.written(self._timeout_s)}",
+                f"{server} has been unreachable for {durations.format_duration(self._timeout_s)}",
                 hint=f"run the command again to resume after {units.written_size(done_bytes)}",
             )
         self._rate = transfer_rate.Rate()

@@ -81,12 +81,12 @@ def test_what_is_no_duration_is_refused(text: str) -> None:
     ],
 )
 def test_durations_are_written_for_people(span_s: float, text: str) -> None:
-    assert durations.written(span_s) == text
+    assert durations.format_duration(span_s) == text
 
 
 @hypothesis.given(strategies.floats(min_value=0, max_value=1e8))
 def test_every_duration_can_be_written(span_s: float) -> None:
-    assert durations.written(span_s)
+    assert durations.format_duration(span_s)
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from coordinator.host import compatibility, settings
 
 def test_the_variable_accepts_only_the_known_modes():
     for value, mode in (("0.1\r", "0.1"), ("0.2", "0.2"), ("0.2.0", "0.2"), ("0.3", "0.3"), ("", "")):
-        assert compatibility.requested({"TIERCAST_COMPAT": value}) == mode
+        assert compatibility.requested_mode({"TIERCAST_COMPAT": value}) == mode
     with pytest.raises(errors.UsageError):
-        compatibility.requested({"TIERCAST_COMPAT": "0.9"})
+        compatibility.requested_mode({"TIERCAST_COMPAT": "0.9"})
 
 
 @pytest.mark.parametrize("ran_0_2", [False, True])

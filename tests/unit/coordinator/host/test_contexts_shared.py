@@ -136,7 +136,7 @@ def test_whatever_is_written_into_a_text_of_a_person_reads_the_same(
     wanted = contexts.Contexts(
         current, {**msgspec.convert(held.get("contexts") or {}, dict[str, contexts.Context]), **known}
     )
-    made = yaml_edit.changed(text, msgspec.json.decode(msgspec.json.encode(wanted)))
+    made = yaml_edit.edit_to_match(text, msgspec.json.decode(msgspec.json.encode(wanted)))
     assert msgspec.convert(contexts.parsed(made.encode()), contexts.Contexts) == wanted
 
 

@@ -52,7 +52,7 @@ def clean(directory: pathlib.Path) -> None:
 
 def test_a_line_is_a_phrase_and_its_facts(lines: io.StringIO) -> None:
     logs.configure(lines, facts={"server": "n1"})
-    logs.Log("hop.link").bound(node="w").warning("link closed", revision=7, reason=ValueError("why"))
+    logs.Log("hop.link").bind(node="w").warning("link closed", revision=7, reason=ValueError("why"))
     line = json.loads(lines.getvalue())
     assert line.pop("time").endswith("Z")
     assert line == {

@@ -37,7 +37,7 @@ def mounted(tmp_path: pathlib.Path) -> Iterator[pathlib.Path]:
 
 
 def fill(root: pathlib.Path) -> None:
-    with staging.filled(root) as stage:
+    with staging.stage_files(root) as stage:
         for name, data in WRITTEN.items():
             stage.write(name, data)
 
@@ -67,7 +67,7 @@ def test_a_mount_point_with_lost_and_found_is_filled(mounted: pathlib.Path) -> N
 
 @pytest.mark.root
 def test_what_fails_in_a_mount_point_leaves_it_as_it_was(mounted: pathlib.Path) -> None:
-    with pytest.raises(ValueError, match="not a valid file name"), staging.filled(mounted) as stage:
+    with pytest.raises(ValueError, match="not a valid file name"), staging.stage_files(mounted) as stage:
         list(map(stage.write, ("identity/server.pem", "../out"), (b"a", b"b")))
     assert [one.name for one in mounted.iterdir()] == ["lost+found"]
 
@@ -89,7 +89,7 @@ def test_a_file_in_its_place_is_named(tmp_path: pathlib.Path) -> None:
 def test_an_attempt_that_crashed_leaves_no_server_and_blocks_no_retry(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(staging, "emptied", lambda *_given, **_named: None)  # a crash tidies nothing
+    monkeypatch.setattr(staging, "undo_creation", lambda *_given, **_named: None)  # a crash tidies nothing
     rename, points = pathlib.Path.rename, len(WRITTEN)
     for until in range(points):
         root, done = tmp_path / str(until), iter(range(points))

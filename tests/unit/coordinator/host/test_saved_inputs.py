@@ -121,7 +121,7 @@ def test_invisible_whitespace_is_reported(text: str, given: Given) -> None:
     done = given.cli.run("admin", "add", "bob", "--password-stdin", stdin=text.encode())
     assert done.exit == 0
     assert "have to type that whitespace too" in done.stderr
-    assert not secret_input.oddity(PASSWORD)
+    assert not secret_input.whitespace_warning(PASSWORD)
 
 
 @pytest.mark.parametrize("form", SECRET_FORMS)
@@ -337,4 +337,4 @@ def test_a_line_is_not_waited_behind() -> None:
         def read(self, _size: int | None = -1) -> bytes:
             raise AssertionError("more than a line was read")
 
-    assert secret_input.piped(Open(f"{PASSWORD}\n".encode()), new=True) == (PASSWORD,)
+    assert secret_input.read_stdin(Open(f"{PASSWORD}\n".encode()), new=True) == (PASSWORD,)

@@ -33,7 +33,7 @@ def test_a_timer_that_fires_early_or_late_does_not_repeat_its_tick(monkeypatch, 
 async def test_a_wait_for_a_condition_checks_until_the_condition_holds():
     results = [False, False, True, True]
     with anyio.fail_after(30):
-        await ticks.until(lambda: results.pop(0), 0.001)
+        await ticks.poll_until(lambda: results.pop(0), 0.001)
     assert results == [True]
 
 
@@ -42,7 +42,7 @@ async def test_an_event_ends_a_wait_before_its_next_check():
     wake, checks = anyio.Event(), []
     wake.set()
     with anyio.fail_after(30):
-        await ticks.until(lambda: checks.append(1), 1e9, wake)
+        await ticks.poll_until(lambda: checks.append(1), 1e9, wake)
     assert not checks
 
 
@@ -58,7 +58,7 @@ async def test_a_cancelled_wait_leaves_no_check_behind():
     with scope:
         await ticks.repeat(lambda: checks.append(scope.cancel()), 0.001)
     count, others = len(checks), iter(range(5, -1, -1))
-    await ticks.until(lambda: next(others) == 0, 0.001)
+    await ticks.poll_until(lambda: next(others) == 0, 0.001)
     assert len(checks) == count > 0
 
 
@@ -67,6 +67,6 @@ async def test_a_reader_is_not_called_again_after_it_has_declined():
     reading, writing = os.pipe()
     os.close(writing)
     calls, others = [], iter(range(5, -1, -1))
-    with os.fdopen(reading), ticks.reading(reading, lambda: bool(calls.append(1))):
-        await ticks.until(lambda: next(others) == 0, 0.001)
+    with os.fdopen(reading), ticks.watch_readable(reading, lambda: bool(calls.append(1))):
+        await ticks.poll_until(lambda: next(others) == 0, 0.001)
     assert calls == [1]

@@ -47,7 +47,7 @@ async def test_it_comes_back_with_its_folder_and_open_connections_go_on(tmp_path
         assert [one.stat().st_mode & 0o777 for one in folder.iterdir()] == [0o600]
         await anyio.wait_all_tasks_blocked()
         tasks.cancel_scope.cancel()
-    assert not unix_socket.there(path)
+    assert not unix_socket.file_exists(path)
 
 
 async def test_a_command_waits_only_where_a_program_holds_the_directory(tmp_path: pathlib.Path) -> None:

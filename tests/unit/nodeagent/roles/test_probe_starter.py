@@ -47,7 +47,7 @@ async def role(tmp_path):
 
 async def has_exited(pid):
     with anyio.fail_after(PATIENCE_S):
-        await ticks.until(lambda: (stat := procfs.stat(pid)) is None or not stat.running, 0.01)
+        await ticks.poll_until(lambda: (stat := procfs.stat(pid)) is None or not stat.is_running, 0.01)
     return True
 
 
@@ -151,7 +151,7 @@ async def test_a_hanging_command_delays_no_other_and_ends_with_the_role(role, tm
     with anyio.fail_after(PATIENCE_S):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(hang)
-            await ticks.until((tmp_path / "home" / "began").exists, 0.01)
+            await ticks.poll_until((tmp_path / "home" / "began").exists, 0.01)
             assert (await role.run("true")).good
             await role.probes.close()
     assert [one.status for one in outcomes] == [-signal.SIGKILL]
