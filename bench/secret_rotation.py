@@ -83,7 +83,7 @@ async def _rotate(sites: int, directory: pathlib.Path) -> dict[str, float]:
         directory / "store", cluster=system.cluster, clock=clock, random=random, create=True
     )
     try:
-        memory = startup.Memory(
+        memory = startup.LocalState(
             high_water_mark.HighWater(disk.DirectoryDisk(directory / "mark")), system.seed, None
         )
         coordinator = await startup.open_mic(deps, store, memory)
@@ -109,7 +109,7 @@ async def _rotate(sites: int, directory: pathlib.Path) -> dict[str, float]:
 
 async def _call(coordinator: service.Mic, token: tokens.Token, verb: str, request: msgspec.Struct) -> None:
     call = msgspec.msgpack.encode(base.Call(token.text, roster.ADDRESS, "", msgspec.json.encode(request)))
-    code, response = await coordinator.answered(verb, messages.ChildKind.WS, call)
+    code, response = await coordinator.handle_request(verb, messages.ChildKind.WS, call)
     assert not code, response[:1000]
 
 
@@ -144,7 +144,7 @@ async def _enroll(ctx: context.RequestContext) -> list[authority.Identity]:
         identities.append(authority.Identity(records[-1].server_id, ctx.deps.cluster, key, b"", b""))
     for start in range(0, len(records), AT_ONCE):
         async with ctx.write_lock:
-            batch = membership.numbered(ctx.state.content, tuple(records[start : start + AT_ONCE]))
+            batch = membership.assign_serials(ctx.state.content, tuple(records[start : start + AT_ONCE]))
             await ctx.commit(admissions.change(ctx, batch))
     return identities
 
@@ -167,7 +167,7 @@ async def _deliver(
         ]
         began = time.process_time()
         responses = await asyncio.gather(
-            *(coordinator.answered(requests.SECRET, messages.ChildKind.IC, body) for body in bodies)
+            *(coordinator.handle_request(requests.SECRET, messages.ChildKind.IC, body) for body in bodies)
         )
         cpu_s += time.process_time() - began
         for identity, body, (code, response) in zip(batch, bodies, responses, strict=True):

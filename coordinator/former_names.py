@@ -345,53 +345,217 @@ BY_MODULE: dict[str, str] = {
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
         "SENDS_UNDER_WAY=SENDS_IN_FLIGHT SSO_CALLS_UNDER_WAY=SSO_CALLS_IN_FLIGHT"
     ),
-    "coordinator.mic.artifacts.catalogue": "Catalogue.depot=artifact_cache",
-    "coordinator.mic.config.compiling": "judged=validate_files",
-    "coordinator.mic.config.plan": "beside=run_in_thread_if_large",
-    "coordinator.mic.config.prepare_status": "LOOK_S=POLL_INTERVAL_S",
-    "coordinator.mic.config.returning": "LOOK_S=POLL_INTERVAL_S",
-    "coordinator.mic.config.revision_traces": "told=format_trace_id",
-    "coordinator.mic.holds.verbs": "LOOK_S=CHECK_INTERVAL_S",
+    "coordinator.mic.artifacts.catalogue": "Catalogue.depot=artifact_cache Catalogue.stored=stored_records of=from_context",
+    "coordinator.mic.artifacts.releases": "offered=get_install_release own=ensure_current_release",
+    "coordinator.mic.artifacts.site_access": "Users=ArtifactConsumers",
+    "coordinator.mic.artifacts.usage": "Use=RoleUsage",
+    "coordinator.mic.artifacts.verbs": "listed=list_artifacts",
+    "coordinator.mic.config.compatibility_mode": "settle=choose_mode",
+    "coordinator.mic.config.compiling": "checked=validate_with_limits judged=validate_files",
+    "coordinator.mic.config.document_source": (
+        "FoundError=FindingsError as_written_now=normalize_notation generated=prepare_generated "
+        "kept_revision=load_stored_revision prepared=prepare_document valid=require_valid"
+    ),
+    "coordinator.mic.config.kept_source": "joined=concatenate",
+    "coordinator.mic.config.known_versions": "lacking=servers_lacking older=outdated_servers",
+    "coordinator.mic.config.plan": (
+        "absent=offline_servers beside=run_in_thread_if_large forget=clear_cache held=servers_by_revision "
+        "larger=larger_document live=live_documents once=compute_cached pause=yield_if_large "
+        "ranges=servers_by_oldest_revision"
+    ),
+    "coordinator.mic.config.prepare_status": "LOOK_S=POLL_INTERVAL_S ask=poll_servers",
+    "coordinator.mic.config.receiver_warnings": "of=for_document",
+    "coordinator.mic.config.returning": (
+        "LOOK_S=POLL_INTERVAL_S all_linked=are_all_connected concerns=may_resolve "
+        "present=reconnecting_servers returning=expected_servers waited=wait_for_reconnect"
+    ),
+    "coordinator.mic.config.revision_traces": (
+        "begun=start_operation cause=trace_id_of ended=finish_operation reached_ms=time_to_ready_ms "
+        "told=format_trace_id"
+    ),
+    "coordinator.mic.config.running_system": "of=from_context",
+    "coordinator.mic.config.secret_pins": "pinned=pin_secrets",
+    "coordinator.mic.holds.freezes": "forbidden=rejection_reason indivisible=indivisible_changes reached=affected_by_site",
+    "coordinator.mic.holds.verbs": "LOOK_S=CHECK_INTERVAL_S listed=list_holds maintain=begin_maintenance",
     "coordinator.mic.jobs.collector": "ASKED_AT_ONCE=MAX_POLLS_PER_TICK",
-    "coordinator.mic.keyspace.server_keys": "ServerKeys.place=set_servers",
+    "coordinator.mic.jobs.listing": "described=describe_role listed=list_jobs",
+    "coordinator.mic.jobs.receipts": "take_receipt=record_receipt take_reports=record_reports",
+    "coordinator.mic.jobs.run_queue": "settle=remove_finished",
+    "coordinator.mic.jobs.servers": "known=cached_table placed=placed_jobs take=record_report",
+    "coordinator.mic.keyspace.ack_keys": "AckKeys.since=events_since",
+    "coordinator.mic.keyspace.key_access": (
+        "Rights.may_read=check_read Rights.may_write=check_write full=full_key given=decode_text "
+        "item=to_api_item shown=format_key"
+    ),
+    "coordinator.mic.keyspace.quiet_ranges": "QuietRanges.reach=unchanged_until",
+    "coordinator.mic.keyspace.quota": "Held=Reservation Usage.counted=wait_until_counted Usage.includes=wait_for_revision",
+    "coordinator.mic.keyspace.server_keys": "ServerKeys.place=set_servers ServerKeys.room=free_space",
+    "coordinator.mic.keyspace.transactions": "Keyspace.alone=exclusive",
+    "coordinator.mic.keyspace.write_lock": "WriteLock.alone=exclusive",
+    "coordinator.mic.kv.leases": "listed=list_leases",
+    "coordinator.mic.kv.operations": "bounded=check_leases_and_deletes",
     "coordinator.mic.members.finish": "LOOK_S=CHECK_INTERVAL_S",
+    "coordinator.mic.members.prepare": (
+        "act=run_action decision=commit_operations fact=planner_facts followers=lagging_members "
+        "leaves=must_step_down left=retire_member order=send_copy_order ready=ready_move"
+    ),
+    "coordinator.mic.migration.admin_endpoints": "Access=EndpointUsage fact=planner_facts followed=record_client_poll note=record_endpoint",
+    "coordinator.mic.migration.free_ports": "fact=planner_facts",
+    "coordinator.mic.migration.merging": "merged=merge_change",
     "coordinator.mic.migration.outdated": "told=describe_clients",
     "coordinator.mic.monitoring.rollout_trace": "ASKED_WITHIN_S=REQUEST_TIMEOUT_S Way=CriticalPath",
-    "coordinator.mic.passing_on": "LOOK_S=POLL_INTERVAL_S",
-    "coordinator.mic.people.tokens": "Wanted=TokenOptions made=build_token",
-    "coordinator.mic.problems.outbox": "Notice.is_news=is_update",
-    "coordinator.mic.programs.followers": "LOOK_S=CHECK_INTERVAL_S",
+    "coordinator.mic.outbox.backlogs": "of_removal=removal_warnings",
+    "coordinator.mic.passing_on": "LOOK_S=POLL_INTERVAL_S PassingOn=HandoverServer",
+    "coordinator.mic.people.accounts": (
+        "check_reach=check_token_scopes domain_kept=resolve_domain domain_meant=resolve_managed_domain "
+        "drops=deletes followed=token_updates listed=list_accounts name_meant=validate_name "
+        "note_meant=validate_note proven=verify_password"
+    ),
+    "coordinator.mic.people.audit_query": "listed=list_entries",
+    "coordinator.mic.people.domain_export": "take=import_domain",
+    "coordinator.mic.people.domains": "Kept=DomainContents kept=read_contents listed=list_domains",
+    "coordinator.mic.people.last_administrator": (
+        "firsts=bootstrap_tokens not_the_last=check_not_last somebody_enters=check_login_possible "
+        "still_enters=check_import"
+    ),
+    "coordinator.mic.people.login_attempts": "recall=load",
+    "coordinator.mic.people.site_limits": "requested=parse_requested stored=to_stored",
+    "coordinator.mic.people.tokens": "Wanted=TokenOptions issued=issued_response listed=list_tokens made=build_token",
+    "coordinator.mic.problems.of_system": "found=find_problems",
+    "coordinator.mic.problems.outbox": (
+        "Notice.is_news=is_update Outbox.delivered=record_delivery Outbox.failed=record_failure "
+        "Outbox.follow=update_notices"
+    ),
+    "coordinator.mic.problems.register": "Register.listed=listed_problems",
+    "coordinator.mic.programs.active_roles": "ActiveRoles.turn=run_pass",
+    "coordinator.mic.programs.followers": "Followers.turn=send_updates LOOK_S=CHECK_INTERVAL_S",
     "coordinator.mic.programs.live_groups": "LiveGroups.contests=standby_groups",
     "coordinator.mic.programs.role_lookup": "Place=RoleLocation",
-    "coordinator.mic.remote.sessions": "Session.has_news=has_updates",
-    "coordinator.mic.request.context": "RequestContext.office=leadership",
-    "coordinator.mic.request.permissions": "DOOR=JOIN_ENDPOINT",
+    "coordinator.mic.remote.inputs": "accepted=input_status",
+    "coordinator.mic.remote.pace": "Pace=PieceSizer",
+    "coordinator.mic.remote.sessions": "Group.attended=track_request Line=SiteChannel Session.has_news=has_updates",
+    "coordinator.mic.remote.transfer": "attend=run_session",
+    "coordinator.mic.request.authentication": "Authenticator.known=authenticate Authenticator.refused=audit_refusal Reception=Authenticator",
+    "coordinator.mic.request.context": (
+        "RequestContext.act=dispatch_outputs RequestContext.compatible=is_mode_0_1 "
+        "RequestContext.decoded=decode_document RequestContext.may_change=require_writable "
+        "RequestContext.moves=mark_store_moved RequestContext.office=leadership "
+        "RequestContext.publish_owed=publish_postponed RequestContext.settle=end_grace_period"
+    ),
+    "coordinator.mic.request.idempotency": (
+        "activation=earlier_activation keep_response=cache_response kept_response=cached_response "
+        "preparation=earlier_preparation remembered=record_request reused=reused_key_error"
+    ),
+    "coordinator.mic.request.long_poll": "until_above=wait_until_above",
+    "coordinator.mic.request.notifier": "Notifier.changed=wait_for_change Notifier.progressed=notify_progress",
+    "coordinator.mic.request.permissions": (
+        "DOOR=JOIN_ENDPOINT Proven=SignedOperation least=minimum_rank over=accepted_connections "
+        "proven=find_signed_operation"
+    ),
+    "coordinator.mic.request.rollout": (
+        "back=default_rollback_revision ended=has_unrecorded_end now=with_current_state "
+        "superseded=with_final_outcome"
+    ),
+    "coordinator.mic.request.server_requests": "ServerRequests.answered=on_response Shared=SharedRequest",
     "coordinator.mic.request.store_loss": "LOOK_S=CHECK_INTERVAL_S",
-    "coordinator.mic.rollout.engine": "way_to=plan_migration",
+    "coordinator.mic.request.visibility": "serving=sites_serving within=sites_within",
+    "coordinator.mic.restarts.handovers": "followers=follower_restarts",
+    "coordinator.mic.restarts.pending": (
+        "Owed=OwedChange compacted=compact_changes encoded=encode_changes grouped=group_by_conditions "
+        "of=changes_of outstanding=drop_started owing=restarts_by_server runs=running_revision"
+    ),
+    "coordinator.mic.restarts.projection": "Staged=StagedRevision",
+    "coordinator.mic.restarts.restart_status": "interrupted=interrupted_servers left_waiting=count_left_waiting scheduled=count_scheduled",
+    "coordinator.mic.rollout.cohorts": "early=encode_early_servers",
+    "coordinator.mic.rollout.conditions": "activated=window_for_activation opened=without_windows prepared=window_for_prepare",
+    "coordinator.mic.rollout.controller": "carry_out=commit_decision",
+    "coordinator.mic.rollout.decide": "early=encode_early_servers",
+    "coordinator.mic.rollout.engine": "pass_rollout=overtake_rollout way_to=plan_migration",
+    "coordinator.mic.rollout.forecast": "of=predict_restarts",
+    "coordinator.mic.rollout.forecast_notes": "of=for_restarts",
     "coordinator.mic.rollout.recovered_limits": "with_way_back=with_return_conditions",
-    "coordinator.mic.rollout.turns": "remark=replica_note",
-    "coordinator.mic.rollout.views": "look=poll_rollout look_at_migration=poll_migration look_at_prepared=describe_prepared",
-    "coordinator.mic.servers.unplaced": "place=describe_connection",
+    "coordinator.mic.rollout.replicas": "announced=announced_last_replicas census=list_replicas down=unready_roles",
+    "coordinator.mic.rollout.request": "RuledOutError=RuleViolationError",
+    "coordinator.mic.rollout.starting": "Built=BuiltChange",
+    "coordinator.mic.rollout.strategy": "affected=affected_servers",
+    "coordinator.mic.rollout.turns": "remark=replica_note updated=update_window",
+    "coordinator.mic.rollout.urgent": "passes=overtakes separated=separate_from_rollout",
+    "coordinator.mic.rollout.views": (
+        "look=poll_rollout look_at_migration=poll_migration look_at_prepared=describe_prepared "
+        "selected=select_rollout"
+    ),
+    "coordinator.mic.rollout.windows": "awaited=awaited_window left_over=servers_still_waiting promoted=promoted_servers",
+    "coordinator.mic.rollout.withdrawn": "by=undone_conditions restored=restore_conditions",
+    "coordinator.mic.secrets.delivery": "release=payload_for_server",
+    "coordinator.mic.secrets.revisions": "distributed=distributed_documents live=live_documents",
+    "coordinator.mic.secrets.upkeep": "encrypt_again=reencrypt",
+    "coordinator.mic.secrets.usage": "listed=list_secrets",
+    "coordinator.mic.secrets.versions": "described=index_entry generated=generate_first",
+    "coordinator.mic.servers.admissions": "name_is_taken=name_taken_error signed=sign_all",
+    "coordinator.mic.servers.bundles": "take_acks=record_acks",
+    "coordinator.mic.servers.enroll": "proven_key=verified_key requested=parse_csr",
+    "coordinator.mic.servers.join": "lines=list_tokens written=format_address",
+    "coordinator.mic.servers.rotate_keys": "Waited=LaggingServer publics=fetch_public_keys sign_anew=sign_with_current_key",
+    "coordinator.mic.servers.unplaced": "away_s=offline_s place=describe_connection",
     "coordinator.mic.servers.ws_certificate": "Wanted=CertificateRequest",
-    "coordinator.mic.service": "RETIRE_LOOK_S=RETIRE_CHECK_S SETTLE_LOOK_S=SETTLE_POLL_S",
+    "coordinator.mic.service": (
+        "Mic.answered=handle_request Mic.fallen=step_down_reason Mic.on_behalf=run_authorized "
+        "RETIRE_LOOK_S=RETIRE_CHECK_S SETTLE_LOOK_S=SETTLE_POLL_S"
+    ),
+    "coordinator.mic.sso.settings": "required=require_settings",
+    "coordinator.mic.sso.transport": "unavailable=unavailable_error",
+    "coordinator.mic.startup": "Memory=LocalState",
+    "coordinator.mic.state.audit_log": "Index.displaced=displaced_by Index.written=record_write",
+    "coordinator.mic.state.bootstrap": "First=FirstServer",
+    "coordinator.mic.state.chunks": "joined=join",
+    "coordinator.mic.state.consistency_check": "Inspected=CheckResult",
     "coordinator.mic.state.event_log": "Book=JournalState Journal.look=record_snapshot Look=Snapshot",
-    "coordinator.mic.state.failover": "Board=FailoverState",
-    "coordinator.mic.state.high_water_mark": "judge=evaluate_store",
-    "coordinator.mic.state.holds": "told=format_hold",
-    "coordinator.mic.state.job_table": "Table.news=pending_events",
-    "coordinator.mic.state.kept_events": "Log.look=events_for_snapshot",
+    "coordinator.mic.state.failover": "Board=FailoverState Pending=PendingSwitchover",
+    "coordinator.mic.state.high_water_mark": "Sound=UpToDate judge=evaluate_store outdated=outdated_mark refuse=recovery_error",
+    "coordinator.mic.state.holds": "maintained=servers_in_maintenance over=maintenance_of renamed=rename_sites told=format_hold",
+    "coordinator.mic.state.job_history": "merged=merge_runs past=to_past_run",
+    "coordinator.mic.state.job_table": (
+        "Queued=QueuedRequest Table.asking=record_poll Table.expect=schedule_early_poll "
+        "Table.failed=failed_jobs Table.news=pending_events Table.take=record_report"
+    ),
+    "coordinator.mic.state.join_tokens": "Join=JoinToken pruned=prune_operations",
+    "coordinator.mic.state.kept_events": (
+        "Log.expired=expired_batches Log.look=events_for_snapshot Log.take=add_batch "
+        "Log.unwell=unconverged_servers"
+    ),
     "coordinator.mic.state.keys": "TRIAL=UNCONFIRMED",
-    "coordinator.mic.state.leadership": "Office=Leadership",
-    "coordinator.mic.state.machine_table": "Table.asked=record_poll",
-    "coordinator.mic.state.membership": "LastAsked=TargetsCache asked=target_servers seated=updates_on_activation",
-    "coordinator.mic.state.moves": "Copies.answer_knocks=accept_probes Move.seats=new_members",
-    "coordinator.mic.state.prepare_answers": "Looks=PrepareResponses",
-    "coordinator.mic.state.records": "TRIAL=UNCONFIRMED Trial=UnconfirmedRevision",
+    "coordinator.mic.state.leadership": "Leadership.take=acquire Means=LeadershipEnv Office=Leadership replaced=deposed_error",
+    "coordinator.mic.state.machine_table": "Table.asked=record_poll Table.of=reading_of Table.take=record_response",
+    "coordinator.mic.state.membership": (
+        "LastAsked=TargetsCache TargetsCache.of=get asked=target_servers enrolled=is_enrolled "
+        "expelled=mark_expelled numbered=assign_serials parked=mark_parked readmitted=restore_record "
+        "replaced=replaced_servers seated=updates_on_activation unnamed=provisional_name"
+    ),
+    "coordinator.mic.state.migrations": "Documents.named_in=update_record",
+    "coordinator.mic.state.moves": (
+        "Copies.answer_knocks=accept_probes Copies.taking=progress_of Move.begun=has_begun "
+        "Move.seats=new_members"
+    ),
+    "coordinator.mic.state.prepare_answers": "Looks=PrepareResponses PrepareResponses.of=select_revision",
+    "coordinator.mic.state.records": "TRIAL=UNCONFIRMED Trial=UnconfirmedRevision Tried=LoginAttempts",
     "coordinator.mic.state.rollout_progress": "Progress.replica_remarks=replica_notes",
-    "coordinator.mic.state.rollout_summaries": "from_trial=from_unconfirmed",
-    "coordinator.mic.views.events": "LOOK_S=POLL_INTERVAL_S",
+    "coordinator.mic.state.rollout_record": "aborted=mark_aborted advanced=advance_step",
+    "coordinator.mic.state.rollout_summaries": "from_trial=from_unconfirmed imported=rebuild_record updated=update_from_record",
+    "coordinator.mic.state.secret_index": "Secret.pinned=version_by_pin",
+    "coordinator.mic.state.server_counts": "Totals.due=due_servers Totals.missed=record_miss Totals.take=record_counts",
+    "coordinator.mic.state.state": "expanded=expand_document unloaded=from_content",
+    "coordinator.mic.state.takeover": "until_change=wait_for_change",
+    "coordinator.mic.views.events": "LOOK_S=POLL_INTERVAL_S differ=diff_documents",
     "coordinator.mic.views.histories": "asked=fetch",
-    "coordinator.mic.views.last_seen": "Places=ServersBySite Watcher.has_news=has_changes picture=take_snapshot",
+    "coordinator.mic.views.last_known_roles": "of=for_server",
+    "coordinator.mic.views.last_seen": (
+        "Places=ServersBySite Watcher.has_news=has_changes picture=take_snapshot remembered=load_states "
+        "rest_s=save_delay_s"
+    ),
+    "coordinator.mic.views.past_events": "past=list_events",
+    "coordinator.mic.views.placement_index": "Laid=ServerLayout of=all_servers on=for_server",
+    "coordinator.mic.views.site_details": "of=for_sites",
+    "coordinator.mic.views.status": "good=is_good",
     "coordinator.propagation.child.freshness": "Freshness.heard=on_heartbeat",
     "coordinator.propagation.child.next_target": "Wanted=PendingTarget",
     "coordinator.propagation.child.object_verifier": "Intake=Verifier Verifier.judged=on_validated Verifier.shelf=bodies",
@@ -434,7 +598,10 @@ BY_MODULE: dict[str, str] = {
     "coordinator.runtime.server_commands.rollback_local": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.runtime.server_state": "Home=ServerState ServerState.ground=driver_env shelf_of=body_cache_with",
     "coordinator.runtime.store.artifact_copy": "ArtifactCopy.trouble=problem LOOK_S=POLL_INTERVAL_S",
-    "coordinator.runtime.store.copies": "Copies.answer_knocks=accept_probes HEARD_S=REPORT_MAX_AGE_S Said=CopyProgress",
+    "coordinator.runtime.store.copies": (
+        "Copies.answer_knocks=accept_probes Copies.taking=progress_of HEARD_S=REPORT_MAX_AGE_S "
+        "Said=CopyProgress"
+    ),
     "coordinator.runtime.store.engine": "wanted=access_from_options",
     "coordinator.runtime.store.fleet_query": "Place=QueryTarget Told=QueryResult",
     "coordinator.runtime.store.handover": "LOOK_S=POLL_INTERVAL_S",

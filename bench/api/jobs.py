@@ -51,7 +51,7 @@ def _respond(
 ) -> None:
     del peer, data
     response = _RESULT if verb == operations.JOB_RESULT.name else b""
-    asyncio.get_running_loop().call_later(ROUND_TRIP_S, requests.answered, number, "", response)
+    asyncio.get_running_loop().call_later(ROUND_TRIP_S, requests.on_response, number, "", response)
 
 
 async def _measure(servers: int) -> tuple[float, float]:

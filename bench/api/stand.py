@@ -92,7 +92,7 @@ class Link:
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         self.requests += 1
-        return await self._served.answered(verb, messages.ChildKind.WS, data)
+        return await self._served.handle_request(verb, messages.ChildKind.WS, data)
 
 
 class Stand:
@@ -155,7 +155,9 @@ class Stand:
         rejects it.
         """
         call = base.Call(self.token, "127.0.0.1", "", msgspec.json.encode(request))
-        code, data = await self.served.answered(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call))
+        code, data = await self.served.handle_request(
+            verb, messages.ChildKind.WS, msgspec.msgpack.encode(call)
+        )
         assert code == "", data
         return data
 
@@ -171,9 +173,9 @@ async def running_mic(active: model.Document) -> AsyncIterator[Stand]:
     """Start a coordinator that has this document as its active revision."""
     issuer = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)
-    first = bootstrap.first_objects(issuer, bootstrap.First(FIRST, C1), active, token, CLOCK.wall())
+    first = bootstrap.first_objects(issuer, bootstrap.FirstServer(FIRST, C1), active, token, CLOCK.wall())
     deps = context.Dependencies(CLUSTER, FIRST, C1, issuer, role_types.load, CLOCK, RANDOM)
-    remembered = startup.Memory(high_water_mark.HighWater(Disk()), first, None)
+    remembered = startup.LocalState(high_water_mark.HighWater(Disk()), first, None)
     opened = await startup.open_mic(deps, memory.MemoryStore(CLOCK), remembered)
     opened.attach(_discard)
     async with anyio.create_task_group() as tasks:

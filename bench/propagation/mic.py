@@ -115,7 +115,7 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
         random=drivers.RANDOM,
         create=True,
     )
-    memory = startup.Memory(
+    memory = startup.LocalState(
         high_water_mark.HighWater(disk.DirectoryDisk(directory / "mark")), participants.seed, None
     )
     ctx = RequestContext((await startup.open_mic(deps, store, memory)).ctx, participants)
@@ -147,7 +147,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
     )
     pointer = objects.Pointer(version.revision, digest)
     target = objects.Target(
-        version.generation, before.content.seq + 1, pointer, None, rollout_id, ctx.may_change().term
+        version.generation, before.content.seq + 1, pointer, None, rollout_id, ctx.require_writable().term
     )
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
     content = current.content.take_all((signed, signed_revision.sign_target(ctx.signer, target, signed)))
@@ -178,7 +178,9 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         commands.put(keys.rollout(rollout_id), records.encode(rollout)),
         *pruned,
         *revision_changes.puts(version.revision, _CHANGES),
-        revision_traces.begun(version.revision, _CALLER, ctx.rollout_progress.activated_at[rollout_id]),
+        revision_traces.start_operation(
+            version.revision, _CALLER, ctx.rollout_progress.activated_at[rollout_id]
+        ),
     )
     guard = commands.compare_mod(keys.TARGET, current.target_mod)
     return context.Change(operations, after, compare=(guard,), caller=_CALLER, publish=True)

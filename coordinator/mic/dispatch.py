@@ -66,13 +66,13 @@ def _numbers(value: object) -> Iterator[int]:
 
 VERBS: Mapping[base.Verb, Verb] = {verb: _verb(route) for verb, route in routes.BY_VERB.items()}
 
-PROVEN: Mapping[permissions.Proven, Verb] = {
-    permissions.Proven.JOIN: join.join,
-    permissions.Proven.INSTALL: installs.permit,
-    permissions.Proven.LEAVE: expel.leave,
-    permissions.Proven.RENEW: renew_certificate.renew,
-    permissions.Proven.SECRET: delivery.deliver,
-    permissions.Proven.SITE_REVISION: last_revision.deliver,
+PROVEN: Mapping[permissions.SignedOperation, Verb] = {
+    permissions.SignedOperation.JOIN: join.join,
+    permissions.SignedOperation.INSTALL: installs.permit,
+    permissions.SignedOperation.LEAVE: expel.leave,
+    permissions.SignedOperation.RENEW: renew_certificate.renew,
+    permissions.SignedOperation.SECRET: delivery.deliver,
+    permissions.SignedOperation.SITE_REVISION: last_revision.deliver,
 }
 """The handlers of requests that authenticate themselves without a user's token. Each handler decodes the request
 body itself.

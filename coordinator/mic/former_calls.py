@@ -103,7 +103,7 @@ async def delays(
     ctx: context.RequestContext, state: mic_state.State, window: objects.Window
 ) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
     """Return the queued servers and the freezes for the window settings of `state`."""
-    updated = await gate.updated(ctx, state, window)
+    updated = await gate.update_window(ctx, state, window)
     return updated.queued, updated.frozen
 
 
@@ -140,7 +140,9 @@ def opening(ctx: context.RequestContext) -> Iterator[str]:
 
 def urgent(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> Iterator[str]:
     """Yield the lines that say which waiting changes the `servers` of an urgent change also start."""
-    owing = {server: restart for server, restart in pending.owing(ctx).items() if server in servers}
+    owing = {
+        server: restart for server, restart in pending.restarts_by_server(ctx).items() if server in servers
+    }
     if servers:
         yield f"urgent: these servers start the change now: {named(ctx, servers)}"
     for revision in sorted({number for restart in owing.values() for number in restart.changes}):

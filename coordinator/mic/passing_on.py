@@ -25,7 +25,7 @@ _MOVES = errors.NoCoordinatorError(
 )
 
 
-class PassingOn:
+class HandoverServer:
     """Serves the last configuration to the connected servers and relays while the store moves to new members."""
 
     def __init__(

@@ -103,7 +103,7 @@ CONTROLLERS = (
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("login attempts", login_attempts.save),
     controllers.Controller("old keys", _retire_keys),
-    controllers.Controller("secrets", upkeep.encrypt_again),
+    controllers.Controller("secrets", upkeep.reencrypt),
     controllers.Controller("newer sites", newer_sites.reconcile),
     controllers.Controller("interim revisions", interim_revisions.reconcile),
     controllers.Controller("outdated workers", worker_refresh.reconcile),
@@ -135,7 +135,7 @@ class _NotifyingMachine:
         if observed.index == index:
             return outputs
         if observed.summary.state is state:
-            self._ctx.notifier.progressed()
+            self._ctx.notifier.notify_progress()
         else:
             self._ctx.notifier.notify()
         return outputs
@@ -153,7 +153,7 @@ class Mic:
         self._inbox: deque[requests.RequestReceived | master.Released | master.NewerAdmission] = deque()
         self._wake = anyio.Event()
         self._drained = anyio.Event()
-        self._reception = authentication.Reception(ctx)
+        self._reception = authentication.Authenticator(ctx)
         self.write_keys: Callable[[key_messages.Write], Awaitable[key_messages.Written]] | None = None
         """Performs a write that a site relay has forwarded. It is None unless this coordinator serves the etcd API."""
         self.relays: frozenset[names.ServerId] = frozenset()
@@ -167,7 +167,7 @@ class Mic:
         return self.ctx.recovery
 
     @property
-    def fallen(self) -> errors.TiercastError | None:
+    def step_down_reason(self) -> errors.TiercastError | None:
         """The reason why this coordinator is stepping down, or None if it is not."""
         return self.ctx.step_down_reason
 
@@ -178,7 +178,7 @@ class Mic:
         self.ctx.attach(act)
         wall, now = self.ctx.clock.wall(), self.ctx.clock.monotonic()
         self.ctx.master.convergence.seen(
-            last_seen.remembered(self.ctx), now, wall, self.ctx.deps.previous_leader_until
+            last_seen.load_states(self.ctx), now, wall, self.ctx.deps.previous_leader_until
         )
 
     def perform(self, output: object) -> None:
@@ -190,7 +190,7 @@ class Mic:
                 self._inbox.append(output)
                 self._wake.set()
             case requests.Answered(number, code, data):
-                self.ctx.servers.answered(number, code, data)
+                self.ctx.servers.on_response(number, code, data)
             case master.NeedsRecovery(version, reason):
                 self.ctx.require_recovery(version, reason)
             case master.Drained():
@@ -200,7 +200,7 @@ class Mic:
 
     async def drain(self) -> None:
         """Keep serving until every connected server has the newest configuration, for at most `limits.DRAIN_S`."""
-        self.ctx.act(self.ctx.master.drain(self.ctx.clock.monotonic()))
+        self.ctx.dispatch_outputs(self.ctx.master.drain(self.ctx.clock.monotonic()))
         with anyio.move_on_after(limits.DRAIN_S):
             await self._drained.wait()
 
@@ -214,7 +214,7 @@ class Mic:
             for controller in self._controllers(tasks):
                 tasks.start_soon(controllers.run, self.ctx, controller)
             while (problem := self.ctx.step_down_reason) is None:
-                await self.ctx.notifier.changed()
+                await self.ctx.notifier.wait_for_change()
             self._close_connections()
             tasks.cancel_scope.cancel()
         assert problem is not None
@@ -241,22 +241,24 @@ class Mic:
         children = self.ctx.master.publisher.children.values()
         self.relays = frozenset(child.peer for child in children if child.hello.kind is messages.ChildKind.IC)
         items = self.ctx.master.publisher.disconnect_all("this coordinator is no longer the leader", AGAIN_S)
-        self.ctx.act(tuple(output for output in items if isinstance(output, events.Send | events.Close)))
+        self.ctx.dispatch_outputs(
+            tuple(output for output in items if isinstance(output, events.Send | events.Close))
+        )
 
     # --- periodic tasks -------------------------------------------------------------------------------------------
 
     async def _settle(self) -> None:
         """Wait until all servers have connected to this coordinator, or have had enough time to do so."""
         with anyio.move_on_after(limits.SILENT_S):
-            while not returning.all_linked(self.ctx.master.convergence):
+            while not returning.are_all_connected(self.ctx.master.convergence):
                 await self.ctx.notifier.wait()
                 await anyio.sleep(SETTLE_POLL_S)  # thousands report within a second
-        self.ctx.settle()
+        self.ctx.end_grace_period()
 
     async def _step_down_after_move(self) -> None:
         """Step down after the store has moved and the response to the request that moved it has been sent."""
         while not self.ctx.moving:
-            await self.ctx.notifier.changed()
+            await self.ctx.notifier.wait_for_change()
         await anyio.sleep(ANSWERED_S)
         self.ctx.step_down(leadership.MovedError("the store is moving to other members"))
 
@@ -305,12 +307,12 @@ class Mic:
         elif request.verb in BY_LINK:
             code, data = await self._handle_role_request(request.verb, child, request.data)
         else:
-            code, data = await self.answered(request.verb, over, request.data, _entry(child))
+            code, data = await self.handle_request(request.verb, over, request.data, _entry(child))
         now = self.ctx.clock.monotonic()
-        self.ctx.act(self.ctx.master.answer(request.link, request.id, code, data, now))
+        self.ctx.dispatch_outputs(self.ctx.master.answer(request.link, request.id, code, data, now))
         if request.verb == base.Verb.MIGRATION and request.link in self.ctx.master.publisher.children:
-            admin_endpoints.followed(self.ctx)
-        self.ctx.publish_owed()
+            admin_endpoints.record_client_poll(self.ctx)
+        self.ctx.publish_postponed()
 
     async def _handle_forwarded_write(self, data: bytes) -> tuple[str, bytes]:
         """Respond to a write that a client has sent to the etcd port of a site relay."""
@@ -337,7 +339,7 @@ class Mic:
             _LOG.warning("role refused", verb=verb, server=child.peer if child else "", reason=error.message)
             return error.code, msgspec.json.encode(drafts.problem(error))
 
-    async def answered(
+    async def handle_request(
         self, verb: str, over: str | None, data: bytes, entry: document_pair.RequestOrigin | None = None
     ) -> tuple[str, bytes]:
         """Handle one request, and return the error code and the JSON response. This never raises."""
@@ -359,7 +361,7 @@ class Mic:
     async def _handle(
         self, verb: str, over: str | None, data: bytes, entry: document_pair.RequestOrigin
     ) -> msgspec.Struct:
-        if (own_proof := permissions.proven(verb, over)) is not None:
+        if (own_proof := permissions.find_signed_operation(verb, over)) is not None:
             return await self._handle_self_authenticated(own_proof, data)
         try:
             call = msgspec.msgpack.decode(data, type=base.Call)
@@ -368,12 +370,12 @@ class Mic:
 
         async def act(ctx: context.RequestContext, caller: context.Caller) -> msgspec.Struct:
             caller = msgspec.structs.replace(caller, entry=entry)
-            admin_endpoints.note(ctx, caller)
+            admin_endpoints.record_endpoint(ctx, caller)
             return await dispatch.VERBS[base.Verb(verb)](ctx, caller, call.body)
 
-        return await self.on_behalf(call, verb, act, over)
+        return await self.run_authorized(call, verb, act, over)
 
-    async def on_behalf(
+    async def run_authorized(
         self,
         call: base.Call,
         verb: str,
@@ -396,17 +398,19 @@ class Mic:
         try:
             route = permissions.route(verb, over)
             mutates = route.mutates and not route.frequent
-            if permissions.least(route) is not None:
-                caller = await self._reception.known(caller, call.token, certified)
+            if permissions.minimum_rank(route) is not None:
+                caller = await self._reception.authenticate(caller, call.token, certified)
             if mutates and not route.secret:
                 caller = msgspec.structs.replace(caller, digest=await authentication.digest(call.body))
             permissions.check(caller.person, route, self.ctx.master_domain)
             return await act(self.ctx, caller)
         except errors.TiercastError as error:
-            await self._reception.refused(caller, error, mutates=mutates)
+            await self._reception.audit_refusal(caller, error, mutates=mutates)
             raise
 
-    async def _handle_self_authenticated(self, verb: permissions.Proven, data: bytes) -> msgspec.Struct:
+    async def _handle_self_authenticated(
+        self, verb: permissions.SignedOperation, data: bytes
+    ) -> msgspec.Struct:
         """Handle a request that is authenticated by a signature or proof instead of a token. A denial is audited
         without a user name.
         """
@@ -415,7 +419,7 @@ class Mic:
         try:
             return await dispatch.PROVEN[verb](self.ctx, caller, carried.body)
         except errors.TiercastError as error:
-            await self._reception.refused(caller, error, mutates=True)
+            await self._reception.audit_refusal(caller, error, mutates=True)
             raise
 
 

@@ -33,7 +33,7 @@ from coordinator.support import redaction
 _LOG = logs.Log("mic")
 
 
-class Memory(msgspec.Struct, frozen=True):
+class LocalState(msgspec.Struct, frozen=True):
     """The coordinator's state that is kept on this server outside the store."""
 
     mark: high_water_mark.HighWater
@@ -43,7 +43,7 @@ class Memory(msgspec.Struct, frozen=True):
     ledger_body: bytes | None = None
 
 
-async def open_mic(means: context.Dependencies, store: port.Store, memory: Memory) -> service.Mic:
+async def open_mic(means: context.Dependencies, store: port.Store, memory: LocalState) -> service.Mic:
     """Load the store and return a coordinator that is the leader. If the store needs recovery, return a coordinator
     that serves read-only instead.
 
@@ -58,8 +58,8 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     )
     if isinstance(verdict, high_water_mark.Recover):
         return _open_read_only(means, store, memory, stored_state, verdict.reason)
-    leader = await leadership.Leadership.take(
-        store, leadership.Means(means.server_id, means.clock, means.random)
+    leader = await leadership.Leadership.acquire(
+        store, leadership.LeadershipEnv(means.server_id, means.clock, means.random)
     )
     if isinstance(verdict, high_water_mark.TakeSeed):
         assert memory.seed is not None
@@ -73,8 +73,8 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     await _record_high_water_mark(memory.mark, stored_state.content, leader)
     ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
     _check_key(ctx)
-    await compatibility_mode.settle(ctx)
-    await login_attempts.recall(ctx)
+    await compatibility_mode.choose_mode(ctx)
+    await login_attempts.load(ctx)
     await merging.adopt_older_changes(ctx)
     await _serve_previous(ctx)
     await _renew_lease(leader)
@@ -136,7 +136,7 @@ def _check_key(ctx: context.RequestContext) -> None:
 def _open_read_only(
     deps: context.Dependencies,
     store: port.Store,
-    memory: Memory,
+    memory: LocalState,
     stored_state: state.State | None,
     reason: str,
 ) -> service.Mic:
@@ -148,10 +148,10 @@ def _open_read_only(
     if known is not None and (
         stored_state is None or known.numbers.target > stored_state.content.numbers.target
     ):
-        stored_state = state.unloaded(known, memory.ledger_body)
+        stored_state = state.from_content(known, memory.ledger_body)
     if stored_state is None and memory.seed is not None:
         content = bootstrap.content(memory.seed, deps.cluster)
-        stored_state = state.unloaded(mirror.Content(content.trust), None)
+        stored_state = state.from_content(mirror.Content(content.trust), None)
     if stored_state is None:
         raise errors.NeedsRecoveryError(reason, hint="recover the store with `tiercast store recover`")
     token = None if memory.seed is None else memory.seed.token

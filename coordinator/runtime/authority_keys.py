@@ -89,7 +89,7 @@ async def rotated(
     admissions = state_membership.by_name(ctx.state.content)
     coordinator_names = (parent.server for parent in topology.services(ctx.state.expanded, core_params.MIC))
     members += [admissions[name].server_id for name in coordinator_names if name in admissions]
-    publics = await rotate_keys.publics(ctx, members, certificates.public_pem(identity.key_pem))
+    publics = await rotate_keys.fetch_public_keys(ctx, members, certificates.public_pem(identity.key_pem))
     act = rotate_keys.rotate_ca if what == "rotate-ca" else rotate_keys.rotate_keys
     await act(ctx, publics, caller)
     return rotate_keys.progress(ctx)

@@ -35,7 +35,7 @@ async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undon
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.RequestOrigin(local=True)
     )
     resolved_request = msgspec.structs.replace(
-        request, to=request.to or request_rollout.back(ctx), replace=True
+        request, to=request.to or request_rollout.default_rollback_revision(ctx), replace=True
     )
     try:
         return Undone(await submit.rollback(ctx, caller, resolved_request), resolved_request.to)

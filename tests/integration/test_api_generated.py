@@ -47,7 +47,7 @@ class Link:
         self._served = served
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        return await self._served.answered(verb, messages.ChildKind.WS, data)
+        return await self._served.handle_request(verb, messages.ChildKind.WS, data)
 
 
 class Running:

@@ -314,7 +314,7 @@ async def test_sessions_leave_space_for_the_tokens_of_local_accounts(system, mon
 
 async def test_a_session_and_an_unfinished_login_survive_a_failover(system):
     token, unfinished = await system.token(), await system.redirected()
-    system.mic.ctx.moves()
+    system.mic.ctx.mark_store_moved()
     assert (await system.finish(unfinished))[0] == "no_coordinator"
     system.mic, _ = await system.world.open()
     assert (await system.who(token))["name"] == ADA
@@ -431,7 +431,7 @@ class Upstream:
         self._system = system
 
     async def ask(self, verb, data):
-        return await self._system.mic.answered(verb, messages.ChildKind.WS, data)
+        return await self._system.mic.handle_request(verb, messages.ChildKind.WS, data)
 
 
 @pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium")

@@ -64,13 +64,13 @@ async def test_coordinator_reports_an_unwritable_disk_and_resumes_once_it_is_wri
     root = disks.DirectoryDisk(disk.path / "state")
     ballast = disk.path / "ballast"
     fill(ballast)
-    memory = startup.Memory(high_water_mark.HighWater(root), world.seed, None)
+    memory = startup.LocalState(high_water_mark.HighWater(root), world.seed, None)
     with pytest.raises(errors.NoSpaceError, match="does not become the leader") as refused:
         await startup.open_mic(world.means, world.store, memory)
     assert "free some space" in refused.value.hint
     assert root.read(high_water_mark.NAME) is None
     ballast.unlink()
-    memory = startup.Memory(high_water_mark.HighWater(root), world.seed, None)
+    memory = startup.LocalState(high_water_mark.HighWater(root), world.seed, None)
     opened = await startup.open_mic(world.means, world.store, memory)
     assert opened.ctx.leadership is not None
     issued = root.read(high_water_mark.NAME)
@@ -79,7 +79,7 @@ async def test_coordinator_reports_an_unwritable_disk_and_resumes_once_it_is_wri
     subprocess.run(["mount", "-o", "remount,ro", str(disk.path)], check=True)
     code, _ = await world.apply(opened, builders.document())
     assert code == "no_space", "also where the next mark was written before the disk became read-only"
-    assert opened.fallen is None, "it goes on to serve what there is"
+    assert opened.step_down_reason is None, "it goes on to serve what there is"
     subprocess.run(["mount", "-o", "remount,rw", str(disk.path)], check=True)
     code, answer = await world.apply(opened, builders.document())
     assert (code, answer["version"]) == ("", [1, 2])

@@ -229,10 +229,10 @@ def test_quiet_ranges_reach_no_further_than_a_watch_saw() -> None:
     seen = {"first": (10, 20), "second": (15, 40), "third": (60, 70)}
     for name, quiet in seen.items():
         made.begin(wanted, name, lambda quiet=quiet: quiet)  # type: ignore[misc]
-    assert [made.reach(wanted, at) for at in (9, 10, 15, 41, 60, 71)] == [0, 20, 40, 0, 70, 0]
+    assert [made.unchanged_until(wanted, at) for at in (9, 10, 15, 41, 60, 71)] == [0, 20, 40, 0, 70, 0]
     made.end(wanted, "first")
     made.end(wanted, "second")
-    assert [made.reach(wanted, at) for at in (9, 10, 41, 65)] == [0, 40, 0, 70]
+    assert [made.unchanged_until(wanted, at) for at in (9, 10, 41, 65)] == [0, 40, 0, 70]
     made.end(wanted, "third")
-    assert [made.reach(wanted, at) for at in (10, 65)] == [0, 70]
-    assert made.reach((b"a", b""), 65) == 0
+    assert [made.unchanged_until(wanted, at) for at in (10, 65)] == [0, 70]
+    assert made.unchanged_until((b"a", b""), 65) == 0

@@ -104,11 +104,11 @@ class Play:
 
     async def _enroll(self, which: int) -> None:
         self._edition += 1
-        before = self.masters[which].fallen
+        before = self.masters[which].step_down_reason
         try:
             await self.world.enroll(self.masters[which], f"spare{self._edition}")
         except AssertionError:
-            assert self.masters[which].fallen is not None or before is not None
+            assert self.masters[which].step_down_reason is not None or before is not None
 
     async def _check(self) -> None:
         past = await state.load(self.world.store, mic_world.CLUSTER)
@@ -132,7 +132,7 @@ def test_each_number_is_given_once_and_memory_is_what_the_store_gives_anew(acts:
         for act in acts:
             await play.act(act)
         leader = max(play.masters, key=lambda one: one.ctx.leadership.term if one.ctx.leadership else 0)
-        assert leader.fallen is None
+        assert leader.step_down_reason is None
         assert await state.load(play.world.store, mic_world.CLUSTER) == leader.ctx.state
 
     anyio.run(main)

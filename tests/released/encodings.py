@@ -215,7 +215,7 @@ DECODED: dict[str, Callable[[bytes], bool]] = {
     "server certificate": lambda data: certificates.belonging(KEY_PEM, *_parted(data)) == (CLUSTER, SERVER),
     "body": lambda data: encoding.decode(data, None, 99 * len(BODY)) == 99 * BODY,
     "body delta": lambda data: encoding.decode(data, BODY, len(BODY) + 4) == BODY + b"more",
-    "store pieces": lambda data: chunks.joined([port.KeyValue(b"", data, 1, 1, 1)]) == BODY,
+    "store pieces": lambda data: chunks.join([port.KeyValue(b"", data, 1, 1, 1)]) == BODY,
 }
 """Whether bytes of `random` decode to what was encoded."""
 

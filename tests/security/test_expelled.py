@@ -58,7 +58,7 @@ async def test_nothing_that_it_signs_is_heeded_once_the_command_has_returned() -
         assert link not in served.ctx.master.publisher.children
         before = served.ctx.state.content
         for verb, word in _words(server):
-            code, data = await served.answered(verb, messages.ChildKind.SHELL, word)
+            code, data = await served.handle_request(verb, messages.ChildKind.SHELL, word)
             response = msgspec.json.decode(data)
             assert code == "unauthenticated" or response.get("name") == "n1", (verb, response)
         assert served.ctx.state.content == before

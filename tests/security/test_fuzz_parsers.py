@@ -196,7 +196,7 @@ def test_a_certificate_request_is_read_or_unusable(data: st.DataObject) -> None:
     made = f"{head}\n{base64.encodebytes(der).decode()}{foot}\n"
     for text in (made, data.draw(st.text(max_size=100)), "\udcff" + pem):
         with contextlib.suppress(errors.UsageError):
-            enroll.requested(text)
+            enroll.parse_csr(text)
 
 
 TEXTS = (
@@ -248,7 +248,7 @@ def test_bombs_are_findings_within_moments(data: bytes) -> None:
         bootstrap.encode(
             bootstrap.first_objects(
                 MADE.authority,
-                bootstrap.First(cluster.sid("c1"), names.ServerName("c1")),
+                bootstrap.FirstServer(cluster.sid("c1"), names.ServerName("c1")),
                 cluster.document(),
                 tokens.Token("a", "b"),
                 0.0,

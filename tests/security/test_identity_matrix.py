@@ -171,7 +171,9 @@ SCOPES = {
 
 def test_every_verb_has_a_row() -> None:
     assert EXPECTED.keys() | FOR_ANYONE == set(Verb)
-    assert {verb for verb, row in routes.BY_VERB.items() if permissions.least(row) is None} == FOR_ANYONE
+    assert {
+        verb for verb, row in routes.BY_VERB.items() if permissions.minimum_rank(row) is None
+    } == FOR_ANYONE
 
 
 async def world_with(rank: accounts.Rank, domain: str) -> tuple[people_world.World, service.Mic, str]:
@@ -286,7 +288,7 @@ async def test_an_unauthenticated_client_can_open_no_stream(text: str) -> None:
         call = msgspec.msgpack.encode(base.Call("", "10.9.9.9", "q", b"{}")).replace(
             b"\xa0", b"\xa3\xed\xa0\x80", 1
         )
-        assert (await served.answered(Verb.STATUS, messages.ChildKind.WS, call))[0] == "protocol"
+        assert (await served.handle_request(Verb.STATUS, messages.ChildKind.WS, call))[0] == "protocol"
         return
     assert await refused(world, served, text) == dict.fromkeys(EXPECTED, "unauthenticated")
 

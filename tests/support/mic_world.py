@@ -219,7 +219,11 @@ class World:
         self.authority = authority.create_authority(CLUSTER, self.clock.wall())
         self.token = tokens.new_token(self.random)
         self.seed: bootstrap.Seed | None = bootstrap.first_objects(
-            self.authority, bootstrap.First(FIRST, C1), document or basic(), self.token, self.clock.wall()
+            self.authority,
+            bootstrap.FirstServer(FIRST, C1),
+            document or basic(),
+            self.token,
+            self.clock.wall(),
         )
         self.ledger: mirror.Content | None = None
         self.requests = 0
@@ -231,7 +235,7 @@ class World:
         )
 
     async def open(self) -> tuple[service.Mic, Tree]:
-        remembered = startup.Memory(high_water_mark.HighWater(self.disk), self.seed, self.ledger)
+        remembered = startup.LocalState(high_water_mark.HighWater(self.disk), self.seed, self.ledger)
         opened = await startup.open_mic(self.means, self.store, remembered)
         tree = Tree(self, opened)
         opened.attach(tree.act)
@@ -258,7 +262,7 @@ class World:
         source, trace = how.get("source", "10.9.9.9"), how.get("trace", "")
         call = msgspec.msgpack.encode(base.Call(token, source, request, body, trace))
         over = how.get("over", messages.ChildKind.WS)
-        code, data = await served.answered(verb, over, call)
+        code, data = await served.handle_request(verb, over, call)
         return code, msgspec.json.decode(data)
 
     async def apply(self, served: service.Mic, document: model.Document, **rest: Any) -> Any:

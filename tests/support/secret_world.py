@@ -76,7 +76,7 @@ class System(shops.Shops):
 
     async def respond(self, request):
         carried = join_messages.encode(join_messages.Carried("", request))
-        return await self.at.answered(requests.SECRET, messages.ChildKind.IC, carried)
+        return await self.at.handle_request(requests.SECRET, messages.ChildKind.IC, carried)
 
     async def fetch(self, server, reference=None):
         """Return the value that a server receives, or the coordinator's error code."""

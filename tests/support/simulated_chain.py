@@ -146,7 +146,7 @@ class Chain:
         if verb in {base.Verb.DESCRIBE, base.Verb.ROLE}:
             role = self.mic.ctx.state.expanded.roles.get(request.get("role"))
             self.tree.answers["status"] = "", self._status(role.server if role else request.get("server"))
-        return await self.mic.answered(verb, messages.ChildKind.WS, data)
+        return await self.mic.handle_request(verb, messages.ChildKind.WS, data)
 
     def _status(self, server):
         state = self.mic.ctx.state

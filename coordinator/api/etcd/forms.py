@@ -115,20 +115,20 @@ def check_permissions(rights: key_access.Rights, request: Any) -> None:
     otherwise.
     """
     for item in request.compare:
-        rights.may_read(spans.span(item.key, item.range_end).common_prefix)
+        rights.check_read(spans.span(item.key, item.range_end).common_prefix)
     for item in (*request.success, *request.failure):
         match item.WhichOneof("request"):
             case "request_txn":
                 check_permissions(rights, item.request_txn)
             case "request_range":
-                rights.may_read(
+                rights.check_read(
                     spans.span(item.request_range.key, item.request_range.range_end).common_prefix
                 )
             case "request_put":
-                rights.may_write(spans.span(item.request_put.key, b"").start)
+                rights.check_write(spans.span(item.request_put.key, b"").start)
             case _:
                 delete = item.request_delete_range
-                rights.may_write(spans.span(delete.key, delete.range_end).common_prefix)
+                rights.check_write(spans.span(delete.key, delete.range_end).common_prefix)
 
 
 def _operations(request: Any) -> Iterator[Any]:

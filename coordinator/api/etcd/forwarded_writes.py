@@ -192,7 +192,7 @@ async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
         raise errors.UsageError("the forwarded request cannot be read") from error
     call = base.Call(write.token, write.source[: limits.NAME_CHARACTERS], "", b"")
     try:
-        response = await served.on_behalf(
+        response = await served.run_authorized(
             call, row.verb, lambda ctx, caller: act(service.Call(ctx, caller, request))
         )
     except errors.UnauthenticatedError as error:

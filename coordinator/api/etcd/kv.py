@@ -26,7 +26,7 @@ async def range_(call: service.Call) -> Any:
     ranges.check(request)
     access = operations.Access(call.ctx, call.caller)
     wanted = spans.span(request.key, request.range_end)
-    access.rights.may_read(wanted.common_prefix)
+    access.rights.check_read(wanted.common_prefix)
     limit = ranges.scan_limit(request)
     if request.revision > 0 or spans.is_empty(wanted):
         view = await snapshot.Snapshot.take(access)
@@ -55,10 +55,10 @@ async def put(call: service.Call) -> Any:
         return await transactions.execute_single(call, rpc_pb2.RequestOp(request_put=request))
     key = spans.span(request.key, b"").start
     access = operations.Access(call.ctx, call.caller)
-    access.rights.may_write(key)
+    access.rights.check_write(key)
     branches = keyspace.Branches(success=(commands.Put(key, request.value, request.lease),))
     if request.lease:
-        await operations.bounded(access, branches)
+        await operations.check_leases_and_deletes(access, branches)
     result = await access.space.commit(branches)
     response = rpc_pb2.PutResponse()
     await service.fill_header(call.ctx, response.header, result.revision)

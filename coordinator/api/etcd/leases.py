@@ -52,7 +52,7 @@ async def keep_alive(
 
 
 async def time_to_live(call: service.Call) -> Any:
-    listing = await leases.listed(call.ctx, call.caller, kv.Nothing())
+    listing = await leases.list_leases(call.ctx, call.caller, kv.Nothing())
     lease = next((item for item in listing.leases if item.lease == call.request.ID), None)
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
     if lease is None:
@@ -70,7 +70,7 @@ async def time_to_live(call: service.Call) -> Any:
 
 
 async def list_leases(call: service.Call) -> Any:
-    listing = await leases.listed(call.ctx, call.caller, kv.Nothing())
+    listing = await leases.list_leases(call.ctx, call.caller, kv.Nothing())
     return rpc_pb2.LeaseLeasesResponse(
         header=await service.header(call.ctx, rpc_pb2.ResponseHeader),
         leases=[rpc_pb2.LeaseStatus(ID=lease.lease) for lease in listing.leases],

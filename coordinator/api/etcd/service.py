@@ -225,10 +225,10 @@ class Service:
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
         token, token_id = context.token, self.certificates.claimed_token(context)
         if token_id and token and tokens.identifier(token) != token_id:
-            await self.certificates.check_token(token_id)  # otherwise `on_behalf` checks this very token
+            await self.certificates.check_token(token_id)  # otherwise `run_authorized` checks this very token
         try:
             call = base.Call(token, source, "", b"")
-            return await self._mic.on_behalf(call, row.verb or LEAST, act, certified=token_id)
+            return await self._mic.run_authorized(call, row.verb or LEAST, act, certified=token_id)
         except errors.UnauthenticatedError as error:
             if token_id:
                 await self.certificates.check_token(token_id)  # a revoked certificate has its own error

@@ -116,7 +116,7 @@ async def _execute_read_only(access: kv_operations.Access, request: Any) -> Any:
 
 
 async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> Any:
-    async with access.space.alone() as commit:
+    async with access.space.exclusive() as commit:
         for _ in range(TRIES):
             view = await snapshot.Snapshot.take(access)
             branch = await _choose_branch(view, request)
@@ -183,7 +183,7 @@ async def _check_limits(access: kv_operations.Access, store_txn: transactions.Br
     Raises `TiercastError` if a branch has too many operations or its response would be too large.
     """
     commands.check(commands.Txn(store_txn.compare, store_txn.success, store_txn.failure))
-    await kv_operations.bounded(access, store_txn)
+    await kv_operations.check_leases_and_deletes(access, store_txn)
     for branch in (store_txn.success, store_txn.failure):
         size = 0
         for entry in branch:

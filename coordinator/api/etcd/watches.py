@@ -164,7 +164,7 @@ class _Watches:
         try:
             number = self._assign_watch_id(request.watch_id)
             wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
-            self._access.rights.may_read(wanted.common_prefix)
+            self._access.rights.check_read(wanted.common_prefix)
         except errors.TiercastError as error:
             await self._send_locked(
                 current_revision,
@@ -293,7 +293,7 @@ class _Watches:
         The watched keys are known to be unchanged between the last revision sent to the client and the returned
         revision. Return 0 if the keys may have changed.
         """
-        reached = self._access.space.quiet.reach(followed.range, followed.sent + 1)
+        reached = self._access.space.quiet.unchanged_until(followed.range, followed.sent + 1)
         if reached >= oldest - 1 or followed.span.end:
             return reached
         try:

@@ -53,7 +53,7 @@ class Catalogue:
         return self.attached
 
     @property
-    def stored(self) -> list[Record]:
+    def stored_records(self) -> list[Record]:
         """Return the artifacts that have not been removed, oldest first."""
         return sorted((one for one in self.records.values() if not one.removed), key=lambda one: one.created)
 
@@ -72,7 +72,7 @@ class Catalogue:
         upload = f"upload it with `tiercast artifact put PATH --name {name[:140] or 'NAME'}`"
         if name in self.records:
             return errors.NotFoundError(f"{subject} has been removed", hint=upload)
-        similar = findings.nearest(name[:140], [record.name for record in self.stored])
+        similar = findings.nearest(name[:140], [record.name for record in self.stored_records])
         hint = f"did you mean {similar}? Otherwise, {upload}" if similar else upload
         return errors.NotFoundError(f"{subject} does not exist", hint=hint)
 
@@ -90,7 +90,7 @@ class Catalogue:
         )
 
 
-def of(ctx: context.RequestContext) -> Catalogue:
+def from_context(ctx: context.RequestContext) -> Catalogue:
     return ctx.component(Catalogue)
 
 
@@ -99,10 +99,10 @@ async def read(store: port.Store) -> dict[str, Record]:
     the store are passed on to the caller.
     """
     records = (msgspec.json.decode(item.value, type=Record) for item in (await store.scan(PREFIX)).items)
-    return {record.name: _migrated(record) for record in records}
+    return {record.name: _migrate_record(record) for record in records}
 
 
-def _migrated(record: Record) -> Record:
+def _migrate_record(record: Record) -> Record:
     """Complete a record of 0.4.0, which let only administrators store an artifact under the name of a release."""
     if record.is_release is not None:
         return record
@@ -111,7 +111,7 @@ def _migrated(record: Record) -> Record:
 
 async def attach(ctx: context.RequestContext, content: artifact_cache.ArtifactCache) -> None:
     """Load the artifact records into a coordinator that is about to serve requests."""
-    of(ctx).records, of(ctx).attached = await read(ctx.store), content
+    from_context(ctx).records, from_context(ctx).attached = await read(ctx.store), content
 
 
 async def commit(ctx: context.RequestContext, caller: context.Caller, record: Record) -> None:
@@ -120,4 +120,4 @@ async def commit(ctx: context.RequestContext, caller: context.Caller, record: Re
     operation = commands.put(PREFIX + record.name.encode(), msgspec.json.encode(record))
     detail = f"{'removed' if record.removed else 'stored'} artifact {record.name} (sha256:{record.digest})"
     await ctx.commit(context.Change((operation,), ctx.state, caller=caller, detail=detail))
-    of(ctx).records[record.name] = record
+    from_context(ctx).records[record.name] = record

@@ -27,7 +27,7 @@ async def resolve(
     if not artifact_references.may_be_in(document.body):
         return document
     digests = {reference.name: reference.digest for reference in _active_references(ctx)}
-    digests |= {name: record.digest for name, record in catalogue.of(ctx).records.items()}
+    digests |= {name: record.digest for name, record in catalogue.from_context(ctx).records.items()}
 
     def pin() -> document_source.Prepared:
         return document_source.with_pins(
@@ -43,7 +43,7 @@ def check(ctx: context.RequestContext, document: document_source.Prepared) -> No
     """
     if not artifact_references.may_be_in(document.body):
         return
-    known, active = catalogue.of(ctx), _active_references(ctx)
+    known, active = catalogue.from_context(ctx), _active_references(ctx)
     for reference, role in artifact_references.first_users(document.document).items():
         if reference in active:
             continue

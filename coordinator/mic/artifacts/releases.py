@@ -14,18 +14,21 @@ UPLOAD = "build a release with `make dist`, and upload it with `tiercast upgrade
 
 
 def find(ctx: context.RequestContext, version: str) -> Reference | None:
-    record = catalogue.of(ctx).records.get(f"{release.FAMILY}/{version}")
+    record = catalogue.from_context(ctx).records.get(f"{release.FAMILY}/{version}")
     return (
         Reference(record.name, record.digest) if record and record.is_release and not record.removed else None
     )
 
 
-async def own(ctx: context.RequestContext, caller: context.Caller) -> Reference | None:
+async def ensure_current_release(ctx: context.RequestContext, caller: context.Caller) -> Reference | None:
     """Return the release with the coordinator's version. If none is stored, store the one from which the coordinator
     was installed. Return None if there is no such release either.
     """
     folder = release.running_folder()
-    if folder is not None and f"{release.FAMILY}/{program.VERSION}" not in catalogue.of(ctx).records:
+    if (
+        folder is not None
+        and f"{release.FAMILY}/{program.VERSION}" not in catalogue.from_context(ctx).records
+    ):
         source, description = await anyio.to_thread.run_sync(release.in_folder, folder)
         request = artifacts.Put(
             name=description.name, digest=manifest.digest(manifest.encode(source.entries))
@@ -40,8 +43,8 @@ async def own(ctx: context.RequestContext, caller: context.Caller) -> Reference 
 
 async def for_new_servers(ctx: context.RequestContext, caller: context.Caller) -> Reference:
     """Return the release that a new server installs. Raises `NotFoundError` if no release is stored."""
-    reference = release_labels.current(ctx.state.document) or await own(ctx, caller)
-    uploaded = [one for one in catalogue.of(ctx).stored if one.is_release]
+    reference = release_labels.current(ctx.state.document) or await ensure_current_release(ctx, caller)
+    uploaded = [one for one in catalogue.from_context(ctx).stored_records if one.is_release]
     if reference is None and not uploaded:
         raise errors.NotFoundError(
             "the coordinator has no release to install, because it was installed with pip", hint=UPLOAD
@@ -49,7 +52,7 @@ async def for_new_servers(ctx: context.RequestContext, caller: context.Caller) -
     return reference or Reference(uploaded[-1].name, uploaded[-1].digest)
 
 
-async def offered(
+async def get_install_release(
     ctx: context.RequestContext, caller: context.Caller, _request: upgrades.Look
 ) -> upgrades.Release:
     """Return the release that a new server installs, and store it first if necessary."""
@@ -61,7 +64,7 @@ async def index(ctx: context.RequestContext, reference: Reference) -> tuple[byte
     """Return the index of a stored release. Raises `NotFoundError` if this coordinator lacks the release, and
     `UsageError` if the artifact is not a release.
     """
-    store = catalogue.of(ctx).artifact_cache.store
+    store = catalogue.from_context(ctx).artifact_cache.store
     if not store.has(reference.digest):
         raise errors.NotFoundError(
             f"the active coordinator has no intact copy of {reference.name}",

@@ -71,7 +71,7 @@ def _needed_revisions(ctx: context.RequestContext) -> Iterator[tuple[int, str]]:
         yield rollout.base.revision, "needed to revert"
 
 
-async def unused(ctx: context.RequestContext) -> tuple[str, ...]:
+async def unused_artifacts(ctx: context.RequestContext) -> tuple[str, ...]:
     """Return the names of the artifacts that can be removed without making a kept revision unusable, oldest first.
 
     A revision keeps the content that it mentions anywhere, even for a disabled role or under another name. The
@@ -80,7 +80,10 @@ async def unused(ctx: context.RequestContext) -> tuple[str, ...]:
     mentioned: set[bytes] = set()
     for revision in tuple(ctx.state.records):
         mentioned.update(await anyio.to_thread.run_sync(_PIN.findall, await ctx.body(revision) or b""))
-    stored = [(Reference(one.name, one.digest), one.is_release) for one in catalogue.of(ctx).stored]
+    stored = [
+        (Reference(one.name, one.digest), one.is_release)
+        for one in catalogue.from_context(ctx).stored_records
+    ]
     newest_release = [reference for reference, is_release in stored if is_release][-1:]
     needed = {*await obstacles(ctx), *newest_release, releases.find(ctx, program.VERSION)}
     return tuple(one.name for one, _ in stored if one not in needed and one.digest.encode() not in mentioned)

@@ -14,7 +14,7 @@ from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context
 
 
-class Users:
+class ArtifactConsumers:
     """The sites and servers for which one document names each artifact."""
 
     def __init__(self, document: model.Document) -> None:
@@ -42,12 +42,12 @@ def _site_names(document: model.Document, site: names.SiteName) -> set[str]:
 class _Cache:
     def __init__(self) -> None:
         self.lock = anyio.Lock()
-        self.by_digest: dict[names.Digest, Users | None] = {}
+        self.by_digest: dict[names.Digest, ArtifactConsumers | None] = {}
 
 
 async def allows(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
     """Return whether a site may download an artifact."""
-    if any(one.is_release and one.digest == digest for one in catalogue.of(ctx).records.values()):
+    if any(one.is_release and one.digest == digest for one in catalogue.from_context(ctx).records.values()):
         return True
     cache, records = ctx.component(_Cache), dict(ctx.state.records)
     async with cache.lock:
@@ -85,8 +85,8 @@ def is_active(ctx: context.RequestContext, site: names.SiteName, digest: str) ->
     return any(reference.digest == digest for references in used for reference in references)
 
 
-async def _users(ctx: context.RequestContext, revision: int) -> Users | None:
+async def _users(ctx: context.RequestContext, revision: int) -> ArtifactConsumers | None:
     body = await ctx.body(revision) or b""
     if not (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
         return None
-    return await anyio.to_thread.run_sync(Users, await ctx.decoded(body))
+    return await anyio.to_thread.run_sync(ArtifactConsumers, await ctx.decode_document(body))

@@ -58,8 +58,8 @@ async def upload(
             f"the uploaded chunk of {len(request.data)} bytes at offset {request.offset} lies outside the declared size of the upload ({request.size} bytes)"
         )
     store.checked_digest(request.pack)
-    ctx.may_change()
-    artifact_store = catalogue.of(ctx).artifact_cache.store
+    ctx.require_writable()
+    artifact_store = catalogue.from_context(ctx).artifact_cache.store
     chunk = request.pack, request.offset, request.size, request.data
     async with ctx.component(Uploads).appending:
         try:
@@ -107,7 +107,7 @@ async def name_content(
     there is no space for another artifact, and `NoQuorumError` if too few coordinators have a copy.
     """
     _check(ctx, request)
-    known, imports = catalogue.of(ctx), ctx.component(Uploads).admissions
+    known, imports = catalogue.from_context(ctx), ctx.component(Uploads).admissions
     for digest, earlier in tuple(
         imports.items()
     ):  # nobody has requested the result, which may be outdated by now
@@ -157,8 +157,8 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
             f"invalid artifact name {request.name[:80]!r}", hint=artifact_references.NAME_FORM
         )
     store.checked_digest(request.digest)
-    ctx.may_change()
-    known = catalogue.of(ctx)
+    ctx.require_writable()
+    known = catalogue.from_context(ctx)
     record = known.records.get(request.name)
     if record is not None and record.digest != request.digest:
         raise errors.ConflictError(
@@ -166,7 +166,7 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
             f"(digest {record.digest[:12]}, uploaded by {record.author})",
             hint="choose a new name, because the content of an artifact name can never change",
         )
-    if (record is None or record.removed) and len(known.stored) >= limits.ARTIFACTS:
+    if (record is None or record.removed) and len(known.stored_records) >= limits.ARTIFACTS:
         raise errors.NoSpaceError(
             f"the system has reached its limit of {limits.ARTIFACTS:,} artifacts",
             hint="remove old artifacts with `tiercast artifact rm`",
@@ -177,7 +177,7 @@ async def _verify_and_replicate(
     ctx: context.RequestContext, request: artifacts.Put, current_import: _Import, _job: artifact_cache.Job
 ) -> None:
     try:
-        summary = await _store(catalogue.of(ctx).artifact_cache, request)
+        summary = await _store(catalogue.from_context(ctx).artifact_cache, request)
         if summary is not None:
             current_import.summary, current_import.state = summary, artifacts.REPLICATING
             current_import.copies = await _replicate(ctx, request)
@@ -227,7 +227,9 @@ async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int
     }
     needed = (len(others) + 1) // 2
     keep = messages.StoreRequest(request.digest, request.name)
-    copies, problems = await replication.push(catalogue.of(ctx).artifact_cache.uplink, others, keep, needed)
+    copies, problems = await replication.push(
+        catalogue.from_context(ctx).artifact_cache.uplink, others, keep, needed
+    )
     if copies < needed:
         reasons = wording.listing(
             (f"{server}: {reason}" for server, reason in sorted(problems.items())), separator="; "

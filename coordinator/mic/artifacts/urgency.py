@@ -33,14 +33,18 @@ def rank(ctx: context.RequestContext, site: names.SiteName, digest: str) -> admi
         period = record.policy.window
         if period and record.policy.from_document:
             period = maintenance_windows.of_site(ctx.state.document, site)
-        return admission.Rank(cache.stages[site], _opening(ctx, site, objects.Conditions(period), now))
+        return admission.Rank(
+            cache.stages[site], _earliest_restart(ctx, site, objects.Conditions(period), now)
+        )
     owed = filter(None, (pending.restart_of(ctx, server) for server in cache.servers.get(site, ())))
-    return admission.Rank(0, min((_opening(ctx, site, one.conditions, now) for one in owed), default=0.0))
+    return admission.Rank(
+        0, min((_earliest_restart(ctx, site, one.conditions, now) for one in owed), default=0.0)
+    )
 
 
 async def is_urgent(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
     """Return whether an urgent change or a rollback that is still pending brings an artifact to a site."""
-    for owed in pending.of(ctx, ctx.state):
+    for owed in pending.changes_of(ctx, ctx.state):
         revision = owed.change.revision
         if (
             owed.change.conditions.kind == restarts.URGENT
@@ -64,7 +68,7 @@ def _cache(ctx: context.RequestContext, record: rollout_record.Record | None) ->
     return cache
 
 
-def _opening(
+def _earliest_restart(
     ctx: context.RequestContext, site: names.SiteName, owed: objects.Conditions, now: float
 ) -> float:
     """Return the Unix time from which a site may restart under these conditions, or 0 if it may do so now."""

@@ -26,7 +26,7 @@ UNKNOWN = Reference("unknown")
 Layout = Mapping[names.ServerName, artifact_references.ByRole]
 
 
-class Use(msgspec.Struct, frozen=True, gc=False):
+class RoleUsage(msgspec.Struct, frozen=True, gc=False):
     """The state of one role that runs artifacts or should run them."""
 
     site: names.SiteName
@@ -59,7 +59,9 @@ async def layout(ctx: context.RequestContext, revision: int) -> Layout:
     if record.digest not in layouts.by_digest:
         body = await ctx.body(revision) or b""
         has_any = artifact_references.may_be_in(body)
-        result = await anyio.to_thread.run_sync(_layout, await ctx.decoded(body)) if has_any else ({}, {})
+        result = (
+            await anyio.to_thread.run_sync(_layout, await ctx.decode_document(body)) if has_any else ({}, {})
+        )
         for digest in layouts.by_digest.keys() - {one.digest for one in ctx.state.records.values()}:
             del layouts.by_digest[digest], layouts.owners[digest]
         layouts.by_digest[record.digest], layouts.owners[record.digest] = result
@@ -77,11 +79,15 @@ def _layout(document: model.Document) -> tuple[Layout, Mapping[names.RoleName, s
     return by_server, {role: applications.of_role(document, role) for role in listed}
 
 
-async def uses(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[Use]:
+async def uses(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[RoleUsage]:
     """Return all roles that run an artifact or should run one, or only those at `sites`."""
-    if not catalogue.of(ctx).records and not artifact_references.may_be_in(ctx.state.body):
+    if not catalogue.from_context(ctx).records and not artifact_references.may_be_in(ctx.state.body):
         return []
-    view, active, result = ctx.master.convergence, await layout(ctx, ctx.state.version.revision), list[Use]()
+    view, active, result = (
+        ctx.master.convergence,
+        await layout(ctx, ctx.state.version.revision),
+        list[RoleUsage](),
+    )
     for entry, facts in [
         (entry, view.facts[server])
         for server, entry in view.targets.items()
@@ -104,7 +110,7 @@ async def uses(ctx: context.RequestContext, sites: Container[str] | None = None)
 
 async def _of_server(
     ctx: context.RequestContext, entry: convergence.TargetServer, facts: convergence.Facts, active: Layout
-) -> Iterator[Use]:
+) -> Iterator[RoleUsage]:
     acked = (await layout(ctx, _running_revision(facts))).get(entry.name, {})
     is_ahead = facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
     return _on_server(entry, facts, acked if is_ahead else active.get(entry.name, {}), acked)
@@ -133,7 +139,7 @@ def _on_server(
     facts: convergence.Facts,
     wanted: artifact_references.ByRole,
     acked: artifact_references.ByRole,
-) -> Iterator[Use]:
+) -> Iterator[RoleUsage]:
     ack = facts.report
     listed = {} if ack is None else {role.role: role for role in ack.roles}
     others_run = ack is not None and (
@@ -155,7 +161,7 @@ def _on_server(
         waits = report is not None and report.code == messages.ARTIFACT_PENDING and bool(facts.links)
         state = _state(is_online=bool(facts.links), is_current=runs == expected, has_failed=has_failed)
         detail = "" if report is None or not facts.links else report.detail
-        yield Use(entry.site, entry.name, role, expected, runs, state, waits, detail)
+        yield RoleUsage(entry.site, entry.name, role, expected, runs, state, waits, detail)
 
 
 def _state(*, is_online: bool, is_current: bool, has_failed: bool) -> str:
@@ -166,7 +172,7 @@ def _state(*, is_online: bool, is_current: bool, has_failed: bool) -> str:
     return artifacts.RUNNING if is_current else artifacts.UPDATING
 
 
-def versions(roles: Iterable[Use]) -> artifacts.Versions:
+def versions(roles: Iterable[RoleUsage]) -> artifacts.Versions:
     """Count the roles by the artifact that they run and by state. The most common artifact comes first."""
     counts: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     for use in roles:

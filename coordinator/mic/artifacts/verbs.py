@@ -17,13 +17,13 @@ _Waiting = tuple[str, str, str]
 """The site, the state and the detail text of a role that is waiting for an artifact."""
 
 
-async def listed(
+async def list_artifacts(
     ctx: context.RequestContext, _caller: context.Caller, request: artifacts.ListArtifacts
 ) -> artifacts.Artifacts:
-    unused = await removal.unused(ctx) if request.find_unused else None
-    known, counts = catalogue.of(ctx), usage.versions(await usage.uses(ctx))
+    unused = await removal.unused_artifacts(ctx) if request.find_unused else None
+    known, counts = catalogue.from_context(ctx), usage.versions(await usage.uses(ctx))
     return artifacts.Artifacts(
-        tuple(known.view(one, sum(counts.get(one.name, {}).values())) for one in known.stored), unused
+        tuple(known.view(one, sum(counts.get(one.name, {}).values())) for one in known.stored_records), unused
     )
 
 
@@ -33,9 +33,9 @@ async def status(
     """Report, for each site, how many roles run an artifact and how many are waiting for it. Raises `NotFoundError`
     if the artifact does not exist.
     """
-    record = catalogue.of(ctx).find(request.name)
+    record = catalogue.from_context(ctx).find(request.name)
     reference, uses = Reference(record.name, record.digest), await usage.uses(ctx)
-    running: dict[str, list[usage.Use]] = collections.defaultdict(list)
+    running: dict[str, list[usage.RoleUsage]] = collections.defaultdict(list)
     for use in uses:
         if reference in use.runs:
             running[use.site].append(use)
@@ -57,10 +57,12 @@ async def status(
         )
         for site in sorted({*running, *waiting})
     )
-    return artifacts.ArtifactStatus(catalogue.of(ctx).view(record, sum(map(len, running.values()))), sites)
+    return artifacts.ArtifactStatus(
+        catalogue.from_context(ctx).view(record, sum(map(len, running.values()))), sites
+    )
 
 
-def _pending(use: usage.Use) -> _Waiting:
+def _pending(use: usage.RoleUsage) -> _Waiting:
     if use.is_downloading:
         return use.site, artifacts.DOWNLOADING, use.detail
     if use.state == artifacts.FELL_BACK:
@@ -84,7 +86,7 @@ async def _waiting_for_prepared(
         if reference in references and (server, role) not in counted
     )
     if roles:
-        await prepare_status.ask(ctx, prepared)
+        await prepare_status.poll_servers(ctx, prepared)
     states = {"held": artifacts.PREPARED, "coming": artifacts.DOWNLOADING, "refused": artifacts.FAILED}
     result: list[_Waiting] = []
     for server in prepare_status.servers(ctx, prepared):
@@ -106,8 +108,8 @@ async def download(
     """Return one chunk of a packed artifact. Raises `NotFoundError` if the coordinator has no intact copy, and
     `UsageError` if the offset or length is invalid.
     """
-    record = catalogue.of(ctx).find(request.name)
-    artifact_cache = catalogue.of(ctx).artifact_cache
+    record = catalogue.from_context(ctx).find(request.name)
+    artifact_cache = catalogue.from_context(ctx).artifact_cache
     if request.offset < 0 or not 0 < request.length <= artifacts.CHUNK_BYTES:
         raise errors.UsageError(
             f"cannot download {request.length} bytes at offset {request.offset}: the offset must not be negative, and the length must be from 1 to {artifacts.CHUNK_BYTES}"
@@ -140,12 +142,12 @@ async def remove(
 ) -> artifacts.Artifact:
     """Remove an artifact. Raises `NotFoundError` if it does not exist, and `RefusedError` if it is in use."""
     async with ctx.write_lock:
-        ctx.may_change()
-        record = catalogue.of(ctx).find(request.name)
+        ctx.require_writable()
+        record = catalogue.from_context(ctx).find(request.name)
         if reason := (await removal.obstacles(ctx)).get(Reference(record.name, record.digest)):
             raise errors.RefusedError(
                 f"the artifact {record.name} is in use: {reason}",
                 hint=f"run `tiercast artifact status {record.name}` to see which sites run the artifact or are waiting for it",
             )
         await catalogue.commit(ctx, caller, msgspec.structs.replace(record, removed=True))
-    return catalogue.of(ctx).view(record)
+    return catalogue.from_context(ctx).view(record)

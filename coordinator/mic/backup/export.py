@@ -130,7 +130,7 @@ async def begin(
                 hint="free some space on the server of the active coordinator",
             ) from error
         listed: dict[str, backups.Artifact] = {}
-        for one in catalogue.of(ctx).stored:
+        for one in catalogue.from_context(ctx).stored_records:
             listed.setdefault(one.digest, backups.Artifact(one.name, one.digest, one.size_bytes))
         record = backups.LastBackup(ctx.clock.wall(), caller.name, ctx.state.version)
         now = ctx.clock.monotonic()
@@ -165,7 +165,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: bac
         if request.part == backups.SNAPSHOT:
             return await anyio.to_thread.run_sync(_read, backup.snapshot, request)
         if request.part == digest:
-            return await _read_whole(catalogue.of(ctx).artifact_cache, request)
+            return await _read_whole(catalogue.from_context(ctx).artifact_cache, request)
         return await _read_increment(ctx, backup, backup.increments / digest, request)
     except OSError as error:
         raise errors.NotFoundError(
@@ -195,7 +195,7 @@ async def _read_increment(
 ) -> backups.Chunk:
     if backup.packing is None:
         backup.increments.mkdir(mode=0o700, exist_ok=True)
-        backup.packing = catalogue.of(ctx).artifact_cache.start(
+        backup.packing = catalogue.from_context(ctx).artifact_cache.start(
             backup.increments, functools.partial(_pack, ctx, backup)
         )
     with anyio.move_on_after(uploads.ANSWER_S) as waiting:
@@ -214,7 +214,7 @@ async def _pack(ctx: context.RequestContext, backup: _Backup, _job: artifact_cac
         "back up", "", series=tuple(backup.artifacts.items()), folder=os.fsencode(backup.increments)
     )
     async with ctx.component(Backups).packing:
-        await catalogue.of(ctx).artifact_cache.perform(task)
+        await catalogue.from_context(ctx).artifact_cache.perform(task)
 
 
 def _read(path: pathlib.Path, request: backups.Read) -> backups.Chunk:

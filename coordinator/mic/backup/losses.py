@@ -44,18 +44,22 @@ class Losses:
 
 async def find(ctx: context.RequestContext) -> float:
     """Update the lists of lost secrets and missing artifacts."""
-    losses, known, target = ctx.component(Losses), catalogue.of(ctx), ctx.state.content.target
+    losses, known, target = ctx.component(Losses), catalogue.from_context(ctx), ctx.state.content.target
     before = losses.secrets, tuple(losses.artifacts)
     if (
         ctx.state.version.generation > 1 and losses.target is not target
     ):  # only a recovery adopts such a revision
         pins, stored = revisions.active_pins(ctx), await records.load(ctx)
-        lost = (name for name, one in pins.items() if name not in stored or not stored[name].pinned(one.pin))
-        documents = await revisions.distributed(ctx)
+        lost = (
+            name
+            for name, one in pins.items()
+            if name not in stored or not stored[name].version_by_pin(one.pin)
+        )
+        documents = await revisions.distributed_documents(ctx)
         references = (one for document in documents for _, one in artifact_references.in_use(document))
         losses.secrets, losses.referenced, losses.target = tuple(sorted(lost)), frozenset(references), target
     if known.attached is not None:
-        listed = {artifact_references.Reference(one.name, one.digest) for one in known.stored}
+        listed = {artifact_references.Reference(one.name, one.digest) for one in known.stored_records}
         missing = {one for one in listed if not known.attached.store.has(one.digest)}
         missing |= {one for one in losses.referenced - listed if one.digest}
         delay_s = (
@@ -95,7 +99,7 @@ async def _restore(
     ctx: context.RequestContext, reference: artifact_references.Reference, holders: list[master.Relay]
 ) -> bool:
     """Store an artifact's content and its record, and return whether that has succeeded."""
-    known = catalogue.of(ctx)
+    known = catalogue.from_context(ctx)
     for relay in [None] if known.artifact_cache.store.has(reference.digest) else holders:
         try:
             pack_id = "" if relay is None else await _download(ctx, relay, reference.digest)
@@ -128,7 +132,12 @@ async def _download(ctx: context.RequestContext, relay: master.Relay, digest: st
     """Download a packed artifact into the folder of partial packs, and return the pack's id. An earlier download of
     the same pack is resumed.
     """
-    artifacts, offset, length, pack_id = catalogue.of(ctx).artifact_cache.store, 0, CHUNK_MIN_BYTES, ""
+    artifacts, offset, length, pack_id = (
+        catalogue.from_context(ctx).artifact_cache.store,
+        0,
+        CHUNK_MIN_BYTES,
+        "",
+    )
     while True:
         if bytes_per_s := site_budget.bytes_per_s(ctx, relay.site):
             length = min(length, int(bytes_per_s * pacing.PIECE_S))

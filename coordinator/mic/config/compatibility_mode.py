@@ -32,7 +32,7 @@ class _Modes(NamedTuple):
     recent: str
 
 
-async def settle(ctx: context.RequestContext) -> None:
+async def choose_mode(ctx: context.RequestContext) -> None:
     """Decide on the compatibility mode. This function runs when the coordinator becomes the leader. It publishes
     the mode, and the schema of the active revision's source, unless the target already has them.
     """
@@ -131,7 +131,7 @@ def _change(
     target = msgspec.structs.replace(
         target,
         seq=target.seq + 1,
-        term=ctx.may_change().term,
+        term=ctx.require_writable().term,
         compatible=mode == compatibility.MODE,
         compatible_0_2=bool(compatibility.oldest(mode)),
         second_schema=second_schema,
@@ -160,7 +160,7 @@ async def switch(
     `tiercast/2` document.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         current = ctx.state
         assert current.content.target is not None
         target, mode = (

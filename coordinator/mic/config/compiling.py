@@ -62,7 +62,7 @@ def validate_files(
     return msgspec.structs.replace(result, document=document)
 
 
-async def checked(
+async def validate_with_limits(
     files: Files,
     catalogues: Catalogues,
     basis: running.RunningSystem = running.NONE,
@@ -81,7 +81,7 @@ async def checked(
     memory_bytes = limits.COMPILE_MEMORY_BYTES + size_bytes * limits.COMPILE_MEMORY_PER_BYTE
     try:
         result, body = await anyio.to_process.run_sync(
-            _limited, files, catalogues, basis, cpu_s, memory_bytes, cancellable=True
+            _validate_in_child, files, catalogues, basis, cpu_s, memory_bytes, cancellable=True
         )
     except (anyio.BrokenWorkerProcess, MemoryError):
         message = (
@@ -99,7 +99,7 @@ async def checked(
 _MEMO_OF_CHILD = reading.Memo()
 
 
-def _limited(
+def _validate_in_child(
     files: Files, catalogues: Catalogues, basis: running.RunningSystem, cpu_s: int, memory_bytes: int
 ) -> tuple[reading.Reading, bytes | None]:
     """Read a document in the child process, and return the flat document separately in its canonical form. The process

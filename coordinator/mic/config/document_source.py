@@ -33,7 +33,7 @@ FILES = 1_000  # one per site
 NAME_CHARACTERS = 1_024  # a path, as the command line sends it
 
 
-class FoundError(errors.TiercastError):
+class FindingsError(errors.TiercastError):
     """A rejection that carries validation errors or warnings."""
 
     def __init__(self, message: str, items: tuple[base.Fault, ...], *, hint: str = "") -> None:
@@ -41,7 +41,7 @@ class FoundError(errors.TiercastError):
         self.findings = items
 
 
-class InvalidError(FoundError):
+class InvalidError(FindingsError):
     """The document failed validation."""
 
     code = "invalid"
@@ -64,7 +64,7 @@ class Prepared(msgspec.Struct, frozen=True):
     """The secrets that were generated for the document. They are stored by the transaction that commits it."""
     former: site_renames.Former | None = None
     """What a `tiercast/2` source states about the previous names of its sites."""
-    inferred: renames.Found = renames.Found()
+    inferred: renames.InferredRenames = renames.InferredRenames()
 
 
 def faults(
@@ -107,12 +107,14 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
     """
     _check_names([file.name for file in files])
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
-    basis, last = await running_system.of(ctx), ctx.component(_LastRead)
+    basis, last = await running_system.from_context(ctx), ctx.component(_LastRead)
     modes = (basis.is_mode_0_3, basis.is_mode_0_5)
     is_known = last.files == data and last.modes == modes and last.basis in (None, basis)
     if last.reading is not None and is_known:
         return last.reading
-    result = await compiling.checked(data, ctx.deps.catalogues, basis, ctx.component(compiling.Workspace))
+    result = await compiling.validate_with_limits(
+        data, ctx.deps.catalogues, basis, ctx.component(compiling.Workspace)
+    )
     # Free memory or a newly installed role type (rule S18) can change the result for the same files.
     if result.valid and all(finding.rule != "S18" for finding in result.findings):
         last.files, last.basis, last.reading = data, basis if result.uses_defaults else None, result
@@ -143,7 +145,7 @@ def _check_names(file_names: Sequence[str]) -> None:
         )
 
 
-async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared:
+async def prepare_document(ctx: context.RequestContext, source: base.Source) -> Prepared:
     """Return the valid document that a request refers to. Raises `InvalidError` if the document has errors,
     `NotFoundError` if the draft or revision does not exist, and `UsageError` if the request is malformed.
     """
@@ -157,13 +159,13 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
         ready = msgspec.structs.replace(ready, inferred=inferred)
         if document is not ready.document:
             ready = await anyio.to_thread.run_sync(_with_document, ctx, ready, document)
-    compare = as_written_now if source.revision else _like_active
+    compare = normalize_notation if source.revision else _like_active
     if max(len(ready.body), len(ctx.state.body)) < context.LARGE_BYTES:
         ready = compare(ctx, ready)
     else:
         ready = await anyio.to_thread.run_sync(compare, ctx, ready)
     ready = await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
-    if not ctx.compatible:
+    if not ctx.is_mode_0_1:
         return ready
     if not source.revision and kept_source.is_source(ready.texts):  # a stored revision always remains valid
         message = f"a {model.SOURCE_SCHEMA} document cannot be used while the compatibility mode 0.1 is on"
@@ -237,7 +239,7 @@ def _like_active(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     expansion.expand(ready.document, earlier=ctx.state.document)
     if any(kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)):
         ready = _with_active_pins(ctx, ready)
-    return as_written_now(ctx, ready)
+    return normalize_notation(ctx, ready)
 
 
 def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
@@ -270,7 +272,7 @@ def with_release_of(ctx: context.RequestContext, ready: Prepared, other: model.D
     return ready if document is ready.document else _with_document(ctx, ready, document)
 
 
-def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
+def normalize_notation(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     """Rewrite a new document so that mere differences in notation do not count as changes.
 
     If the new document and the active document express the same thing in different ways, the result uses the active
@@ -291,10 +293,10 @@ def _check_source(source: base.Source) -> None:
 
 
 async def files_of(ctx: context.RequestContext, source: base.Source) -> tuple[records.Text, ...]:
-    """Return the files that a request refers to, without compiling them. Raises the same errors as `prepared`."""
+    """Return the files that a request refers to, without compiling them. Raises the same errors as `prepare_document`."""
     _check_source(source)
     if source.revision:
-        return (await kept_revision(ctx, source.revision)).texts
+        return (await load_stored_revision(ctx, source.revision)).texts
     files = await draft(ctx, source.draft) if source.draft else source.files
     _check_names([file.name for file in files])
     return tuple(records.Text(file.name, file.text) for file in files)
@@ -306,7 +308,7 @@ async def _load_source(ctx: context.RequestContext, source: base.Source) -> Prep
         return await of_revision(ctx, source.revision)
     if source.draft:
         return await of_draft(ctx, source.draft)
-    return valid(await read(ctx, source.files))
+    return require_valid(await read(ctx, source.files))
 
 
 async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
@@ -319,10 +321,10 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     record = ctx.state.drafts[draft_id]
     body = await chunks.read(ctx.store, keys.draft_body(draft_id)) if record.valid else None
     if body is None or model.digest(body) != record.digest:
-        return valid(await read(ctx, files))
-    document = await ctx.decoded(body)
+        return require_valid(await read(ctx, files))
+    document = await ctx.decode_document(body)
     if document.sites.keys() - ctx.state.document.sites.keys() or await findings_of(ctx, document):
-        return valid(await read(ctx, files))
+        return require_valid(await read(ctx, files))
     uploaded_files = tuple(records.Text(file.name, file.text) for file in files)
     return Prepared(document, body, record.digest, (), uploaded_files)
 
@@ -352,7 +354,7 @@ async def texts(ctx: context.RequestContext, prefix: bytes) -> tuple[base.File, 
     return tuple(base.File(text.name, text.text) for text in result)
 
 
-async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
+async def load_stored_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     """Load an earlier revision's document for display, even if it is no longer valid. Raises `NotFoundError` if
     the revision is not stored.
     """
@@ -362,7 +364,7 @@ async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             f"there is no revision {revision}, or it is no longer kept",
             hint="run `tiercast history` to see the stored revisions",
         )
-    document = await ctx.decoded(body)
+    document = await ctx.decode_document(body)
     return Prepared(document, body, model.digest(body), (), await kept_source.of_revision(ctx, revision))
 
 
@@ -386,7 +388,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             f"revision {revision} was withdrawn before it became active",
             hint="apply the document of that revision again",
         )
-    document = await ctx.decoded(body)
+    document = await ctx.decode_document(body)
     result = await findings_of(ctx, document)
     if findings.has_errors(result):
         raise InvalidError(f"revision {revision} is no longer valid", faults(result))
@@ -403,7 +405,7 @@ def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) 
     return Prepared(document, body, model.digest(body), (), files)
 
 
-async def generated(
+async def prepare_generated(
     ctx: context.RequestContext, document: model.Document, files: tuple[records.Text, ...]
 ) -> Prepared:
     """Do what `of_document` does without blocking the event loop. The result shares its unchanged parts with the active
@@ -418,7 +420,7 @@ async def generated(
     return prepare() if len(ctx.state.body) < context.LARGE_BYTES else await anyio.to_thread.run_sync(prepare)
 
 
-def valid(read_: reading.Reading) -> Prepared:
+def require_valid(read_: reading.Reading) -> Prepared:
     """Convert the result of parsing and validation into a document that is ready for planning. Raises
     `InvalidError` if the document has errors.
     """

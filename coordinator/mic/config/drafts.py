@@ -26,7 +26,7 @@ async def upload(
     """Save the uploaded files as a draft. Raises `InvalidError` if the files contain no document, or the error of a
     failed commit.
     """
-    ctx.may_change()
+    ctx.require_writable()
     read = await document_source.read(ctx, arguments.files)
     result = document_source.faults(read.findings, read.texts)
     if read.document is None:
@@ -59,7 +59,7 @@ def _find_retried_draft(
     for draft in ctx.state.drafts.values():
         if (draft.request, draft.author) == (caller.request, caller.name):
             if draft.request_digest != request:
-                raise idempotency.reused(f"the first request created draft {draft.id}")
+                raise idempotency.reused_key_error(f"the first request created draft {draft.id}")
             return draft
     return None
 
@@ -115,11 +115,11 @@ async def history(
     """List the revisions, newest first. If the request names a server, list only the revisions that changed
     something on that server. If the server is `*`, list all revisions, each with a summary of its changes.
     """
-    await long_poll.until_above(ctx, request.index, request.wait_s)
+    await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     limit = min(max(request.limit, 1), PAGE)
     result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
     if request.application:
-        ctx = tracks.named(ctx, request.application)
+        ctx = tracks.view_by_name(ctx, request.application)
         entries = ctx.state.rollouts.values()
         carriers = {one.version.revision for one in entries if one.is_step and one.state == "aborted"}
         result = [number for number in result if number not in carriers]
@@ -135,7 +135,9 @@ async def history(
     revisions = [_revision(ctx, ctx.state.records[n]) for n in page]
     if request.server:
         revisions = [await _with_summary(ctx, revision) for revision in revisions]
-    return base.HistoryView(tuple(revisions), next_cursor, rollout.back(ctx), long_poll.index(ctx))
+    return base.HistoryView(
+        tuple(revisions), next_cursor, rollout.default_rollback_revision(ctx), long_poll.index(ctx)
+    )
 
 
 async def _with_summary(ctx: context.RequestContext, revision: base.RevisionView) -> base.RevisionView:
@@ -163,7 +165,9 @@ async def _history_of(
         entries.append(msgspec.structs.replace(view, changed=changed))
     for name in name_lists.split(server):
         await revision_changes.check_server(ctx, name, revisions)
-    return base.HistoryView(tuple(entries), next_cursor, rollout.back(ctx), long_poll.index(ctx))
+    return base.HistoryView(
+        tuple(entries), next_cursor, rollout.default_rollback_revision(ctx), long_poll.index(ctx)
+    )
 
 
 def _revision(ctx: context.RequestContext, record: objects.Record) -> base.RevisionView:
@@ -285,5 +289,7 @@ async def whoami(ctx: context.RequestContext, caller: context.Caller, _request: 
 
 def problem(error: errors.TiercastError) -> base.Problem:
     """Convert an error to the `Problem` that the API returns."""
-    result: tuple[base.Fault, ...] = error.findings if isinstance(error, document_source.FoundError) else ()
+    result: tuple[base.Fault, ...] = (
+        error.findings if isinstance(error, document_source.FindingsError) else ()
+    )
     return base.Problem(error.code, error.message, error.hint, result)

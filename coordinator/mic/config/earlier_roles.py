@@ -91,7 +91,7 @@ async def sites(
     return {name: removed[name] for name in added if name in removed} | result
 
 
-async def pasts(
+async def data_set_histories(
     ctx: context.RequestContext, target: model.Document
 ) -> tuple[returning_data.DataSetHistory, ...]:
     """Return what is known about the earlier copies of the data sets that a change starts."""

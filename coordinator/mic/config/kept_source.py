@@ -36,7 +36,7 @@ def differ(old: Sequence[records.Text], new: Sequence[records.Text]) -> bool:
     return sorted(file.text for file in old) != sorted(file.text for file in new)
 
 
-def joined(texts: Sequence[records.Text]) -> str:
+def concatenate(texts: Sequence[records.Text]) -> str:
     """Concatenate a document's files in the order of their names, so that two documents can be compared line by
     line.
     """

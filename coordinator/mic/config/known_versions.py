@@ -14,7 +14,7 @@ from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import messages, restarts
 
 
-def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:
+def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:
     """Return the servers on which an agent or a worker process uses an older protocol."""
     view, workers = ctx.master.convergence, _connected_workers(ctx)
     result = {}
@@ -46,11 +46,11 @@ def _connected_workers(ctx: context.RequestContext) -> dict[names.ServerName, di
     return result
 
 
-def lacking(
+def servers_lacking(
     ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
 ) -> list[names.ServerName]:
     """Return the servers, connected or not, on which a component is too old for `servers` to use a feature."""
-    return versions.outdated_servers(feature, servers, ctx.state.expanded, older(ctx))
+    return versions.outdated_servers(feature, servers, ctx.state.expanded, outdated_servers(ctx))
 
 
 def require(
@@ -62,7 +62,7 @@ def require(
     """Raise `RefusedError` if a connected server is too old for `servers` to use a feature. `otherwise` tells the
     user how to do without the feature.
     """
-    known = older(ctx)
+    known = outdated_servers(ctx)
     too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     if blocking := [server for server in too_old if known[server].connected]:
         raise errors.RefusedError(
@@ -75,7 +75,7 @@ def warnings(
     ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
 ) -> tuple[transition.RuleWarning, ...]:
     """Return a warning if an offline server is too old for `servers` to use a feature."""
-    known = older(ctx)
+    known = outdated_servers(ctx)
     too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     offline = [server for server in too_old if not known[server].connected]
     message = f"{_needs(feature)}, so it has no effect on {versions.format_servers(offline, known)}"

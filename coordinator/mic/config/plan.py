@@ -57,7 +57,7 @@ class _LastResults(dict[str, tuple[object, Any]]):
     """The inputs and the result of the last computation of each kind. An apply usually follows its plan."""
 
 
-async def once(
+async def compute_cached(
     ctx: context.RequestContext, kind: str, inputs: object, compute: Callable[[], Awaitable[_Result]]
 ) -> _Result:
     """Return the result of `compute`, or its earlier result if the last computation of this kind had equal inputs.
@@ -70,19 +70,19 @@ async def once(
     return result
 
 
-def forget(ctx: context.RequestContext) -> None:
-    """Free the results that `once` has kept. They are useless after the active document has changed."""
+def clear_cache(ctx: context.RequestContext) -> None:
+    """Free the results that `compute_cached` has kept. They are useless after the active document has changed."""
     ctx.component(_LastResults).clear()
 
 
-def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
+def servers_by_oldest_revision(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
     """Group the servers by the oldest revision that each server may still run. Such a revision may already have
     been pruned from the history.
     """
     result: dict[int, set[names.ServerName]] = {}
     view = ctx.master.convergence
     for server, target in view.targets.items():
-        if state_membership.enrolled(server):
+        if state_membership.is_enrolled(server):
             oldest = _oldest(ctx, view.facts[server], leaving=target.leaving)
             if oldest is not None:
                 result.setdefault(oldest, set()).add(target.name)
@@ -115,15 +115,20 @@ def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[
         if (facts := view.facts[server]).links and facts.ack is not None and not facts.ack.applications
     }
     if not awaited:
-        return {(oldest, min(latest, oldest)): servers for oldest, servers in ranges(ctx).items()}
+        return {
+            (oldest, min(latest, oldest)): servers
+            for oldest, servers in servers_by_oldest_revision(ctx).items()
+        }
     result: dict[tuple[int, int], set[names.ServerName]] = {}
-    for oldest, servers in ranges(ctx).items():
+    for oldest, servers in servers_by_oldest_revision(ctx).items():
         for server in servers:
             result.setdefault((oldest, min(latest, awaited.get(server) or oldest)), set()).add(server)
     return {key: frozenset(servers) for key, servers in result.items()}
 
 
-async def held(ctx: context.RequestContext, restored: int = 0) -> dict[int, frozenset[names.ServerName]]:
+async def servers_by_revision(
+    ctx: context.RequestContext, restored: int = 0
+) -> dict[int, frozenset[names.ServerName]]:
     """Map each revision to the servers that may be running it.
 
     The change rules read only some parts of a document. If several revisions are equal in those parts, only the
@@ -164,7 +169,7 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
     return outlines[digest]
 
 
-async def live(
+async def live_documents(
     ctx: context.RequestContext, target: model.Document, restored: int = 0
 ) -> tuple[transition.LiveDocument, ...]:
     """Return the active document, followed by the older documents that some server may still run.
@@ -176,13 +181,13 @@ async def live(
     active = await _outline(ctx, current.version.revision)
     assert active is not None
     revisions, servers = {active: current.version.revision}, {active: frozenset[names.ServerName]()}
-    holders = await held(ctx, restored)
+    holders = await servers_by_revision(ctx, restored)
     for revision in sorted(holders, reverse=True):
         outline_digest = await _outline(ctx, revision)
         if outline_digest is not None:
             revisions.setdefault(outline_digest, revision)
             servers[outline_digest] = servers.get(outline_digest, frozenset()) | holders[revision]
-    domain_data = await domains.kept(ctx, current.document.domains.keys() - target.domains.keys())
+    domain_data = await domains.read_contents(ctx, current.document.domains.keys() - target.domains.keys())
     result = []
     for outline_digest, revision in revisions.items():
         document = current.document if outline_digest == active else await ctx.document(revision)
@@ -195,13 +200,13 @@ async def live(
                 attached=domain_data.attached,
                 inhabited=domain_data.inhabited,
                 instances=ctx.component(failover.FailoverState).instances,
-                pasts=await earlier_roles.pasts(ctx, target),
+                pasts=await earlier_roles.data_set_histories(ctx, target),
             )
         result.append(live)
     return tuple(result)
 
 
-def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[names.ServerName]:
+def offline_servers(ctx: context.RequestContext, target: model.Document) -> frozenset[names.ServerName]:
     """Return the offline servers among those that the active document or the new document (`target`) lists."""
     linked = {server for server, facts in ctx.master.convergence.facts.items() if facts.links}
     online = {
@@ -220,7 +225,7 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
 
     An unknown server is listed by its id, which matches no name in a document.
     """
-    move = await prepare.ready(ctx)
+    move = await prepare.ready_move(ctx)
     if move is not None:
         return frozenset(
             ctx.state.content.admissions[store_member.server].content.name
@@ -264,10 +269,10 @@ async def plan(
     """Return the plan for activating a document. `entry` identifies the web role through which the request reached
     the coordinator. `restored` is the earlier revision that a rollback or an abort returns to.
     """
-    offline = absent(ctx, prepared_document.document)
+    offline = offline_servers(ctx, prepared_document.document)
     compute = functools.partial(
         transition.plan,
-        await live(ctx, prepared_document.document, restored),
+        await live_documents(ctx, prepared_document.document, restored),
         prepared_document.document,
         ctx.catalogue,
         absent=offline,
@@ -275,15 +280,15 @@ async def plan(
         members=await members(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.RequestOrigin(),
-        older=known_versions.older(ctx),
+        older=known_versions.outdated_servers(ctx),
         stepping=ctx.root.state.latest_rollout.migration is not None,
     )
     inputs = (prepared_document.digest, compute.args[0], compute.keywords)
-    result = await once(
-        ctx, "plan", inputs, lambda: run_in_thread_if_large(larger(ctx, prepared_document), compute)
+    result = await compute_cached(
+        ctx, "plan", inputs, lambda: run_in_thread_if_large(larger_document(ctx, prepared_document), compute)
     )
     await run_in_thread_if_large(
-        larger(ctx, prepared_document), _derive, ctx.state.document, prepared_document, result
+        larger_document(ctx, prepared_document), _derive, ctx.state.document, prepared_document, result
     )
     return result
 
@@ -299,14 +304,14 @@ def _derive(active: model.Document, target: document_source.Prepared, result: tr
         secret_references.newest(expansion.expand(target.document))
 
 
-def larger(
+def larger_document(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> document_source.Prepared | state.State:
     """Return the active document or `document`, whichever is larger. Its size decides where the two are compared."""
     return document if len(document.body) > len(ctx.state.body) else ctx.state
 
 
-async def pause(document: document_source.Prepared | state.State) -> None:
+async def yield_if_large(document: document_source.Prepared | state.State) -> None:
     """Let the event loop serve other requests between two phases of the work on a large document."""
     if len(document.body) >= LARGE_BYTES:
         await anyio.sleep(PAUSE_S)

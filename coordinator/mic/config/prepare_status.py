@@ -19,7 +19,7 @@ POLL_INTERVAL_S = 1.0  # a response up to this age is reused
 NAMED = 200  # servers in one view, those with problems first
 
 
-async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
+async def poll_servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
     """Ask the connected servers whether they have stored the prepared revision. Calls within `POLL_INTERVAL_S` seconds of
     the previous round of requests do nothing.
 
@@ -27,7 +27,7 @@ async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> No
     """
     known, digest = ctx.component(prepare_answers.PrepareResponses), prepared.record.digest
     async with known.turn:
-        known.of(digest)
+        known.select_revision(digest)
         now = ctx.clock.monotonic()
         if now - known.time < POLL_INTERVAL_S:
             return
@@ -68,7 +68,7 @@ def _latest(
 
 
 def _enrolled_servers(ctx: context.RequestContext) -> list[names.ServerId]:
-    return [server for server in ctx.master.convergence.targets if membership.enrolled(server)]
+    return [server for server in ctx.master.convergence.targets if membership.is_enrolled(server)]
 
 
 def _connected_servers(ctx: context.RequestContext) -> list[names.ServerId]:

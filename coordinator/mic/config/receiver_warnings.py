@@ -11,7 +11,7 @@ from coordinator.support import wording
 RULE = "notify"
 
 
-async def of(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:
+async def for_document(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:
     """Return a warning for each missing secret, and one for the coordinators that cannot send notifications."""
     listed = receivers.of_document(document)
     messages = [
@@ -19,7 +19,9 @@ async def of(ctx: context.RequestContext, document: model.Document) -> list[tran
         for name, receiver in listed.items()
         if receiver.secret and await records.get(ctx, receiver.secret) is None
     ]
-    if listed and (older := known_versions.lacking(ctx, features.NOTIFICATIONS, ctx.state.document.servers)):
+    if listed and (
+        older := known_versions.servers_lacking(ctx, features.NOTIFICATIONS, ctx.state.document.servers)
+    ):
         release = features.release(features.NOTIFICATIONS.since)
         messages.append(
             f"a coordinator before version {release} sends no notifications: {wording.listing(older)}"

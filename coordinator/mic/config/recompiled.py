@@ -52,8 +52,11 @@ async def _rendered_differently(ctx: context.RequestContext, active: expansion.E
     if not kept_source.is_source(texts) or not compiling.may_have_templates(files):
         return ()
     document = (
-        await compiling.checked(
-            files, ctx.deps.catalogues, await running_system.of(ctx), ctx.component(compiling.Workspace)
+        await compiling.validate_with_limits(
+            files,
+            ctx.deps.catalogues,
+            await running_system.from_context(ctx),
+            ctx.component(compiling.Workspace),
         )
     ).document
     return () if document is None else await anyio.to_thread.run_sync(_differing, active, document)

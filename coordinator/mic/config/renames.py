@@ -23,7 +23,7 @@ LISTED = 3  # ambiguous renames in one error
 SEARCHED_BYTES = earlier_roles.SEARCHED_BYTES
 
 
-class Found(msgspec.Struct, frozen=True):
+class InferredRenames(msgspec.Struct, frozen=True):
     """The renames that an uploaded document does not state, and their ambiguities."""
 
     roles: tuple[identities.Rename, ...] = ()
@@ -44,11 +44,11 @@ async def resolve(
     former: site_renames.Former | None,
     *,
     is_large: bool,
-) -> tuple[model.Document, Found]:
+) -> tuple[model.Document, InferredRenames]:
     """Return an uploaded document with the identities that its programs have in the running system, and what had to be
     inferred. `former` has what a `tiercast/2` source states about the names of its sites.
     """
-    active, older = ctx.state.expanded, known_versions.older(ctx)
+    active, older = ctx.state.expanded, known_versions.outdated_servers(ctx)
     outdated = {name for name, one in older.items() if one.agent < features.HANDOVER.since}
     history = await earlier_roles.history(ctx, document)
     added = document.sites.keys() - active.document.sites.keys()
@@ -57,7 +57,7 @@ async def resolve(
         await records.load(ctx) if added and active.document.sites.keys() - document.sites.keys() else {}
     )
 
-    def compute() -> tuple[model.Document, Found]:
+    def compute() -> tuple[model.Document, InferredRenames]:
         new = expansion.expand(document, earlier=active.document)
         roles = identities.resolve(active, new, outdated, history)
         sites = (
@@ -65,13 +65,13 @@ async def resolve(
             if added
             else site_renames.RenameAnalysis()
         )
-        return roles.document, Found(roles.renames, (*sites.ambiguities, *roles.ambiguities), sites)
+        return roles.document, InferredRenames(roles.renames, (*sites.ambiguities, *roles.ambiguities), sites)
 
     return await anyio.to_thread.run_sync(compute) if is_large else compute()
 
 
-def announce(
-    found: Found, plan: transition.Plan, migration_plan: steps.MigrationPlan | None
+def add_to_plan(
+    found: InferredRenames, plan: transition.Plan, migration_plan: steps.MigrationPlan | None
 ) -> tuple[transition.Plan, steps.MigrationPlan | None]:
     """Add the inferred renames and the harmless ambiguities to a plan, and to the last step of its migration."""
     inferred = (*found.sites.renames, *found.roles)
@@ -96,12 +96,12 @@ def announce(
     return extended(plan), migration_plan
 
 
-def check_ambiguities(found: Found) -> None:
+def check_ambiguities(found: InferredRenames) -> None:
     """Raise `RefusedError` if a change can be read in several ways, and data or secrets depend on the reading."""
     _reject([one for one in found.ambiguities if one.forbids])
 
 
-def check_removals(found: Found, removals: removal_guard.Removals, allowed: int) -> None:
+def check_removals(found: InferredRenames, removals: removal_guard.Removals, allowed: int) -> None:
     """Raise `RefusedError` if `--allow-removals` contradicts an inferred rename, or if it is missing although a removed
     site may only be renamed.
     """
@@ -171,6 +171,6 @@ def _renamed_secrets(
     expanded = expansion.expand(document)
     programs = list(expansion.programs(expanded))
     used = {one for placed in programs for one in secret_references.of_params(placed.params)}
-    pinned = {one.name for one in used if one.name in stored and stored[one.name].pinned(one.pin)}
+    pinned = {one.name for one in used if one.name in stored and stored[one.name].version_by_pin(one.pin)}
     wanted = secret_references.to_generate(programs) | pinned
     return {new: old for old, new in identities.renamed_secrets(active, expanded) if new in wanted}

@@ -25,7 +25,7 @@ POLL_INTERVAL_S = 0.5
 _Servers = frozenset[names.ServerName]
 
 
-def returning(
+def expected_servers(
     asked: Mapping[names.ServerId, server_facts.TargetServer],
     facts: Mapping[names.ServerId, server_facts.Facts],
     now: float,
@@ -47,31 +47,31 @@ def returning(
     )
 
 
-def all_linked(view: convergence.Convergence) -> bool:
+def are_all_connected(view: convergence.Convergence) -> bool:
     """Return whether every server of the active revision is connected, or False if no revision is known."""
     return bool(view.targets) and all(view.facts[server].links for server in view.targets)
 
 
-def present(ctx: context.RequestContext) -> _Servers:
+def reconnecting_servers(ctx: context.RequestContext) -> _Servers:
     """Return the servers that are reconnecting now."""
     view = ctx.master.convergence
-    return returning(view.targets, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
+    return expected_servers(view.targets, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
 
 
-def concerns(refusals: Collection[transition.Refusal]) -> bool:
+def may_resolve(refusals: Collection[transition.Refusal]) -> bool:
     """Return whether a rejected change might be accepted once more servers are connected."""
     return any(refusal.rule in change_rules.BY_ABSENCE for refusal in refusals)
 
 
-async def waited(ctx: context.RequestContext) -> bool:
+async def wait_for_reconnect(ctx: context.RequestContext) -> bool:
     """Wait up to `PATIENCE_S` seconds for recently disconnected servers to reconnect. Return False immediately if
     there are no such servers, and True otherwise.
     """
-    missing = present(ctx)
+    missing = reconnecting_servers(ctx)
     if not missing:
         return False
     with anyio.move_on_after(PATIENCE_S):
-        while missing & present(ctx):
+        while missing & reconnecting_servers(ctx):
             with anyio.move_on_after(POLL_INTERVAL_S):
                 await ctx.notifier.wait()
     return True

@@ -61,17 +61,17 @@ async def _load(ctx: context.RequestContext) -> tuple[Revert, ...]:
 
 
 async def refresh(ctx: context.RequestContext) -> None:
-    """Update the result of `unsettled`, unless the store is slow or unavailable."""
+    """Update the result of `unsettled_reverts`, unless the store is slow or unavailable."""
     with anyio.move_on_after(REFRESH_S), contextlib.suppress(errors.TiercastError):
         await _load(ctx)
 
 
-def unsettled(ctx: context.RequestContext) -> list[Revert]:
+def unsettled_reverts(ctx: context.RequestContext) -> list[Revert]:
     """Return the reverts after which nobody has applied a document, as of the last `refresh`."""
     return [one for one in ctx.component(_Cache).reverts if not one.is_settled]
 
 
-async def noting(
+async def record_operation(
     ctx: context.RequestContext, record: rollout_record.Record, reason: str
 ) -> commands.Operation:
     """Return the write that stores the automatic revert of a rollout, which has not been carried out yet."""
@@ -100,7 +100,9 @@ async def noting(
     return _put((*await _load(ctx), revert)[-KEPT:])
 
 
-async def settling(ctx: context.RequestContext, application: str = "") -> tuple[commands.Operation, ...]:
+async def settle_operations(
+    ctx: context.RequestContext, application: str = ""
+) -> tuple[commands.Operation, ...]:
     """Return the writes that settle the reverts, because the user has applied a document or an application's section."""
     reverts = await _load(ctx)
     settled = tuple(

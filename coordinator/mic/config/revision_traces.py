@@ -12,7 +12,7 @@ from coordinator.store import commands
 from coordinator.support import trace_context
 
 
-def begun(revision: int, caller: context.Caller, now: float) -> commands.Put:
+def start_operation(revision: int, caller: context.Caller, now: float) -> commands.Put:
     """Return the write that creates a revision's trace record. The write is committed in the transaction that
     applies the revision.
     """
@@ -27,7 +27,7 @@ def format_trace_id(caller: context.Caller) -> str:
     return "" if cause is None else f" (trace {cause.trace})"
 
 
-def ended(revision: int, trace: records.Trace, view: traces.TraceView) -> commands.Put:
+def finish_operation(revision: int, trace: records.Trace, view: traces.TraceView) -> commands.Put:
     """Return the write that adds the timings of a finished rollout to the revision's trace record."""
     return _put(revision, msgspec.structs.replace(trace, view=msgspec.json.encode(view)))
 
@@ -42,7 +42,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> records.Tra
     return None if item is None else records.TRACE.decode(item.value)
 
 
-async def reached_ms(ctx: context.RequestContext, rollout: records.Rollout) -> float | None:
+async def time_to_ready_ms(ctx: context.RequestContext, rollout: records.Rollout) -> float | None:
     """Return the milliseconds from a revision's activation until every reachable server was ready, or None if no
     trace records that time.
     """
@@ -55,7 +55,7 @@ async def reached_ms(ctx: context.RequestContext, rollout: records.Rollout) -> f
     return sum(step.took_ms for step in view.critical if step.what != "plan")
 
 
-async def cause(ctx: context.RequestContext, revision: int) -> str:
+async def trace_id_of(ctx: context.RequestContext, revision: int) -> str:
     """Return the trace id of the request that applied a revision, or an empty string if that request had none."""
     trace = await of_revision(ctx, revision)
     known = None if trace is None else trace_context.read(trace.cause)

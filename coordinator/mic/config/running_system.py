@@ -28,7 +28,7 @@ def recent_mode(ctx: context.RequestContext) -> str:
     return compatibility.recent(published, REQUESTED_MODE.get(), ctx.deps.server_mode())
 
 
-async def of(ctx: context.RequestContext) -> running.RunningSystem:
+async def from_context(ctx: context.RequestContext) -> running.RunningSystem:
     """Return the active document. During a migration, return its destination, because the steps have temporary roles."""
     state = ctx.state
     document, body, latest = state.document, state.body, state.latest_rollout
@@ -36,7 +36,7 @@ async def of(ctx: context.RequestContext) -> running.RunningSystem:
         document = latest.documents.ends(latest.migration)[1]
         body = await anyio.to_thread.run_sync(model.canonical, document)
     members = membership.by_name(state.content)
-    joined = {name for name, admission in members.items() if membership.enrolled(admission.server_id)}
+    joined = {name for name, admission in members.items() if membership.is_enrolled(admission.server_id)}
     is_requested = compatibility.MODE_0_3 in {REQUESTED_MODE.get(), ctx.deps.server_mode()}
     is_mode_0_3 = is_requested or ctx.component(Templates).is_mode_0_3
     is_mode_0_5 = recent_mode(ctx) == compatibility.MODE_0_5
@@ -45,7 +45,7 @@ async def of(ctx: context.RequestContext) -> running.RunningSystem:
 
 async def show(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> base.Basis:
     """Return what a client needs to compile a document in the same way as the coordinator."""
-    system = await of(ctx)
+    system = await from_context(ctx)
     return base.Basis(
         system.body.decode(), tuple(sorted(system.absent)), system.is_mode_0_3, system.is_mode_0_5
     )

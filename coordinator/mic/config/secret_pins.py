@@ -1,7 +1,7 @@
 """Writes the version of each secret into a document before the document is planned. This is called pinning. The
 module also warns about programs that can read secrets.
 
-Every apply, rollback and plan passes through the function `pinned`. That function ignores any versions that the
+Every apply, rollback and plan passes through the function `pin_secrets`. That function ignores any versions that the
 document already specifies. A secret that is in use keeps its version unless the request rotates the secret. An old
 document therefore never brings back an old value.
 """
@@ -34,7 +34,7 @@ async def active_document(ctx: context.RequestContext) -> document_source.Prepar
     return document_source.Prepared(state.document, state.body, state.content.digest, (), texts)
 
 
-async def pinned(
+async def pin_secrets(
     ctx: context.RequestContext,
     ready: document_source.Prepared,
     rotations: tuple[versions.Rotation, ...],
@@ -96,7 +96,7 @@ def _pin_versions(
         secret_references.to_generate(distinct) - pins.keys() - {one.secret.name for one in rotations}
     )
     versions.check_count(len(missing), "add the roles in several changes")
-    generated = tuple(versions.generated(ctx, author, name) for name in missing)
+    generated = tuple(versions.generate_first(ctx, author, name) for name in missing)
     versions.check_quota(stored, (*new_versions[1], *generated))
     for rotation in (*rotations, *generated):
         stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
@@ -126,7 +126,7 @@ def _problems(
     unfit: list[tuple[str, expansion.PlacedRole]] = []
     for placed in roles:
         for key, name, _pin in secret_references.entries(placed.params):
-            version = stored[name].pinned(pins.get(name, "")) if name in stored else None
+            version = stored[name].version_by_pin(pins.get(name, "")) if name in stored else None
             if version is None:
                 (lost if name in pins else missing).append((name, placed))
             elif not version.fits_environment and _is_in_environment(placed, key):

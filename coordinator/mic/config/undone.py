@@ -23,7 +23,7 @@ RULE = "undoes"
 KEPT_BYTES = 1024 * 1024  # of a narrowed document; a change of that size is dominated by other work
 
 
-class _Narrowed:
+class _NarrowedDocuments:
     """The recent documents, narrowed to the entries of the last change. The search goes back furthest if the same
     entries are changed again and again.
     """
@@ -42,7 +42,9 @@ async def warnings(
     if release_labels.current(document.document) != release_labels.current(ctx.state.document):
         return ()  # an upgrade or its rollback starts from the active document, never from an outdated copy
     inputs = (ctx.state.version, document.digest)
-    return await plan.once(ctx, RULE, inputs, functools.partial(_warnings, ctx, document, difference))
+    return await plan.compute_cached(
+        ctx, RULE, inputs, functools.partial(_warnings, ctx, document, difference)
+    )
 
 
 async def _warnings(
@@ -57,7 +59,7 @@ async def _warnings(
             continue  # pruned during the search
         bodies = (before, after, ctx.state.body, document.body)
         if confirmed := await plan.run_in_thread_if_large(
-            plan.larger(ctx, document), undone.without_side_effects, places, bodies, renamed
+            plan.larger_document(ctx, document), undone.without_side_effects, places, bodies, renamed
         ):
             result.append(_build_warning(ctx, number, confirmed))
     return tuple(result)
@@ -67,10 +69,10 @@ async def _search(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> dict[int, undone.UndonePaths]:
     by_revision: dict[int, undone.UndonePaths] = {}
-    number, larger = ctx.state.version.revision, plan.larger(ctx, document)
+    number, larger = ctx.state.version.revision, plan.larger_document(ctx, document)
     digest = ctx.state.content.digest
     change = await plan.run_in_thread_if_large(larger, undone.Change, ctx.state.body, document.body)
-    after, cache = change.active, ctx.component(_Narrowed)
+    after, cache = change.active, ctx.component(_NarrowedDocuments)
     earlier = cache.bodies if cache.keys == change.keys else {}
     narrowed = {digest: change.active}
     cache.keys, cache.bodies = change.keys, narrowed if len(change.active) < KEPT_BYTES else {}

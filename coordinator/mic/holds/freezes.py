@@ -30,12 +30,16 @@ def check(
     reason, site = _find_blocking_freeze(ctx, difference, document)
     if reason:
         hint = f"wait until the freeze ends, or run `tiercast thaw{site and f' --site {site}'}`"
-        if site and not plan.refusals and not forbidden(ctx, _unskippable(ctx, plan.difference), document):
+        if (
+            site
+            and not plan.refusals
+            and not rejection_reason(ctx, _unskippable(ctx, plan.difference), document)
+        ):
             hint += "; to change the other sites first, add `--skip-frozen`"
         raise errors.RefusedError(reason, hint=hint)
 
 
-def indivisible(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
+def indivisible_changes(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
     """Return the parts of a change that several servers must start together: moved roles and coordinators."""
     roles = (
         change
@@ -56,7 +60,7 @@ def _unskippable(ctx: context.RequestContext, difference: diff.Difference) -> di
         for change in difference.roles
         if change.old and change.new and change.new.site != renamed.get(change.old.site, change.old.site)
     )
-    return diff.Difference(roles=(*indivisible(ctx, difference).roles, *relocated))
+    return diff.Difference(roles=(*indivisible_changes(ctx, difference).roles, *relocated))
 
 
 def frozen_sites(ctx: context.RequestContext) -> frozenset[str]:
@@ -66,7 +70,9 @@ def frozen_sites(ctx: context.RequestContext) -> frozenset[str]:
     )
 
 
-def forbidden(ctx: context.RequestContext, difference: diff.Difference, document: model.Document) -> str:
+def rejection_reason(
+    ctx: context.RequestContext, difference: diff.Difference, document: model.Document
+) -> str:
     """Return why a freeze forbids the change, or an empty string if none does."""
     return _find_blocking_freeze(ctx, difference, document)[0]
 
@@ -84,7 +90,7 @@ def _find_blocking_freeze(
             return f"all changes are frozen {holds.format_hold(freeze)}", ""
     if not current:
         return "", ""
-    by_site = reached(ctx.state.document, document, difference)
+    by_site = affected_by_site(ctx.state.document, document, difference)
     for freeze in current:
         affected = by_site.get(names.SiteName(freeze.site), by_site.get(None))
         if affected:
@@ -96,7 +102,7 @@ def _find_blocking_freeze(
     return "", ""
 
 
-def reached(
+def affected_by_site(
     old: model.Document, new: model.Document, difference: diff.Difference
 ) -> dict[names.SiteName | None, list[str]]:
     """Return what a change affects at each site. The key None stands for all sites."""

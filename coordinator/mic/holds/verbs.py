@@ -23,7 +23,7 @@ _Subject = tuple[str, str]
 """The server or site to which a hold applies, as a pair of names of which one is empty."""
 
 
-async def listed(
+async def list_holds(
     ctx: context.RequestContext, _caller: context.Caller, _request: apitypes_holds.ListHolds
 ) -> apitypes_holds.Holds:
     """Return all maintenance periods and freezes that are in force."""
@@ -39,14 +39,14 @@ def views(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
 # --- maintenance ------------------------------------------------------------------------------------------------------
 
 
-async def maintain(
+async def begin_maintenance(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Maintain
 ) -> apitypes_holds.Holds:
     """Begin or extend a maintenance period for servers and sites. Raises `UsageError` for an invalid request,
     `NotFoundError` for an unknown name, and `NoSpaceError` if no further period can be stored.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         until, message = _validate_end_and_reason(ctx, request.until, request.seconds, request.message)
         subjects = _resolve_names(ctx, request.names)
         new = [
@@ -68,7 +68,7 @@ async def end_maintenance(
     maintenance.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         current = {
             (item.server, item.site)
             for item in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
@@ -148,7 +148,7 @@ async def freeze(
     reason, `NotFoundError` for an unknown site, and `NoSpaceError` if no further freeze can be stored.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         until, message = _validate_end_and_reason(ctx, request.until, request.seconds, request.message)
         if not message:
             raise errors.UsageError(
@@ -181,7 +181,7 @@ async def thaw(
 ) -> apitypes_holds.Holds:
     """End a freeze early. Raises `NotFoundError` if the site or the system is not frozen."""
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
         wanted = name_lists.split(request.site) or ("",)
         if not_frozen := [site for site in wanted if not any(item.site == site for item in current)]:
@@ -284,7 +284,9 @@ def _target_with_freezes(
     listed, current = holds.for_target(remaining, wall), content.target.content
     if listed == holds.for_target(ctx.state.holds, wall):
         return None
-    target = msgspec.structs.replace(current, seq=current.seq + 1, term=ctx.may_change().term, freezes=listed)
+    target = msgspec.structs.replace(
+        current, seq=current.seq + 1, term=ctx.require_writable().term, freezes=listed
+    )
     return signed_revision.sign_target(ctx.signer, target, content.record)
 
 

@@ -38,9 +38,9 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     await servers.table(ctx)
     collector = _Collector(ctx)
     async with anyio.create_task_group() as tasks:
-        collector.ask(tasks)
+        collector.start_polls(tasks)
     await collector.save()
-    return TICK_S if servers.placed(ctx) or servers.known(ctx).queue else None
+    return TICK_S if servers.placed_jobs(ctx) or servers.cached_table(ctx).queue else None
 
 
 class _Collector:
@@ -50,10 +50,10 @@ class _Collector:
         self._ctx = ctx
         self._progress = ctx.component(_Progress)
 
-    def ask(self, tasks: anyio.abc.TaskGroup) -> None:
+    def start_polls(self, tasks: anyio.abc.TaskGroup) -> None:
         """Start polling the servers whose job reports are due, and start delivering the queued run requests."""
         ctx = self._ctx
-        table, jobs, now = servers.known(ctx), servers.placed(ctx), ctx.clock.monotonic()
+        table, jobs, now = servers.cached_table(ctx), servers.placed_jobs(ctx), ctx.clock.monotonic()
         due: list[servers.Job] = []
         for job in {job.server: job for job in jobs}.values():
             ack = servers.ack(ctx, job)
@@ -63,7 +63,7 @@ class _Collector:
                 and len(due) < MAX_POLLS_PER_TICK
                 and table.is_due(job.server, connection, now)
             ):
-                table.asking(job.server, connection, now)
+                table.record_poll(job.server, connection, now)
                 due.append(job)
         if due:
             tasks.start_soon(servers.refresh, ctx, due, job_table.RETRY_S)
@@ -72,8 +72,8 @@ class _Collector:
     async def save(self) -> None:
         """Store the job reports that have arrived, and remove delivered or expired run requests from the queue."""
         ctx = self._ctx
-        table, now = servers.known(ctx), ctx.clock.monotonic()
-        await run_queue.settle(ctx)
+        table, now = servers.cached_table(ctx), ctx.clock.monotonic()
+        await run_queue.remove_finished(ctx)
         await history.save(ctx)
         if table.pending_events or (table.unsaved and now >= self._progress.saved_at + SAVE_S):
             await self._save_reports()
@@ -85,7 +85,7 @@ class _Collector:
         """Store the servers' job reports in the same transaction as the events that the reports cause, so that the
         next leader neither repeats nor misses an event.
         """
-        ctx, table = self._ctx, servers.known(self._ctx)
+        ctx, table = self._ctx, servers.cached_table(self._ctx)
         async with ctx.write_lock:
             first = itertools.chain((server for server, _role, _run in table.pending_events), table.unsaved)
             reports = {

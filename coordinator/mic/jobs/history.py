@@ -39,10 +39,10 @@ async def newest_first(
     """Return the history of a job, beginning with the run that was in progress at the server's last report."""
     table = await servers.table(ctx)
     unsaved = table.new_runs.get(role, ())
-    runs = job_history.merged(await _stored(ctx, role), unsaved)
+    runs = job_history.merge_runs(await _stored(ctx, role), unsaved)
     status = table.status(server, role) or job_messages.Status()
-    reported = (job_history.past(server or "", run) for run in status.runs)
-    return job_history.merged(runs, reported)[::-1]
+    reported = (job_history.to_past_run(server or "", run) for run in status.runs)
+    return job_history.merge_runs(runs, reported)[::-1]
 
 
 def without_output(runs: job_history.Runs) -> job_history.Runs:
@@ -61,7 +61,7 @@ async def _stored(ctx: context.RequestContext, role: str) -> job_history.Runs:
 
 async def save(ctx: context.RequestContext) -> None:
     """Add the runs that the servers have reported to the stored histories."""
-    new_runs = servers.known(ctx).new_runs
+    new_runs = servers.cached_table(ctx).new_runs
     roles = iter(tuple(new_runs))
     while batch := tuple(itertools.islice(roles, JOBS_AT_ONCE)):
         async with ctx.write_lock:
@@ -69,7 +69,7 @@ async def save(ctx: context.RequestContext) -> None:
             changed: dict[bytes, job_history.Runs] = {}  # a renamed job may have runs under both names
             for role, runs in taken.items():
                 stored = changed.get(_key(ctx, role)) or await _stored(ctx, role)
-                if (merged := job_history.merged(stored, runs)) != stored:
+                if (merged := job_history.merge_runs(stored, runs)) != stored:
                     changed[_key(ctx, role)] = merged
             if changed:
                 operations = (

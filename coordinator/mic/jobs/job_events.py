@@ -31,7 +31,7 @@ async def commit(
     await ctx.commit(context.Change(writes, ctx.state, caller=caller, detail=detail))
     if not events:
         return
-    log.take((log.next, events))
+    log.add_batch((log.next, events))
     journal = ctx.component(event_log.JournalState).journal
     if journal is not None:
         for event in events:

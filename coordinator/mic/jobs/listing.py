@@ -17,7 +17,7 @@ PAGE = 1_000
 REFRESH_S = 3.0  # a server that takes longer is shown with its last known state
 
 
-async def listed(
+async def list_jobs(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.ListJobs
 ) -> jobs.JobsView:
     """Return a page of jobs, sorted by site, server and name. The connected servers are first asked for the current
@@ -29,7 +29,7 @@ async def listed(
     matching = sorted(
         (
             job
-            for job in servers.placed(ctx)
+            for job in servers.placed_jobs(ctx)
             if job.server in selected.servers and (selected.roles is None or job.role in selected.roles)
             if _cursor(job) > request.after
         ),
@@ -43,13 +43,13 @@ async def listed(
     return jobs.JobsView(rows, _cursor(page[-1]) if len(page) < len(matching) else "", unmatched)
 
 
-async def described(
+async def describe_role(
     ctx: context.RequestContext, caller: context.Caller, request: programs.DescribeRole
 ) -> programs.RoleDescribed:
     """Describe a role and, if it is a job, add its runs. Raises `NotFoundError` if the role does not exist."""
     placed = role_lookup.role(ctx, caller, request.role)
     view = await describe.describe(ctx, caller, request)
-    for job in servers.placed(ctx, (placed,)):
+    for job in servers.placed_jobs(ctx, (placed,)):
         table = await servers.table(ctx)
         await servers.refresh(ctx, (job,), REFRESH_S)
         runs = await history.newest_first(ctx, job.role, job.server)
@@ -76,7 +76,7 @@ def _cursor(job: servers.Job) -> str:
 
 
 def _row(ctx: context.RequestContext, job: servers.Job, queued: tuple[jobs.QueuedRun, ...]) -> jobs.JobRow:
-    reported = servers.known(ctx).status(job.server, job.role)
+    reported = servers.cached_table(ctx).status(job.server, job.role)
     status = reported or job_messages.Status()
     declared = job_parameters.by_name(job_parameters.of_role(ctx.state.expanded.roles[job.role].params))
     return jobs.JobRow(
@@ -113,8 +113,8 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the metrics of the scheduled jobs that their servers have reported."""
     reported = {
         job: status
-        for job in servers.placed(ctx)
-        if job.schedule and (status := servers.known(ctx).status(job.server, job.role)) is not None
+        for job in servers.placed_jobs(ctx)
+        if job.schedule and (status := servers.cached_table(ctx).status(job.server, job.role)) is not None
     }
     if not reported:
         return

@@ -12,15 +12,15 @@ from coordinator.mic.servers import bundles
 from coordinator.support import job_messages
 
 
-async def take_receipt(
+async def record_receipt(
     ctx: context.RequestContext, caller: context.Caller, request: api.SubmitReceipt
 ) -> api.ReceiptView:
     """Record the content of a receipt. Raises `RefusedError` unless a current server of this system has signed it."""
-    view, reports = await bundles.take_acks(ctx, caller, request)
-    return msgspec.structs.replace(view, failed_jobs=await take_reports(ctx, reports))
+    view, reports = await bundles.record_acks(ctx, caller, request)
+    return msgspec.structs.replace(view, failed_jobs=await record_reports(ctx, reports))
 
 
-async def take_reports(
+async def record_reports(
     ctx: context.RequestContext, reports: Mapping[names.ServerName, job_messages.Report]
 ) -> tuple[str, ...]:
     """Record the job reports in the receipt of a bundle, and return the jobs whose last run did not succeed.
@@ -30,7 +30,7 @@ async def take_reports(
     table = await servers.table(ctx)
     for server, report in reports.items():
         jobs = {role: _newer(table.status(server, role), status) for role, status in report.jobs.items()}
-        servers.take(ctx, server, msgspec.structs.replace(report, jobs=jobs))
+        servers.record_report(ctx, server, msgspec.structs.replace(report, jobs=jobs))
     await history.save(ctx)
     return tuple(
         sorted(

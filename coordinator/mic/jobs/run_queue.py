@@ -54,24 +54,24 @@ async def add(
     wall = ctx.clock.wall()
     requester = await requesters.from_person(ctx.store, caller.person, wall)
     placed = {job.role: job.server for job in missed}
-    queued = job_table.Queued(
+    queued = job_table.QueuedRequest(
         run, caller.name, wall + request.when_back_s, placed, requester, dict(request.parameters)
     )
     async with ctx.write_lock:
         await ctx.commit(context.Change((_put(queued),), ctx.state))
-        servers.known(ctx).queue[run] = queued
+        servers.cached_table(ctx).queue[run] = queued
 
 
 def deliver(ctx: context.RequestContext, placed: Sequence[servers.Job], tasks: anyio.abc.TaskGroup) -> None:
     """Start sending the queued runs whose servers are connected and have processed the active revision."""
-    for queued in tuple(servers.known(ctx).queue.values()):
+    for queued in tuple(servers.cached_table(ctx).queue.values()):
         if ctx.clock.wall() < queued.until:
             _deliver_run(ctx, queued, placed, tasks)
 
 
 def _deliver_run(
     ctx: context.RequestContext,
-    queued: job_table.Queued,
+    queued: job_table.QueuedRequest,
     placed: Sequence[servers.Job],
     tasks: anyio.abc.TaskGroup,
 ) -> None:
@@ -119,7 +119,7 @@ def _has_caught_up(ctx: context.RequestContext, job: servers.Job) -> bool:
 
 
 async def _allowed_sites(
-    ctx: context.RequestContext, queued: job_table.Queued
+    ctx: context.RequestContext, queued: job_table.QueuedRequest
 ) -> frozenset[names.SiteName] | None:
     """Return the sites at which the requester of a queued run could start a job now, or None for all sites."""
     requester = queued.requester or requesters.from_name(queued.author, ctx.master_domain)
@@ -133,9 +133,9 @@ async def _allowed_sites(
     return visibility.sites(ctx, person)
 
 
-async def settle(ctx: context.RequestContext) -> None:
+async def remove_finished(ctx: context.RequestContext) -> None:
     """Remove the runs that were confirmed or denied, or that have expired."""
-    deliveries, queue = ctx.component(_Deliveries), servers.known(ctx).queue
+    deliveries, queue = ctx.component(_Deliveries), servers.cached_table(ctx).queue
     finished = {run for run, _role in deliveries.confirmed | deliveries.denied.keys()}
     for run in [run for run in queue if run in finished or ctx.clock.wall() >= queue[run].until]:
         async with ctx.write_lock:
@@ -145,7 +145,9 @@ async def settle(ctx: context.RequestContext) -> None:
         deliveries.forget(key)  # confirmed after it was cancelled
 
 
-def _outcomes(ctx: context.RequestContext, queued: job_table.Queued) -> dict[names.RoleName, tuple[str, str]]:
+def _outcomes(
+    ctx: context.RequestContext, queued: job_table.QueuedRequest
+) -> dict[names.RoleName, tuple[str, str]]:
     """Return the state and the reason of each job that leaves the queue. Both are empty for a job that started."""
     deliveries, outcomes = ctx.component(_Deliveries), {}
     for role in queued.servers:
@@ -182,7 +184,7 @@ async def cancel(
 
 async def _remove(
     ctx: context.RequestContext,
-    queued: job_table.Queued,
+    queued: job_table.QueuedRequest,
     outcomes: dict[names.RoleName, tuple[str, str]],
     caller: context.Caller | None = None,
 ) -> None:
@@ -198,7 +200,7 @@ async def _remove(
     operation = _put(rest) if rest.servers else commands.delete(job_table.QUEUE + queued.run.encode())
     detail = f"cancelled run {queued.run} of {wording.listing(outcomes, 12)}" if caller else ""
     await job_events.commit(ctx, [operation], events, caller, detail)
-    queue = servers.known(ctx).queue
+    queue = servers.cached_table(ctx).queue
     if rest.servers:
         queue[queued.run] = rest
     else:
@@ -207,10 +209,10 @@ async def _remove(
         ctx.component(_Deliveries).forget((queued.run, role))
 
 
-def _without(queued: job_table.Queued, roles: Collection[names.RoleName]) -> job_table.Queued:
+def _without(queued: job_table.QueuedRequest, roles: Collection[names.RoleName]) -> job_table.QueuedRequest:
     rest = {role: server for role, server in queued.servers.items() if role not in roles}
     return msgspec.structs.replace(queued, servers=rest)
 
 
-def _put(queued: job_table.Queued) -> commands.Operation:
+def _put(queued: job_table.QueuedRequest) -> commands.Operation:
     return commands.put(job_table.QUEUE + queued.run.encode(), msgspec.msgpack.encode(queued))

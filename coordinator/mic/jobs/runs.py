@@ -88,7 +88,7 @@ def _state(failure: server_requests.Failure | None) -> tuple[str, str]:
 
 def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[str]) -> list[servers.Job]:
     roles = [role_lookup.role(ctx, caller, name) for name in dict.fromkeys(names)]
-    selected = servers.placed(ctx, roles)
+    selected = servers.placed_jobs(ctx, roles)
     runnable = {job.role for job in selected}
     for role in roles:
         if role.type != references.job_type(ctx.catalogue):

@@ -27,7 +27,9 @@ class Job(msgspec.Struct, frozen=True):
     schedule: str
 
 
-def placed(ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | None = None) -> list[Job]:
+def placed_jobs(
+    ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | None = None
+) -> list[Job]:
     """Return the roles that are enabled jobs and are placed on a server. By default, all roles are considered."""
     job_type = references.job_type(ctx.catalogue)
     roles = ctx.state.expanded.by_type.get(job_type, ()) if roles is None else roles
@@ -50,7 +52,7 @@ def ack(ctx: context.RequestContext, job: Job) -> messages.AckState | None:
     return facts.ack if facts is not None and facts.links else None
 
 
-def known(ctx: context.RequestContext) -> job_table.Table:
+def cached_table(ctx: context.RequestContext) -> job_table.Table:
     """Return the in-memory table of job reports and queued runs, without reading the store. The table is empty
     until the function `table` has loaded it.
     """
@@ -59,7 +61,7 @@ def known(ctx: context.RequestContext) -> job_table.Table:
 
 async def table(ctx: context.RequestContext) -> job_table.Table:
     """Return the table of job reports and queued runs. Each leader reads the table from the store on first use."""
-    jobs = known(ctx)
+    jobs = cached_table(ctx)
     if not jobs.loaded:
         reports, queue = await ctx.store.scan(job_table.REPORTS), await ctx.store.scan(job_table.QUEUE)
         jobs.load({item.key: item.value for item in reports.items}, [item.value for item in queue.items])
@@ -71,20 +73,22 @@ async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: fl
     state is kept.
     """
     targets = {
-        job.server: (job.server_id, known(ctx).request_for(job.server))
+        job.server: (job.server_id, cached_table(ctx).request_for(job.server))
         for job in jobs
         if (state := ack(ctx, job)) is not None and state.speaks >= operations.JOBS.since
     }
     for server, report in (await ctx.servers.call_each(operations.JOBS, targets, within_s)).items():
         if not isinstance(report, server_requests.Failure):
-            take(ctx, server, report)
+            record_report(ctx, server, report)
 
 
-def take(ctx: context.RequestContext, server: names.ServerName, report: job_messages.Report) -> None:
+def record_report(ctx: context.RequestContext, server: names.ServerName, report: job_messages.Report) -> None:
     """Record a server's report. A server may report only the jobs that the document places on it."""
     declared = {role.name for role in ctx.state.expanded.by_server.get(server, ())}
     statuses = {role: status for role, status in report.jobs.items() if role in declared}
-    known(ctx).take(server, msgspec.structs.replace(report, jobs=statuses), ctx.clock.monotonic())
+    cached_table(ctx).record_report(
+        server, msgspec.structs.replace(report, jobs=statuses), ctx.clock.monotonic()
+    )
 
 
 async def start(
@@ -104,5 +108,5 @@ async def start(
     }
     failures = await ctx.servers.call_each(operations.JOB_START, targets, within_s)
     for job in jobs:
-        known(ctx).expect(job.server, ctx.clock.monotonic())
+        cached_table(ctx).schedule_early_poll(job.server, ctx.clock.monotonic())
     return {**failures, **too_old}

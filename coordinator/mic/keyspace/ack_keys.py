@@ -71,7 +71,7 @@ class AckKeys:
             )
         return watch.scan_keys(update.keys, revision, wanted)
 
-    def since(self, revision: int, prefix: bytes) -> list[port.Event] | None:
+    def events_since(self, revision: int, prefix: bytes) -> list[port.Event] | None:
         """Return the changes of the keys under `prefix` at or after `revision`, or None if some of those changes
         are no longer kept.
         """

@@ -23,7 +23,7 @@ hashes of tokens and passwords.
 """
 
 
-def full(name: bytes) -> bytes:
+def full_key(name: bytes) -> bytes:
     """Return the store key for the name of a user's key. Raises `UsageError` if the name is empty, and
     `TooLargeError` if it is too long.
     """
@@ -64,7 +64,7 @@ class Rights:
         self._person = person
         self._of_master = person.domain in {master, ""}
 
-    def may_read(self, key: bytes) -> None:
+    def check_read(self, key: bytes) -> None:
         """Raise `NotAllowedError` unless the account may read this key, or every key with this prefix."""
         if key.startswith(ack_keys.PREFIX):  # the handlers leave out the sites that the account cannot see
             if not scopes.can_access(self._person.scopes, STATUS_AREA, writes=False):
@@ -78,21 +78,21 @@ class Rights:
             self._check_domain_and_scopes(key, writes=False)
         elif not key.startswith(SHOWN):
             raise errors.NotAllowedError(
-                f"keys under {shown(key)!r} cannot be read",
+                f"keys under {format_key(key)!r} cannot be read",
                 hint=f"you can read keys under /kv/ and /acks/; administrators can also read {', '.join(data.decode() for data in SHOWN)}",
             )
         elif not self._of_master or self._person.rank < accounts.Rank.ADMINISTRATOR:
             raise errors.NotAllowedError(
-                f"{shown(key)!r} is a system key, which only administrators of the master domain can read"
+                f"{format_key(key)!r} is a system key, which only administrators of the master domain can read"
             )
         else:
             self._check_scopes(key, writes=False)
 
-    def may_write(self, key: bytes) -> None:
+    def check_write(self, key: bytes) -> None:
         """Raise `NotAllowedError` unless the account may write this key, or every key with this prefix."""
         if not key.startswith(keys.KV):
             raise errors.NotAllowedError(
-                f"{shown(key)!r} is a system key and cannot be written",
+                f"{format_key(key)!r} is a system key and cannot be written",
                 hint="store your own keys under /kv/",
             )
         if self._person.rank < accounts.Rank.OPERATOR:
@@ -121,7 +121,7 @@ class Rights:
     def _check_domain_and_scopes(self, key: bytes, *, writes: bool) -> None:
         if not self._of_master and not key.startswith(own := of_domain(self._person.domain)):
             raise errors.NotAllowedError(
-                f"access to {shown(key)!r} is denied: accounts of domain {self._person.domain} can only use keys under {shown(own)}"
+                f"access to {format_key(key)!r} is denied: accounts of domain {self._person.domain} can only use keys under {format_key(own)}"
             )
         self._check_scopes(key, writes=writes)
 
@@ -130,16 +130,16 @@ class Rights:
             scope_list = ", ".join(map(str, self._person.scopes))
             action = "write" if writes else "read"
             raise errors.NotAllowedError(
-                f"this token may not {action} {shown(key)!r}; its scopes are {scope_list}"
+                f"this token may not {action} {format_key(key)!r}; its scopes are {scope_list}"
             )
 
 
-def shown(key: bytes) -> str:
+def format_key(key: bytes) -> str:
     """Format a key for use in a message."""
     return key[:80].decode("utf-8", "backslashreplace")
 
 
-def given(text: str, encoding: kv.Encoding) -> bytes:
+def decode_text(text: str, encoding: kv.Encoding) -> bytes:
     """Decode a key or value of a request. Raises `UsageError` if it is not in the request's encoding."""
     try:
         return base64.b64decode(text, validate=True) if encoding else text.encode()
@@ -154,7 +154,7 @@ def given(text: str, encoding: kv.Encoding) -> bytes:
         ) from None
 
 
-def item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: bool = False) -> kv.Item:
+def to_api_item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: bool = False) -> kv.Item:
     """Convert a stored key-value pair to its API form. The key and the value are encoded in base64 if the client
     asked for that, or if either is not UTF-8 text.
     """

@@ -4,7 +4,7 @@ After a client reconnects, it asks for all changes since the last change that it
 that the history has been compacted since. If a watch on the same range was open during that time, the coordinator
 still knows that the client has missed nothing.
 
-`QuietRanges.reach` never reports a range as unchanged unless that is certain.
+`QuietRanges.unchanged_until` never reports a range as unchanged unless that is certain.
 """
 
 from collections.abc import Callable
@@ -55,7 +55,7 @@ class QuietRanges:
         if len(self._past) > REMEMBERED:
             del self._past[next(iter(self._past))]
 
-    def reach(self, wanted: Range, revision: int) -> int:
+    def unchanged_until(self, wanted: Range, revision: int) -> int:
         """Return the latest revision up to which a key range has certainly not changed since `revision`. Return 0
         if no watch covered the range at `revision`.
         """

@@ -26,7 +26,7 @@ class Usage:
     def __init__(self, store: port.Store) -> None:
         self._store = store
         self._sizes: dict[bytes, int] = {}
-        self._held: set[Held] = set()
+        self._held: set[Reservation] = set()
         self._held_bytes = 0
         self.published = site_quota.SiteQuota({}, {})
         self.of_servers = server_keys.ServerKeys(upward_keys.Templates(), {})
@@ -51,13 +51,13 @@ class Usage:
 
     def count_server_keys(self, templates: upward_keys.Templates, known: tuple[str, ...] = ()) -> None:
         """Count the keys that servers write from now on under these templates, and under the `known` outboxes."""
-        if (templates, server_keys.former(templates, known)) != (
+        if (templates, server_keys.former_outboxes(templates, known)) != (
             self.of_servers.templates,
             self.of_servers.former,
         ):
             self.of_servers = server_keys.ServerKeys(templates, self._sizes, known)
 
-    async def includes(self, revision: int) -> None:
+    async def wait_for_revision(self, revision: int) -> None:
         """Wait until the count includes a write of users' keys. Raises `TimeoutError` if that takes too long."""
         with anyio.fail_after(COUNTED_S):
             while self.revision < revision:
@@ -71,11 +71,11 @@ class Usage:
         watch = self._store.watch(state_keys.KV)
         try:
             while True:
-                self._take(await watch.next())
+                self._apply_batch(await watch.next())
         finally:
             watch.close()
 
-    def _take(self, batch: port.Batch) -> None:
+    def _apply_batch(self, batch: port.Batch) -> None:
         if batch.reset is not None:
             self._sizes = {item.key: _size(item.key, item.value) for item in batch.reset.items}
             self.size_bytes = sum(self._sizes.values())
@@ -104,7 +104,7 @@ class Usage:
             self._is_counted = True
             self._counted.set()
 
-    async def counted(self) -> None:
+    async def wait_until_counted(self) -> None:
         """Wait until the initial count of all keys is complete. Raises `NoCoordinatorError` if the count takes
         too long.
         """
@@ -115,7 +115,7 @@ class Usage:
             "the coordinator is still counting the keys under /kv/", hint="try again shortly"
         )
 
-    async def reserve(self, puts: dict[bytes, int]) -> "Held":
+    async def reserve(self, puts: dict[bytes, int]) -> "Reservation":
         """Reserve quota for a write, after which the caller must call `release`. `puts` maps each key to the size
         of its value.
 
@@ -123,7 +123,7 @@ class Usage:
         still being counted.
         """
         if not self._is_counted:
-            await self.counted()
+            await self.wait_until_counted()
         try:
             return self._reserve(puts)
         except errors.NoSpaceError:
@@ -132,7 +132,7 @@ class Usage:
             )  # the count may be about to include a write that has freed space
         return self._reserve(puts)
 
-    def _reserve(self, puts: dict[bytes, int]) -> "Held":
+    def _reserve(self, puts: dict[bytes, int]) -> "Reservation":
         added, new_keys, growth = {}, 0, 0
         for key, size in puts.items():
             is_new, more_bytes = key not in self._sizes, max(0, len(key) + size - self._sizes.get(key, 0))
@@ -150,12 +150,12 @@ class Usage:
                 f"too many keys under /kv/: the request adds {new_keys} to the existing {self.keys} (limit {limits.KV_KEYS})",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
-        reservation = Held(added, growth)
+        reservation = Reservation(added, growth)
         self._held.add(reservation)
         self._held_bytes += growth
         return reservation
 
-    def release(self, held: "Held") -> None:
+    def release(self, held: "Reservation") -> None:
         """End a quota reservation. If something was written, the space stays reserved until the usage count
         includes that write.
         """
@@ -164,7 +164,7 @@ class Usage:
             self._held_bytes -= held.size_bytes
 
 
-class Held:
+class Reservation:
     """The space reserved for one transaction. `revision` is the store's revision after the transaction, or 0 if
     nothing was written.
     """

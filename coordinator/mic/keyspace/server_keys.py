@@ -13,7 +13,7 @@ from coordinator.propagation.outbox import messages, receiving
 from coordinator.store import commands
 
 
-def former(templates: upward_keys.Templates, known: tuple[str, ...]) -> tuple[str, ...]:
+def former_outboxes(templates: upward_keys.Templates, known: tuple[str, ...]) -> tuple[str, ...]:
     """Return the known outboxes that the document no longer lists. A report would overwrite the entries under its prefix,
     so an outbox that overlaps one does not count.
     """
@@ -32,7 +32,7 @@ class ServerKeys:
         """Count the existing keys. `sizes` gives the size of every key, including the key's name. `known` are the
         outboxes that this document and earlier ones have listed.
         """
-        self.templates, self.former = templates, former(templates, known)
+        self.templates, self.former = templates, former_outboxes(templates, known)
         self.delivered = templates.outbox + self.former
         """The outboxes whose entries the store accepts."""
         self.stored: dict[bytes, tuple[int, int]] = {}
@@ -83,7 +83,7 @@ class ServerKeys:
         is_former = one.template in self.former or other.template in self.former
         return one.server == other.server and (one.template == other.template or is_former)
 
-    def room(self, prefix: bytes) -> messages.Room:
+    def free_space(self, prefix: bytes) -> messages.Room:
         return receiving.room(self.used.get(prefix, 0), self._total_bytes, self._prefixes)
 
     def next_deletion(self, prefixes: Iterable[bytes]) -> anyio.Event:

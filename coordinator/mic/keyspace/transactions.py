@@ -105,7 +105,7 @@ class Keyspace:
         self._marker_lease = 0
         self._marker_created_at = 0.0
         self._remembered: deque[tuple[float, int]] = deque()
-        """The leases that make idempotency records (`_Marker`) expire. Each lease has its creation time and the
+        """The leases that make idempotency records (`_IdempotencyRecord`) expire. Each lease has its creation time and the
         number of records attached to it.
         """
         self.renewed: dict[int, float] = {}
@@ -153,13 +153,13 @@ class Keyspace:
                 self._slots.release()
 
     @contextlib.asynccontextmanager
-    async def alone(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
+    async def exclusive(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
         """Block all other writes to users' keys until the `async with` block ends. Leases can still expire while
         the writes are blocked.
 
         The context manager yields a function that must be used instead of `commit` inside the block.
         """
-        async with self._lock.alone():
+        async with self._lock.exclusive():
             yield self._commit_with_quota
 
     async def _commit_with_quota(
@@ -180,10 +180,10 @@ class Keyspace:
         try:
             if request or arguments.compare:
                 result = await self._run_branches(
-                    arguments, await self._marker(arguments, request) if request else None
+                    arguments, await self._idempotency_record(arguments, request) if request else None
                 )
             elif not (result := await self._commit_once((), arguments.success, ())).succeeded:
-                raise leadership.replaced()  # the only condition was that the term has not ended
+                raise leadership.deposed_error()  # the only condition was that the term has not ended
             reservation.revision = result.revision if puts else 0
         finally:
             self.usage.release(reservation)
@@ -214,11 +214,11 @@ class Keyspace:
         try:
             return await act
         except errors.ConflictError as error:
-            raise leadership.replaced() from error
+            raise leadership.deposed_error() from error
 
     # --- transactions -----------------------------------------------------------------------------------------------
 
-    async def _run_branches(self, request: Branches, marker: "_Marker | None") -> port.TxnResult:
+    async def _run_branches(self, request: Branches, marker: "_IdempotencyRecord | None") -> port.TxnResult:
         """Run a user's transaction, trying its success branch first.
 
         If the transaction's conditions do not hold, run its failure branch, provided that the compared keys have
@@ -249,7 +249,7 @@ class Keyspace:
         )
 
     async def _try_success_branch(
-        self, request: Branches, marker: "_Marker | None"
+        self, request: Branches, marker: "_IdempotencyRecord | None"
     ) -> tuple[port.TxnResult | None, dict[bytes, port.KeyValue | None]]:
         """Try to commit the success branch of a user's transaction.
 
@@ -335,11 +335,11 @@ class Keyspace:
     def _check_term(self, response: port.Response) -> None:
         item = _item(response)
         if item is None or item.value != self._leadership.guard.operand:
-            raise leadership.replaced()
+            raise leadership.deposed_error()
 
     # --- requests that may be repeated ------------------------------------------------------------------------------
 
-    async def _marker(self, arguments: Branches, request: str) -> "_Marker":
+    async def _idempotency_record(self, arguments: Branches, request: str) -> "_IdempotencyRecord":
         now = self._clock.monotonic()
         if not self._marker_lease or now - self._marker_created_at > MARKER_RENEWED_S:
             self._marker_lease, self._marker_created_at = await self.grant(MARKER_TTL_S), now
@@ -355,12 +355,12 @@ class Keyspace:
         self._remembered.append((created_at, count + 1))
         txn = commands.Txn(arguments.compare, arguments.success, arguments.failure)
         digest = hashlib.sha256(digests.transaction(txn)).digest()
-        return _Marker(
+        return _IdempotencyRecord(
             keys.kv_request(hashlib.sha256(request.encode()).hexdigest()), digest, self._marker_lease
         )
 
 
-class _Marker(msgspec.Struct, frozen=True):
+class _IdempotencyRecord(msgspec.Struct, frozen=True):
     """The idempotency record of a request, which is stored together with the request's writes."""
 
     key: bytes
@@ -380,12 +380,12 @@ class _Marker(msgspec.Struct, frozen=True):
         return port.TxnResult(item.value[:1] == b"1", item.mod_revision, repeated=True)
 
 
-def _marker_is_absent(marker: _Marker | None) -> tuple[commands.Compare, ...]:
+def _marker_is_absent(marker: _IdempotencyRecord | None) -> tuple[commands.Compare, ...]:
     return () if marker is None else (commands.absent(marker.key),)
 
 
 def _with_marker(
-    operations: tuple[commands.Operation, ...], marker: _Marker | None, outcome: bytes
+    operations: tuple[commands.Operation, ...], marker: _IdempotencyRecord | None, outcome: bytes
 ) -> tuple[commands.Operation, ...]:
     if marker is None:
         return operations

@@ -32,7 +32,7 @@ class WriteLock:
             self._left.set()
 
     @contextlib.asynccontextmanager
-    async def alone(self) -> AsyncIterator[None]:
+    async def exclusive(self) -> AsyncIterator[None]:
         """Hold the lock exclusively."""
         async with self._turn:
             while self._inside:

@@ -75,7 +75,7 @@ class Watch:
     async def next(self) -> port.Batch:
         while True:
             keys = await current(self._ctx)
-            events = keys.since(self.revision + 1, self._prefix)
+            events = keys.events_since(self.revision + 1, self._prefix)
             self.revision = max(self.revision, keys.revision)
             if events is None:
                 reset = await scan(self._ctx, self._caller, watch.ScanQuery(self._prefix), 0)
@@ -86,7 +86,7 @@ class Watch:
                 return port.Batch(revision=keys.revision, events=tuple(events))
             if self._ctx.step_down_reason is not None:
                 raise self._ctx.step_down_reason
-            await long_poll.until_above(self._ctx, keys.revision, long_poll.WAIT_S)
+            await long_poll.wait_until_above(self._ctx, keys.revision, long_poll.WAIT_S)
 
     async def __aiter__(self) -> AsyncIterator[port.Batch]:
         while True:

@@ -27,7 +27,7 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
     sites = {site for site, prefixes in published.items() if key.startswith(prefixes)}
     if publisher is None or not sites:
         raise errors.UsageError(
-            f"the key {key_access.shown(key)} is not published to any site",
+            f"the key {key_access.format_key(key)} is not published to any site",
             hint="add its prefix to `keys.publish` in the document",
         )
     revision = request.revision or (await ctx.store.status()).revision
@@ -41,7 +41,7 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
         for site in behind:
             publisher.ask_servers(site)
         await anyio.sleep(min(next(delays_s), left_s))
-        ctx.may_change()
+        ctx.require_writable()
 
 
 def _state(

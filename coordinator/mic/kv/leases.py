@@ -68,7 +68,7 @@ async def revoke(
     return kv_types.Ended(lease=request.lease)
 
 
-async def listed(
+async def list_leases(
     ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing
 ) -> kv_types.Leases:
     """List all leases, oldest first. Users outside the master domain see only their own leases."""
@@ -105,7 +105,7 @@ def _writer(ctx: context.RequestContext, caller: context.Caller) -> operations.A
     ]
     domain = caller.person.domain
     own = keys.KV if domain in {ctx.master_domain, ""} else key_access.of_domain(domain)
-    access.rights.may_write(next((data for data in prefixes if data), own))
+    access.rights.check_write(next((data for data in prefixes if data), own))
     return access
 
 
@@ -121,7 +121,7 @@ def _check_owner(
     """
     if (record.holder, record.scopes) != (caller.name, _scopes(caller)):
         try:
-            key_access.Rights(caller.person, ctx.master_domain).may_write(keys.KV)
+            key_access.Rights(caller.person, ctx.master_domain).check_write(keys.KV)
         except errors.NotAllowedError:
             raise errors.NotAllowedError(
                 f"this lease belongs to {record.holder}, and may hold keys that you are not allowed to write",

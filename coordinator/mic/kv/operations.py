@@ -32,7 +32,7 @@ class Access:
         `NoCoordinatorError` if this coordinator is no longer the leader, and `NeedsRecoveryError` if its store
         needs recovery.
         """
-        if not ctx.may_change().left_s:
+        if not ctx.require_writable().left_s:
             raise leadership.DeposedError(
                 "this coordinator is no longer the leader",
                 hint="send the request again; the new leader will handle it",
@@ -60,16 +60,20 @@ class Access:
         """Return the store key for a key in the request. Raises `UsageError` or `TooLargeError` if the key is
         invalid, and `NotAllowedError` if the caller may not access it.
         """
-        return self._check_permission(key_access.full(key_access.given(text, encoding)), writes=writes)
+        return self._check_permission(
+            key_access.full_key(key_access.decode_text(text, encoding)), writes=writes
+        )
 
     def prefix(self, text: str, encoding: kv_types.Encoding, *, writes: bool) -> bytes:
-        return self._check_permission(key_access.full_prefix(key_access.given(text, encoding)), writes=writes)
+        return self._check_permission(
+            key_access.full_prefix(key_access.decode_text(text, encoding)), writes=writes
+        )
 
     def _check_permission(self, key: bytes, *, writes: bool) -> bytes:
         if writes:
-            self.rights.may_write(key)
+            self.rights.check_write(key)
         else:
-            self.rights.may_read(key)
+            self.rights.check_read(key)
         return key
 
 
@@ -88,7 +92,9 @@ async def get(
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
     prefix = exact or access.prefix(request.key, request.encoding, writes=False)
     after = (
-        key_access.full_prefix(key_access.given(request.after, request.encoding)) if request.after else b""
+        key_access.full_prefix(key_access.decode_text(request.after, request.encoding))
+        if request.after
+        else b""
     )
     limit = 1 if exact else min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
     if prefix.startswith(ack_keys.PREFIX):
@@ -107,7 +113,7 @@ async def get(
 
 def _items(items: Sequence[port.KeyValue], request: kv_types.Range) -> tuple[kv_types.Item, ...]:
     return tuple(
-        key_access.item(item, encoding=request.encoding, keys_only=request.keys_only) for item in items
+        key_access.to_api_item(item, encoding=request.encoding, keys_only=request.keys_only) for item in items
     )
 
 
@@ -172,7 +178,8 @@ def _watch_response(
             break
     items = tuple(
         kv_types.Event(
-            type="delete" if item.deleted else "put", item=key_access.item(item.item, encoding=encoding)
+            type="delete" if item.deleted else "put",
+            item=key_access.to_api_item(item.item, encoding=encoding),
         )
         for item in events
     )
@@ -184,7 +191,7 @@ async def usage(
 ) -> kv_types.Usage:
     space = Access(ctx, caller).space
     counted = space.usage
-    await counted.counted()
+    await counted.wait_until_counted()
     return kv_types.Usage(
         revision=counted.revision,
         keys=counted.keys,
@@ -227,7 +234,7 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
         tuple(_operation(access, item, arguments.encoding) for item in arguments.failure),
     )
     check(branches)
-    await bounded(access, branches)
+    await check_leases_and_deletes(access, branches)
     request = f"{access.holder}\0{arguments.request}" if arguments.request else ""
     result = await access.space.commit(branches, request)
     operations = arguments.success if result.succeeded else arguments.failure
@@ -272,7 +279,7 @@ def check(branches: transactions.Branches) -> None:
     commands.check(commands.Txn(branches.compare, branches.success, branches.failure))
 
 
-async def bounded(access: Access, branches: transactions.Branches) -> None:
+async def check_leases_and_deletes(access: Access, branches: transactions.Branches) -> None:
     """Check the leases and the deletions of a user's transaction.
 
     Raises `NotFoundError` if the transaction uses a lease that does not exist or was not created by a user. Raises
@@ -316,7 +323,7 @@ _RELATIONS: Final = {
 def _compare(access: Access, compare: kv_types.Compare, encoding: kv_types.Encoding) -> commands.Compare:
     key = access.key(compare.key, encoding, writes=False)
     _check_operand(compare)
-    operand = key_access.given(compare.value, encoding) if compare.target == "value" else compare.number
+    operand = key_access.decode_text(compare.value, encoding) if compare.target == "value" else compare.number
     return commands.Compare(key, _TARGETS[compare.target], _RELATIONS[compare.relation], operand)
 
 
@@ -348,7 +355,7 @@ def _operation(
     key = access.key(operation.key, encoding, writes=writes)
     match operation.op:
         case "put":
-            return commands.put(key, key_access.given(operation.value, encoding), lease=operation.lease)
+            return commands.put(key, key_access.decode_text(operation.value, encoding), lease=operation.lease)
         case "delete":
             return commands.delete(key)
         case "get":
@@ -368,5 +375,5 @@ def _response(
             return kv_types.Response(op=operation.op, deleted=count)
         case port.Ranged(items, more):
             fitting = _count_fitting(items, keys_only=False, room=room, least=0)
-            result = tuple(key_access.item(item, encoding=encoding) for item in items[:fitting])
+            result = tuple(key_access.to_api_item(item, encoding=encoding) for item in items[:fitting])
             return kv_types.Response(op=operation.op, items=result, more=more or fitting < len(items))

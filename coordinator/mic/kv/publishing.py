@@ -143,7 +143,7 @@ class Publisher:
             self.sites()
             state = self._ctx.state
             if granted[0] is state.expanded and granted[1] is state.prepared:
-                await self._ctx.notifier.changed()
+                await self._ctx.notifier.wait_for_change()
             else:
                 granted = state.expanded, state.prepared
                 await self._update_grants()

@@ -73,7 +73,9 @@ class Grants:
         ctx, state, cached = self._ctx, self._ctx.state, self._listed
         relays = {relay.server for relay in _relays(state.expanded)}
         running = (
-            [number for number, servers in plan.ranges(ctx).items() if servers & relays] if relays else []
+            [number for number, servers in plan.servers_by_oldest_revision(ctx).items() if servers & relays]
+            if relays
+            else []
         )
         listed = {}
         for revision in running:

@@ -31,7 +31,7 @@ LAST_TURN_S = (
 )
 
 
-class _Turns:
+class _RoundRobin:
     """Remembers which outbox was served last, so that the outboxes take turns."""
 
     def __init__(self) -> None:
@@ -66,27 +66,27 @@ async def take(ctx: context.RequestContext, caller: context.Caller, request: kv.
     """
     access = operations.Access(ctx, caller)
     await former_prefixes.follow(ctx)
-    wanted = _checked(access, request)
+    wanted = _parse_request(access, request)
     await leases.check_own(ctx, caller, request.lease)
-    await access.space.usage.counted()
+    await access.space.usage.wait_until_counted()
     await ctx.component(failures.Failures).load(ctx)
     deadline = ctx.clock.monotonic() + min(max(request.wait_s, 0.0), operations.WAIT_S)
     while True:
         arrived = ctx.component(senders.Senders).arrived
         items, is_held = await _claim(ctx, access.space, wanted)
         if items:
-            first, *following = map(key_access.item, items)
+            first, *following = map(key_access.to_api_item, items)
             return kv.Taken(item=first, id=_id(items[0]).decode(errors="replace"), following=tuple(following))
         wanted, left_s = wanted._replace(done=frozenset(), failed=b""), deadline - ctx.clock.monotonic()
         if left_s <= 0:
-            return _nothing(ctx, access.space.server_keys, wanted.prefix, is_held=is_held)
+            return _empty_response(ctx, access.space.server_keys, wanted.prefix, is_held=is_held)
         with anyio.move_on_after(min(left_s, CHECK_S) if is_held else left_s):
             await arrived.wait()
 
 
-def _checked(access: operations.Access, request: kv.Take) -> _TakeRequest:
+def _parse_request(access: operations.Access, request: kv.Take) -> _TakeRequest:
     prefix, keys = access.prefix(request.prefix, "", writes=True), access.space.server_keys
-    access.rights.may_read(prefix)
+    access.rights.check_read(prefix)
     if not any(upward_keys.covers(prefix, template) for template in keys.delivered):
         listed = wording.listing([upward_keys.format_key(one) for one in keys.templates.outbox]) or "none"
         raise errors.UsageError(
@@ -95,7 +95,7 @@ def _checked(access: operations.Access, request: kv.Take) -> _TakeRequest:
         )
 
     def entry(name: str) -> bytes:
-        key = key_access.full(key_access.given(name, ""))
+        key = key_access.full_key(key_access.decode_text(name, ""))
         if not (key.startswith(prefix) and keys.outboxes.matching_prefix(key)):
             raise errors.UsageError(
                 f"{upward_keys.format_key(key)} is not an entry under {upward_keys.format_key(prefix)}"
@@ -114,7 +114,7 @@ async def _claim(
     """Delete the processed entries, and move the lease's claim to the next ones. Return those entries, and whether
     another consumer holds an entry under the prefix.
     """
-    turns, failed = ctx.component(_Turns), ctx.component(failures.Failures)
+    turns, failed = ctx.component(_RoundRobin), ctx.component(failures.Failures)
     while True:
         claims = {item.key.removeprefix(CLAIMS): item for item in (await space.store.scan(CLAIMS)).items}
         own = {outbox for outbox, claim in claims.items() if claim.lease == wanted.lease}
@@ -136,7 +136,7 @@ async def _claim(
             not writes
             or (await space.commit(transactions.Branches(tuple(conditions), tuple(writes)))).succeeded
         ):
-            failed.committed(changes)
+            failed.apply_committed(changes)
             return items, any(one.startswith(wanted.prefix) for one in foreign)
 
 
@@ -144,7 +144,7 @@ async def _choose(
     ctx: context.RequestContext, space: transactions.Keyspace, wanted: _TakeRequest, claimed: set[bytes]
 ) -> _Choice:
     """Return the next entries of the outbox whose turn it is."""
-    keys, turns, wall = space.server_keys, ctx.component(_Turns).last, ctx.clock.wall()
+    keys, turns, wall = space.server_keys, ctx.component(_RoundRobin).last, ctx.clock.wall()
     owners = {
         one: owner
         for one in keys.stored
@@ -159,7 +159,7 @@ async def _choose(
         items, owner = await _entries(space, outbox, wanted.done, wanted.limit), owners[outbox]
         siblings = {one for one, other in owners.items() if keys.is_same_outbox(owner, other)}
         if items:
-            for former, is_on_server in (await _former(ctx, keys, owner, wanted.prefix)).items():
+            for former, is_on_server in (await _former_prefixes(ctx, keys, owner, wanted.prefix)).items():
                 siblings.add(former)
                 if is_on_server and not await _entries(space, former, wanted.done, 1):
                     items = []  # earlier entries have yet to arrive
@@ -172,7 +172,7 @@ async def _choose(
     return _Choice()
 
 
-async def _former(
+async def _former_prefixes(
     ctx: context.RequestContext, keys: server_keys.ServerKeys, owner: upward_keys.Owner, prefix: bytes
 ) -> dict[bytes, bool]:
     """Return the prefixes within `prefix` that a server had before that of `owner`. Each says whether the server still
@@ -211,14 +211,14 @@ def _id(item: port.KeyValue) -> bytes:
     return item.key.rpartition(b"/")[2]
 
 
-def _nothing(
+def _empty_response(
     ctx: context.RequestContext, keys: server_keys.ServerKeys, prefix: bytes, *, is_held: bool
 ) -> kv.Taken:
     """Say what is left elsewhere. A server's backlog counts if one of its outboxes lies under the prefix."""
     table = ctx.component(senders.Senders)
     waiting, is_arriving, offline = 0, False, []
     for server, item in ctx.master.convergence.targets.items():
-        known = backlogs.present(ctx, server)
+        known = backlogs.current_backlog(ctx, server)
         if known is None or not (known.entries or known.is_unknown):
             continue
         covered = [

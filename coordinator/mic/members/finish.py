@@ -52,11 +52,11 @@ async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[st
     move = await prepare.record(ctx)
     if move is None or not move.decided:
         return ()
-    waits = await prepare.followers(ctx, move, late=late)
+    waits = await prepare.lagging_members(ctx, move, late=late)
     if waits:
         return waits
     for server in move.former:
-        problem = await prepare.left(ctx, server)
+        problem = await prepare.retire_member(ctx, server)
         if problem:
             waits = (*waits, problem)
     if waits:

@@ -2,7 +2,7 @@
 coordinator on those servers.
 
 The caller repeats `prepare` until nothing is pending. Each call tells the future members to copy the store and
-checks their progress. The move can be cancelled until the operations that `decision` returns are committed.
+checks their progress. The move can be cancelled until the operations that `commit_operations` returns are committed.
 
 Invariants:
 
@@ -64,7 +64,7 @@ async def prepare(
 
     Raises `RefusedError` if the move is impossible, or the error of a failed commit.
     """
-    ctx.may_change()
+    ctx.require_writable()
     if len(wanted) not in {1, 3, 5}:
         raise errors.RefusedError(f"the store must have 1, 3 or 5 members, not {len(wanted)}")
     live = membership.by_name(ctx.state.content)
@@ -95,7 +95,7 @@ async def cancel(ctx: context.RequestContext) -> None:
     if move is None or move.decided:
         return
     servers = _non_members(move, await _current_members(ctx))
-    if any([await left(ctx, server) for server in servers]):
+    if any([await retire_member(ctx, server) for server in servers]):
         return
     deletes = [commands.delete(keys.sealed(server)) for server in servers]
     async with ctx.write_lock:
@@ -103,7 +103,7 @@ async def cancel(ctx: context.RequestContext) -> None:
             await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.state))
 
 
-async def ready(ctx: context.RequestContext) -> moves.Move | None:
+async def ready_move(ctx: context.RequestContext) -> moves.Move | None:
     """Return the prepared move of the store if the move can be committed now, and None otherwise."""
     move = await record(ctx)
     if move is None or move.decided or await _pending_reasons(ctx, move, await _current_members(ctx)):
@@ -111,13 +111,13 @@ async def ready(ctx: context.RequestContext) -> moves.Move | None:
     return move
 
 
-async def decision(
+async def commit_operations(
     ctx: context.RequestContext, expanded: expansion.Expanded
 ) -> tuple[commands.Operation, ...]:
     """Return the operations that commit the prepared move of the store. The result is empty if the store does not
     move. The caller must add the operations to the transaction that activates the document `expanded`.
 
-    If the function `leaves` returns true for the operations, `ctx.moving` is set after the commit.
+    If the function `must_step_down` returns true for the operations, `ctx.moving` is set after the commit.
 
     Raises `RefusedError` if the document would place the coordinator on too few members of the store.
     """
@@ -126,7 +126,7 @@ async def decision(
     present = await _current_members(ctx)
     if _has_members(present, by_id):
         return ()
-    move = await ready(ctx)
+    move = await ready_move(ctx)
     if move is None or not _leads_to(move, by_id):
         _check_quorum(present, by_id)
         return ()
@@ -151,9 +151,9 @@ async def decision(
     return tuple(operations)
 
 
-def leaves(decided: tuple[commands.Operation, ...]) -> bool:
+def must_step_down(decided: tuple[commands.Operation, ...]) -> bool:
     """Return whether this coordinator must step down after it commits a move of the store. `decided` holds the
-    operations that commit the move, as returned by `decision`. A coordinator that steps down does not publish the
+    operations that commit the move, as returned by `commit_operations`. A coordinator that steps down does not publish the
     new revision.
     """
     return any(
@@ -226,7 +226,7 @@ async def _encrypt_keys_for(
     """Encrypt the certificate authority's keys for each of these servers. Raises `UnreachableError` if a server
     does not respond, and `IdentityError` if its public key is not the expected one.
     """
-    publics, data = await rotate_keys.publics(ctx, servers, b""), ctx.deps.authority.encode()
+    publics, data = await rotate_keys.fetch_public_keys(ctx, servers, b""), ctx.deps.authority.encode()
     return tuple(commands.put(keys.sealed(one), sealing.sealed(publics[one], data, one)) for one in servers)
 
 
@@ -292,7 +292,7 @@ async def _pending_reasons(
     return tuple(result)
 
 
-async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool) -> tuple[str, ...]:
+async def lagging_members(ctx: context.RequestContext, move: moves.Move, *, late: bool) -> tuple[str, ...]:
     """Describe the new store members that are not following the store's leader yet.
 
     If `late` is set, also tell those members to start now, because they may have missed the start of the new Raft
@@ -308,7 +308,7 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
                 if store_member.server in known
                 else store_member.server
             )
-            problem = await order(ctx, store_member.server, store_member.address) if late else ""
+            problem = await send_copy_order(ctx, store_member.server, store_member.address) if late else ""
             result.append(
                 f"{name} does not run its store member yet" + (f": it {problem}" if problem else "")
             )
@@ -360,9 +360,12 @@ def _member_problem(status: port.StoreStatus, member: port.MemberStatus | None) 
 
 
 async def _advance_copy(ctx: context.RequestContext, store_member: store_membership.MemberId) -> str:
-    progress = None if ctx.deps.copies is None else ctx.deps.copies.taking(store_member.server)
+    progress = None if ctx.deps.copies is None else ctx.deps.copies.progress_of(store_member.server)
     if progress is None:
-        return await order(ctx, store_member.server, store_member.address) or "is starting to copy the store"
+        return (
+            await send_copy_order(ctx, store_member.server, store_member.address)
+            or "is starting to copy the store"
+        )
     if progress.trouble:
         return f"cannot copy the store yet: {progress.trouble}"
     if progress.whole or progress.behind == 0:
@@ -377,7 +380,7 @@ async def _advance_copy(ctx: context.RequestContext, store_member: store_members
 # --- orders -----------------------------------------------------------------------------------------------------------
 
 
-async def order(ctx: context.RequestContext, server: names.ServerId, address: str = "") -> str:
+async def send_copy_order(ctx: context.RequestContext, server: names.ServerId, address: str = "") -> str:
     """Tell a server to copy the store so that it can become a member at `address`. If `address` is empty, tell the
     server to delete its coordinator data instead.
 
@@ -385,7 +388,7 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     """
     if unplaced.ack(ctx, server) is None:
         return "has not reported its state yet"
-    ctx.may_change()
+    ctx.require_writable()
     known = sorted(
         topology.coordinator_parents(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
     )
@@ -399,32 +402,32 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     return f"rejected the request: {response.detail or response.code}"
 
 
-async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
+async def retire_member(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Tell a former or abandoned store member to delete its copy of the store and the coordinator's keys. Return
     the reason why the server has not done so yet, or an empty string if it has deleted them or has been revoked.
     """
     admission = ctx.state.content.admissions.get(server)
     if admission is None or admission.content.state is objects.AdmissionState.EXPELLED:
         return ""
-    problem = await order(ctx, server)
+    problem = await send_copy_order(ctx, server)
     return f"{admission.content.name} still has the coordinator's keys: it {problem}" if problem else ""
 
 
 # --- for changes in several steps -----------------------------------------------------------------------------------
 
 
-async def act(ctx: context.RequestContext, arguments: Mapping[str, Any]) -> tuple[str, ...]:
+async def run_action(ctx: context.RequestContext, arguments: Mapping[str, Any]) -> tuple[str, ...]:
     """Run the migration action `store.members`, which prepares a move of the store. Return descriptions of what the
     move is still waiting for. Raises the same errors as `prepare`.
     """
     return await prepare(ctx, arguments["members"])
 
 
-async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
+async def planner_facts(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
     """Tell the migration planner which servers are the store's members. If a move of the store is ready to commit,
     report the future members instead. The result has the single key `migration.mic.FACT`.
     """
-    move, present = await ready(ctx), await _current_members(ctx)
+    move, present = await ready_move(ctx), await _current_members(ctx)
     addresses = (
         present.addresses
         if move is None

@@ -14,4 +14,4 @@ Handler = Callable[[context.RequestContext, Mapping[str, Any]], Awaitable[tuple[
 nothing. A handler must be safe to repeat, because a failover can interrupt it at any point.
 """
 
-ACTIONS: Mapping[str, Handler] = {mic.ACTION: prepare.act}
+ACTIONS: Mapping[str, Handler] = {mic.ACTION: prepare.run_action}

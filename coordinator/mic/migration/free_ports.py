@@ -18,7 +18,7 @@ name are queried.
 ASK_S = 3.0
 
 
-async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str, str]:
+async def planner_facts(ctx: context.RequestContext, goal: model.Document) -> Mapping[str, str]:
     """Return the ports that are in use, each with the program that uses it. The ports of a server that does not
     respond are omitted.
     """

@@ -27,7 +27,7 @@ class OverlapError(errors.ConflictError):
     """The change cannot be combined with the migration."""
 
 
-async def merged(
+async def merge_change(
     ctx: context.RequestContext, requested: document_source.Prepared
 ) -> tuple[migrations.Documents, document_source.Prepared]:
     """Merge a new change into the migration in progress. Raises `OverlapError` if the change conflicts with the
@@ -64,7 +64,7 @@ async def merged(
     )
     if result.active == requested.document:
         return after, requested
-    document = await document_source.generated(ctx, result.active, after.texts_of(result.active))
+    document = await document_source.prepare_generated(ctx, result.active, after.texts_of(result.active))
     return after, msgspec.structs.replace(document, warnings=requested.warnings)
 
 
@@ -102,7 +102,7 @@ async def _sources(
     )
     with contextlib.suppress(document_source.InvalidError):
         if candidate:
-            ready = await document_source.prepared(ctx, base.Source(files=candidate))
+            ready = await document_source.prepare_document(ctx, base.Source(files=candidate))
             if await describes(ready, result.base):
                 return ready.texts, requested.texts, ""
     return (), requested.texts, _NO_SOURCE_AFTER_ABORT
@@ -201,7 +201,7 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
         reason = f"revision {active}, from a coordinator of an older version, also changes {wording.listing(overlap)}"
         record = rollout_record.with_state(record, rollout_record.State.PAUSED, reason)
     documents = _updated(migration, result, documents.texts_of(result.base), documents.texts_of(result.goal))
-    after = before.with_record(documents.named_in(record), documents)
+    after = before.with_record(documents.update_record(record), documents)
     state = msgspec.structs.replace(ctx.state, latest_rollout=after)
     async with ctx.write_lock:
         await ctx.commit(context.Change(rollout_store.writes(before, after), state))

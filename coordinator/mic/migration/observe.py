@@ -45,7 +45,12 @@ async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapp
     )
 
 
-FACTS: tuple[Fact, ...] = (_instances, prepare.fact, admin_endpoints.fact, free_ports.fact)
+FACTS: tuple[Fact, ...] = (
+    _instances,
+    prepare.planner_facts,
+    admin_endpoints.planner_facts,
+    free_ports.planner_facts,
+)
 
 
 async def observe(
@@ -57,11 +62,11 @@ async def observe(
     """Collect the current state of the servers, from which the migration planner chooses the next step towards
     `goal`. `stranded` lists the offline servers that the migration must not wait for.
     """
-    offline = plan.absent(ctx, goal)
+    offline = plan.offline_servers(ctx, goal)
     facts: dict[str, str] = {}
     for fact in FACTS:
         facts |= await fact(ctx, goal)
-    live = await plan.live(ctx, goal)
+    live = await plan.live_documents(ctx, goal)
     return kinds.ObservedState(
         catalogue=ctx.catalogue,
         live=tuple(_live_without(stranded, live)),
@@ -73,7 +78,7 @@ async def observe(
         abandoned=tuple(_live_only_on(stranded & offline, live)),
         skipped=tuple(_live_only_on(stranded, live[1:])),
         facts=facts,
-        older=known_versions.older(ctx),
+        older=known_versions.outdated_servers(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.RequestOrigin(),
     )

@@ -58,7 +58,7 @@ async def metrics(
     await _count(ctx)
     roles = await lists.roles(ctx, caller, views.Roles(limit=1))
     store, of_applications = await ctx.store.status(), await overview.metrics(ctx)
-    await plan.pause(ctx.state)
+    await plan.yield_if_large(ctx.state)
     return views.MetricsView(
         (
             *_of_mic(ctx),
@@ -98,7 +98,9 @@ async def _count(ctx: context.RequestContext) -> None:
     seconds.
     """
     facts, totals = ctx.master.convergence.facts, ctx.component(server_counts.Totals)
-    acks = {server: facts[server].ack for server in totals.due(facts, ctx.clock.monotonic())[:COUNTED]}
+    acks = {
+        server: facts[server].ack for server in totals.due_servers(facts, ctx.clock.monotonic())[:COUNTED]
+    }
     targets = {server: (server, None) for server in acks}
     for server, counts in (await ctx.servers.call_each(operations.COUNTS, targets, COUNTED_WITHIN_S)).items():
         ack, now = acks[server], ctx.clock.monotonic()
@@ -106,9 +108,9 @@ async def _count(ctx: context.RequestContext) -> None:
         if failure is not None and failure.is_abandoned:
             continue  # the server is still due
         if ack is None or (failure is not None and failure.is_temporary):
-            totals.missed(server, now)
+            totals.record_miss(server, now)
         else:  # a server of an older release does not know the request
-            totals.take(
+            totals.record_counts(
                 server,
                 ack.epoch,
                 counts if isinstance(counts, measurements.Counts) else measurements.Counts(),
@@ -264,7 +266,7 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     rollout = ctx.state.rollouts.get(ctx.state.rollout)
     if rollout is None:
         return
-    current = request_rollout.now(ctx, rollout)
+    current = request_rollout.with_current_state(ctx, rollout)
     states: dict[str, float] = {str(one): one == current.state for one in convergence.RolloutState}
     yield _values("rollout_state", "1 for the state of the active revision's rollout", "state", states)
     text = "1 if the remaining servers only wait for their maintenance window or for a thaw"

@@ -100,7 +100,7 @@ async def reconcile(ctx: context.RequestContext) -> None:
     active, stored = ctx.state.rollouts.get(ctx.state.rollout), ctx.component(_Stored)
     if active is None or not _is_tracked(ctx, active):
         return
-    state = str(request_rollout.now(ctx, active).state)
+    state = str(request_rollout.with_current_state(ctx, active).state)
     has_completed = state == convergence.RolloutState.CONVERGED and stored.state != state
     if state != _RUNNING and (stored.rollout != active.id or has_completed):
         stored.rollout, stored.state = active.id, state
@@ -114,7 +114,7 @@ async def _store_trace(ctx: context.RequestContext, entry: records.Rollout) -> N
         view = await _build_trace(ctx, entry, trace_record)
         async with ctx.write_lock:
             if revision in ctx.state.records:
-                put = revision_traces.ended(revision, trace_record, view)
+                put = revision_traces.finish_operation(revision, trace_record, view)
                 await ctx.commit(context.Change((put,), ctx.state))
     except errors.TiercastError as problem:  # an error of the store ends this MIC elsewhere
         _LOG.warning("could not store the rollout trace", revision=revision, reason=problem.message)
@@ -128,7 +128,7 @@ def _is_tracked(ctx: context.RequestContext, entry: records.Rollout) -> bool:
 async def _build_trace(
     ctx: context.RequestContext, entry: records.Rollout, begun: records.Trace
 ) -> traces.TraceView:
-    now = request_rollout.now(ctx, entry)
+    now = request_rollout.with_current_state(ctx, entry)
     commit_ms = (
         max(0.0, ctx.master.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
     )

@@ -47,25 +47,25 @@ def is_online(ctx: context.RequestContext, server: names.ServerId) -> bool:
     )
 
 
-def present(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
+def current_backlog(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
     """Like `of_server`, but mark the backlog as unknown if the server is offline."""
-    return of_server(ctx, server) if is_online(ctx, server) else unconfirmed(ctx, server)
+    return of_server(ctx, server) if is_online(ctx, server) else unconfirmed_backlog(ctx, server)
 
 
-def unconfirmed(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
+def unconfirmed_backlog(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
     """Return the backlog of a server that cannot be queried, or None if it can have none. A server may have sent its
     very first entries since the last contact.
     """
     known = of_server(ctx, server)
     has_outboxes = ctx.kv is not None and bool(ctx.kv.server_keys.delivered)
-    if known is None and not (has_outboxes and membership.enrolled(server)):
+    if known is None and not (has_outboxes and membership.is_enrolled(server)):
         return None
     return msgspec.structs.replace(known or backlog.Backlog(), is_unknown=True)
 
 
 def warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
     """Describe a server's backlog, or return an empty string if it is known to have none."""
-    return _described(name, present(ctx, server))
+    return _describe(name, current_backlog(ctx, server))
 
 
 async def fresh_warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
@@ -74,18 +74,18 @@ async def fresh_warning(ctx: context.RequestContext, server: names.ServerId, nam
     """
     facts = (await ctx.servers.call_each(operations.MACHINE, {server: (server, None)}, ASK_S))[server]
     if isinstance(facts, server_requests.Failure):
-        return _described(name, unconfirmed(ctx, server))
-    return _described(name, facts.outbox)
+        return _describe(name, unconfirmed_backlog(ctx, server))
+    return _describe(name, facts.outbox)
 
 
-def _described(name: names.ServerName, known: backlog.Backlog | None) -> str:
+def _describe(name: names.ServerName, known: backlog.Backlog | None) -> str:
     if known is None or not known.entries:
         return f"{name} {backlog.UNKNOWN}" if known is not None and known.is_unknown else ""
     amount = f"at least {known.summary}" if known.is_unknown else known.summary
     return f"{name} has not delivered {amount} from its outbox, the oldest for {durations.format_duration(known.age_s)}"
 
 
-def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:
+def removal_warnings(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:
     """Warn if a new document removes servers that have or may have a backlog."""
     remaining = topology.site_by_server(document)
     found = [

@@ -59,7 +59,7 @@ class Failures:
             changes[outbox] = Failure(key, cause, attempts + 1, ctx.clock.wall())
         return changes
 
-    def committed(self, changes: dict[bytes, Failure | None]) -> None:
+    def apply_committed(self, changes: dict[bytes, Failure | None]) -> None:
         if changes:
             merged = {**self._stored, **changes}
             self._stored = {outbox: one for outbox, one in merged.items() if one is not None}

@@ -21,7 +21,7 @@ class Record(msgspec.Struct, frozen=True):
     templates: tuple[str, ...] = ()
 
 
-class _Followed:
+class _PrefixCache:
     def __init__(self) -> None:
         self.lock = anyio.Lock()
         self.document: model.Document | None = None
@@ -32,7 +32,7 @@ async def follow(ctx: context.RequestContext) -> None:
     """Add the active document's prefixes to the stored ones, and pass them all to the keyspace. The call is cheap if
     the document has not changed. Raises the errors of the store.
     """
-    followed, space = ctx.component(_Followed), ctx.kv
+    followed, space = ctx.component(_PrefixCache), ctx.kv
     if followed.document is ctx.state.document or space is None:
         return
     async with followed.lock:

@@ -87,7 +87,7 @@ class Senders:
     def newest_by_name(self) -> dict[names.ServerName, Record]:
         return {one.name: one for one in sorted(self.records.values(), key=lambda one: one.received)}
 
-    def _rescued(self, ctx: context.RequestContext, part: messages.Slice) -> messages.Cursors:
+    def _rescued_cursors(self, ctx: context.RequestContext, part: messages.Slice) -> messages.Cursors:
         """Return how far an expelled server has delivered the run of a slice. Another server has that run if the
         operator has copied the outbox of a dead machine to it.
         """
@@ -102,7 +102,7 @@ class Senders:
         keys, cursors = _space(ctx).server_keys, self.record(member).cursors
         return {
             template: messages.Outbox(
-                cursors.get(template, {}), keys.room(prefix), len(prefix) + messages.ID_BYTES
+                cursors.get(template, {}), keys.free_space(prefix), len(prefix) + messages.ID_BYTES
             )
             for template in keys.delivered
             for prefix in [upward_keys.prefix(template, member.site, member.name)]
@@ -139,7 +139,7 @@ class Senders:
         if part is not None and (outbox := self.outboxes(ctx, member).get(part.template)) is not None:
             if part.run not in outbox.cursors:
                 outbox = msgspec.structs.replace(
-                    outbox, cursors={**outbox.cursors, **self._rescued(ctx, part)}
+                    outbox, cursors={**outbox.cursors, **self._rescued_cursors(ctx, part)}
                 )
             accepted, cursors = receiving.accept(outbox, part)
             prefix = upward_keys.prefix(part.template, member.site, member.name)
@@ -151,7 +151,9 @@ class Senders:
             if accepted or part.run in cursors:
                 record = msgspec.structs.replace(record, cursors={**record.cursors, part.template: cursors})
             if accepted:
-                record = msgspec.structs.replace(record, arrived=_arrived(ctx, record, prefix, len(accepted)))
+                record = msgspec.structs.replace(
+                    record, arrived=_add_arrivals(ctx, record, prefix, len(accepted))
+                )
         if record != before or record.remaining != batch.remaining:
             record = msgspec.structs.replace(record, remaining=batch.remaining, received=ctx.clock.wall())
             await self._write(ctx, member.server_id, record, puts)
@@ -172,7 +174,7 @@ class Senders:
         puts = {prefix + name: value for name, value in report.puts.items()}
         deleted = ({prefix + name for name in report.deletes} if report.base else old.keys()) - puts.keys()
         new = {key: value for key, value in (old | puts).items() if key not in deleted}
-        growth, room = _cost(new) - _cost(old), _space(ctx).server_keys.room(prefix)
+        growth, room = _cost(new) - _cost(old), _space(ctx).server_keys.free_space(prefix)
         if not room.fits(growth) or growth > 2 * limits.OUTBOX_ENTRY_BYTES:
             raise errors.NoSpaceError(
                 f"the store has no room for more keys under {upward_keys.format_key(prefix)}"
@@ -208,18 +210,18 @@ class Senders:
             raise errors.ConflictError("the server's position in the store has changed")
         self.records[server], self._revisions = record, revisions | {server: result.revision}
         if operations:
-            await space.usage.includes(result.revision)
+            await space.usage.wait_for_revision(result.revision)
         self.arrived.set()
         self.arrived = anyio.Event()
 
 
 def _space(ctx: context.RequestContext) -> transactions.Keyspace:
-    ctx.may_change()
+    ctx.require_writable()
     assert ctx.kv is not None, "the leader always has a keyspace"
     return ctx.kv
 
 
-def _arrived(
+def _add_arrivals(
     ctx: context.RequestContext, record: Record, prefix: bytes, entries: int
 ) -> dict[bytes, arrivals.Arrivals]:
     """Return a record's arrivals with further entries, and without those that were taken."""

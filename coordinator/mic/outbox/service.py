@@ -109,21 +109,21 @@ class _Session:
 
     async def run(self) -> None:
         ctx, connected, challenge = self._ctx, self._senders.connected, self._last_receipt.challenge
-        ctx.may_change()
+        ctx.require_writable()
         assert ctx.kv is not None
-        await ctx.kv.usage.counted()
+        await ctx.kv.usage.wait_until_counted()
         connected[self._server] = challenge
         try:
             await self._respond(None)
             async with pipe.tasks() as tasks:
                 tasks.start_soon(self._announce_room)
                 while True:
-                    await self._respond(self._verified(await self._child.receive()))
+                    await self._respond(self._verify_batch(await self._child.receive()))
         finally:
             if connected.get(self._server) == challenge:
                 del connected[self._server]
 
-    def _verified(self, message: bytes) -> messages.Batch:
+    def _verify_batch(self, message: bytes) -> messages.Batch:
         statement = statements.verify(self._ctx.deps.cluster, messages.BATCH_KIND, message)
         if statement.server_id != self._server or not self.member().names_key(statement.key_digest):
             raise errors.SignatureError("the batch is not signed by its server")
@@ -138,7 +138,7 @@ class _Session:
         async with self._responding:
             async with table.turn:
                 await table.load(ctx)
-                member, leadership = self.member(), ctx.may_change()
+                member, leadership = self.member(), ctx.require_writable()
                 if not leadership.left_s:
                     raise errors.NoCoordinatorError("this coordinator is no longer the leader")
                 table.connected.setdefault(self._server, self._last_receipt.challenge)

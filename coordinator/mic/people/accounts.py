@@ -28,7 +28,7 @@ _NAME = re.compile(rf"[A-Za-z][A-Za-z0-9_.-]{{0,{limits.NAME_CHARACTERS - 1}}}",
 # --- arguments and permissions ----------------------------------------------------------------------------------------
 
 
-def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
+def resolve_managed_domain(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
     """Return the requested domain, or the caller's domain if none was requested. Raises `NotAllowedError` if the
     caller may not manage the domain, and `NotFoundError` if the document does not define it.
     """
@@ -47,18 +47,18 @@ def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: st
     return selected
 
 
-def domain_kept(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
+def resolve_domain(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
     """Return the domain that a request refers to, or the caller's domain if the request names none.
 
-    Unlike `domain_meant`, this function lets an account of the master domain name a domain that is no longer in the
+    Unlike `resolve_managed_domain`, this function lets an account of the master domain name a domain that is no longer in the
     document, so that the domain's data can be cleaned up.
     """
     if caller.person.domain == ctx.master_domain and domain:
         return domain
-    return domain_meant(ctx, caller, domain)
+    return resolve_managed_domain(ctx, caller, domain)
 
 
-def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
+def check_token_scopes(caller: context.Caller, *ranks: accounts.Rank) -> None:
     """Check that the scopes of the caller's token allow managing accounts with the roles in `ranks`. Raises
     `NotAllowedError` otherwise.
 
@@ -74,7 +74,7 @@ def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
         )
 
 
-def name_meant(name: str, what: str = "an account") -> str:
+def validate_name(name: str, what: str = "an account") -> str:
     """Validate the name of an account, entity or role, and return the name. `what` says which of these it is, for
     the error message. Raises `UsageError` if the name is invalid.
     """
@@ -95,7 +95,7 @@ def account(name: str, domain: str) -> str:
     return f"{name}@{domain}"
 
 
-def note_meant(note: str) -> str:
+def validate_note(note: str) -> str:
     """Validate the free-text note of an account, token or entity, and return the note. Raises `UsageError` if the
     note is too long or not one printable line.
     """
@@ -135,7 +135,7 @@ def puts(
     return [commands.put(record.key, msgspec.msgpack.encode(record)) for record in records]
 
 
-async def followed(
+async def token_updates(
     ctx: context.RequestContext, domain: str, changed: Sequence[accounts.PersonRecord]
 ) -> list[commands.Operation]:
     """Return the writes that copy the new roles and site limits of the `changed` accounts to their tokens."""
@@ -165,19 +165,19 @@ async def check_added_rights(
             )
 
 
-def drops(records: Iterable[accounts.TokenRecord | accounts.PersonRecord]) -> list[commands.Operation]:
+def deletes(records: Iterable[accounts.TokenRecord | accounts.PersonRecord]) -> list[commands.Operation]:
     return [commands.delete(record.key) for record in records]
 
 
 # --- the verbs --------------------------------------------------------------------------------------------------------
 
 
-async def listed(
+async def list_accounts(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ListPeople
 ) -> apitypes_people.PeopleView:
     """List the accounts that the caller may see, sorted by domain and name."""
     everywhere = caller.person.domain == ctx.master_domain and not request.domain
-    domain = "" if everywhere else domain_meant(ctx, caller, request.domain)
+    domain = "" if everywhere else resolve_managed_domain(ctx, caller, request.domain)
     tokens = await accounts.tokens_of(ctx.store, domain)
     token_counts = Counter(
         (token.domain, token.name) for token in tokens if token.kind is not accounts.Kind.FIRST
@@ -200,13 +200,13 @@ async def add(
     may not create the account, `TooManyAttemptsError` if too many passwords are waiting to be hashed, and `ConflictError`
     if the name is taken.
     """
-    domain, name = domain_meant(ctx, caller, request.domain), name_meant(request.name)
-    rank, note = accounts.rank(request.role), note_meant(request.note)
-    check_reach(caller, rank)
-    sites = site_limits.requested(ctx, request.sites)
+    domain, name = resolve_managed_domain(ctx, caller, request.domain), validate_name(request.name)
+    rank, note = accounts.rank(request.role), validate_note(request.note)
+    check_token_scopes(caller, rank)
+    sites = site_limits.parse_requested(ctx, request.sites)
     site_limits.check_rank(name, rank, sites)
     plain = passwords.checked(request.password, name) if request.password else b""
-    ctx.may_change()
+    ctx.require_writable()
     stored = await ctx.password_workers.hash(plain) if plain else ""
     async with ctx.write_lock:
         existing = await accounts.find(ctx.store, domain, name)
@@ -244,14 +244,14 @@ async def remove(
     """Remove an account and all its tokens. Raises `NotFoundError` if it does not exist, `RefusedError` if it is
     the last administrator, and `NotAllowedError` if the caller may not manage it.
     """
-    domain = domain_kept(ctx, caller, request.domain)
+    domain = resolve_domain(ctx, caller, request.domain)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         person = await find(ctx, domain, request.name)
-        check_reach(caller, person.rank)
-        await last_administrator.not_the_last(ctx, person, None)
+        check_token_scopes(caller, person.rank)
+        await last_administrator.check_not_last(ctx, person, None)
         tokens = await accounts.tokens_of(ctx.store, domain, person.name)
-        await commit(ctx, caller, drops((person, *tokens)), f"removed {person.name}@{domain}")
+        await commit(ctx, caller, deletes((person, *tokens)), f"removed {person.name}@{domain}")
     return apitypes_people.Done(
         f"removed {person.name} from domain {domain} and revoked {wording.count(len(tokens), 'token')}"
     )
@@ -263,20 +263,20 @@ async def set_role(
     """Change an account's role. The change applies immediately to all of its tokens. Raises `UsageError` for an
     invalid role or site limit, and otherwise the same errors as `remove`.
     """
-    domain, rank = domain_meant(ctx, caller, request.domain), accounts.rank(request.role)
+    domain, rank = resolve_managed_domain(ctx, caller, request.domain), accounts.rank(request.role)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         person = await find(ctx, domain, request.name)
-        check_reach(caller, rank, person.rank)
-        sites = person.sites if request.sites is None else site_limits.requested(ctx, request.sites)
+        check_token_scopes(caller, rank, person.rank)
+        sites = person.sites if request.sites is None else site_limits.parse_requested(ctx, request.sites)
         site_limits.check_rank(person.name, rank, sites)
         text = f"{person.name}@{domain} has the role {rank.label}{site_limits.suffix(sites)}"
         after = msgspec.structs.replace(person, rank=rank, sites=sites)
         if after == person:
             return apitypes_people.Done(text, unchanged=True)
-        await last_administrator.not_the_last(ctx, person, after)
+        await last_administrator.check_not_last(ctx, person, after)
         await check_added_rights(ctx, caller, domain, [after])
-        operations = puts(after) + await followed(ctx, domain, [after])
+        operations = puts(after) + await token_updates(ctx, domain, [after])
         await commit(
             ctx,
             caller,
@@ -293,15 +293,15 @@ async def set_password(
 
     Users change their own password by giving the current one; only an administrator can set another user's.
     Raises `UsageError` for an unacceptable password, `NotAllowedError` if the caller may not set it,
-    `NotFoundError` for an unknown account, and the errors of `proven`.
+    `NotFoundError` for an unknown account, and the errors of `verify_password`.
     """
-    domain, name = domain_meant(ctx, caller, request.domain), request.name or caller.person.name
+    domain, name = resolve_managed_domain(ctx, caller, request.domain), request.name or caller.person.name
     own = (domain, name) == (caller.person.domain, caller.person.name)
     if not own and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
             f"only an administrator can set another user's password; your role is {caller.person.rank.label}"
         )
-    ctx.may_change()
+    ctx.require_writable()
     person = await find(ctx, domain, name)
     if own and not person.password and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
@@ -309,15 +309,15 @@ async def set_password(
             hint="ask an administrator to set the password",
         )
     if not (own and person.password):
-        check_reach(caller, person.rank)
+        check_token_scopes(caller, person.rank)
     plain = passwords.checked(request.password, name)
     if own and person.password:
-        await proven(ctx, caller, person, request.present)
+        await verify_password(ctx, caller, person, request.present)
     stored = await ctx.password_workers.hash(plain)
     async with ctx.write_lock:
         current = await find(ctx, domain, name)
         if not own:
-            check_reach(caller, current.rank)
+            check_token_scopes(caller, current.rank)
         elif current.password != person.password:  # the password was changed by another request meanwhile
             raise errors.UnauthenticatedError(f"wrong name or password (for {account(name, domain)!r})")
         ended = [
@@ -326,13 +326,13 @@ async def set_password(
             if token.kind is accounts.Kind.LOGIN and token.id != caller.person.token
         ]
         after = msgspec.structs.replace(current, password=stored)
-        await commit(ctx, caller, puts(after) + drops(ended), f"set the password of {name}@{domain}")
+        await commit(ctx, caller, puts(after) + deletes(ended), f"set the password of {name}@{domain}")
     return apitypes_people.Done(
         f"set the password of {name}@{domain} and ended {wording.count(len(ended), 'other login')}"
     )
 
 
-async def proven(
+async def verify_password(
     ctx: context.RequestContext,
     caller: context.Caller,
     person: accounts.PersonRecord | None,

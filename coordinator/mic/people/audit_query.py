@@ -27,7 +27,7 @@ REFUSED = "refused"
 _Found = tuple[int, records.AuditEntry]
 
 
-async def listed(
+async def list_entries(
     ctx: context.RequestContext, _caller: context.Caller, request: people.ListAudit
 ) -> people.AuditPage:
     """Return one page of the audit log. By default, the page lists the entries before number `before`, newest

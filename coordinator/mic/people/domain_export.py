@@ -35,14 +35,14 @@ async def export(
     password hashes. Raises `NotAllowedError` if the caller may not manage all of the accounts, or the error of a
     failed commit.
     """
-    domain = keeping.domain_kept(ctx, caller, request.domain)
+    domain = keeping.resolve_domain(ctx, caller, request.domain)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         domain_accounts, entities = (
             await accounts.list_accounts(ctx.store, domain),
             await accounts.entities(ctx.store, domain),
         )
-        keeping.check_reach(
+        keeping.check_token_scopes(
             caller, *(item.rank for item in domain_accounts)
         )  # the hashes allow offline guessing
         await keeping.commit(
@@ -71,17 +71,17 @@ async def export(
     return msgspec.structs.replace(file, digest=digest(file))
 
 
-async def take(
+async def import_domain(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ImportDomain
 ) -> apitypes_people.Imported:
     """Import a domain's accounts and entities from an export file. Raises `UsageError` if the file is invalid,
     `ConflictError` if existing entries differ from the file and `replace` is not set, and `NotAllowedError` if the
     caller may not manage the accounts.
     """
-    domain = keeping.domain_meant(ctx, caller, request.domain or request.file.domain)
+    domain = keeping.resolve_managed_domain(ctx, caller, request.domain or request.file.domain)
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         import_plan = await _plan_import(ctx, domain, new)
         if import_plan.conflicts and not request.replace and not request.dry_run:
             conflict_list = ", ".join(import_plan.conflicts[:NAMED])
@@ -96,14 +96,14 @@ async def take(
         ]
         changed = [person for person in wanted if isinstance(person, accounts.PersonRecord)]
         before = {person.name: person.rank for person in await accounts.list_accounts(ctx.store, domain)}
-        keeping.check_reach(
+        keeping.check_token_scopes(
             caller,
             *(person.rank for person in changed),
             *(before.get(person.name, person.rank) for person in changed),
         )
         await keeping.check_added_rights(ctx, caller, domain, changed)
-        await last_administrator.still_enters(ctx, domain, changed)
-        operations = keeping.puts(*wanted) + await keeping.followed(ctx, domain, changed)
+        await last_administrator.check_import(ctx, domain, changed)
+        operations = keeping.puts(*wanted) + await keeping.token_updates(ctx, domain, changed)
         if operations:
             text = f"imported domain {domain}: {len(import_plan.added)} added, {len(import_plan.conflicts)} replaced"
             await keeping.commit(ctx, caller, operations, text)
@@ -136,15 +136,18 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
             raise errors.UsageError(
                 f"the password hash of {carried_person.name[:64]!r} is not in a format that Tiercast uses"
             )
-        name, note = keeping.name_meant(carried_person.name), keeping.note_meant(carried_person.note)
-        rank, sites = accounts.rank(carried_person.role), site_limits.stored(carried_person.sites or None)
+        name, note = keeping.validate_name(carried_person.name), keeping.validate_note(carried_person.note)
+        rank, sites = accounts.rank(carried_person.role), site_limits.to_stored(carried_person.sites or None)
         site_limits.check_rank(name, rank, sites)
         result.append(
             accounts.PersonRecord(domain, name, rank, carried_person.password, note, wall, by, sites=sites)
         )
     for entity in file.entities:
-        name, role = keeping.name_meant(entity.name, "an entity"), keeping.name_meant(entity.role, "a role")
-        result.append(accounts.EntityRecord(domain, name, role, keeping.note_meant(entity.note), wall, by))
+        name, role = (
+            keeping.validate_name(entity.name, "an entity"),
+            keeping.validate_name(entity.role, "a role"),
+        )
+        result.append(accounts.EntityRecord(domain, name, role, keeping.validate_note(entity.note), wall, by))
     if len({_display_name(record) for record in result}) < len(result):
         raise errors.UsageError("the export file contains two accounts or two entities with the same name")
     return result

@@ -35,6 +35,6 @@ async def roster(ctx: context.RequestContext, child: children.Child | None) -> a
     master = ctx.master_domain
     centre = accounts.Person(child.hello.name, accounts.Rank.VIEWER, "", master)
     caller = context.Caller(centre.name, child.peer, operations.ROSTER.name, "", centre)
-    domains = await people_domains.listed(ctx, caller, apitypes_people.ListDomains())
-    everyone = await keeping.listed(ctx, caller, apitypes_people.ListPeople())
+    domains = await people_domains.list_domains(ctx, caller, apitypes_people.ListDomains())
+    everyone = await keeping.list_accounts(ctx, caller, apitypes_people.ListPeople())
     return apitypes_people.Roster(ctx.clock.wall(), ctx.state.version, domains.domains, everyone.people)

@@ -21,7 +21,7 @@ from coordinator.store import commands
 from coordinator.support import wording
 
 
-async def listed(
+async def list_domains(
     ctx: context.RequestContext, caller: context.Caller, _request: apitypes_people.ListDomains
 ) -> apitypes_people.DomainsView:
     """List all domains if the caller belongs to the master domain, and only the caller's domain otherwise."""
@@ -35,7 +35,7 @@ async def listed(
                 domain=domain,
                 fqdn=document.domains[domain].fqdn if domain in document.domains else "",
                 master=domain == master,
-                sites=tuple(sorted(visibility.serving(document, domain))),
+                sites=tuple(sorted(visibility.sites_serving(document, domain))),
                 people=sum(item.domain == domain for item in people),
                 administrators=sum(
                     item.domain == domain and item.rank is accounts.Rank.ADMINISTRATOR for item in people
@@ -63,10 +63,10 @@ async def attach(
     invalid name, `NotAllowedError` if the caller may not manage the domain, and `NoSpaceError` if the domain has
     reached its limit of entities.
     """
-    domain = keeping.domain_meant(ctx, caller, request.domain)
-    name, note = keeping.name_meant(request.name, "an entity"), keeping.note_meant(request.note)
+    domain = keeping.resolve_managed_domain(ctx, caller, request.domain)
+    name, note = keeping.validate_name(request.name, "an entity"), keeping.validate_note(request.note)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         _check_role_runs(ctx, caller, request.role)
         entities = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
         before = entities.get(name)
@@ -111,9 +111,9 @@ async def detach(
     """Detach an entity from its role. Raises `NotFoundError` if the entity does not exist, and `NotAllowedError`
     if the caller may not manage the domain.
     """
-    domain = keeping.domain_kept(ctx, caller, request.domain)
+    domain = keeping.resolve_domain(ctx, caller, request.domain)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         entities = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
         if request.name not in entities:
             raise errors.NotFoundError(
@@ -128,7 +128,7 @@ async def detach(
 # --- input of the rules of change ---------------------------------------------------------------------------------------
 
 
-class Kept(msgspec.Struct, frozen=True):
+class DomainContents(msgspec.Struct, frozen=True):
     """The accounts, entities and keys that belong to each domain. The change rules reject a document that would
     orphan this data.
     """
@@ -139,7 +139,7 @@ class Kept(msgspec.Struct, frozen=True):
     """A description of each domain's accounts and data, for rule D11."""
 
 
-async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept:
+async def read_contents(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> DomainContents:
     """Read the data that belongs to the domains, so that the change rules can reject a document that would orphan
     the data.
 
@@ -171,7 +171,7 @@ async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept
         if (await ctx.store.scan(key_access.of_domain(domain), limit=1)).items:
             text = f"keys under {key_access.of_domain(domain).decode()}"
             inhabited[domain] = f"{inhabited[domain]} and {text}" if domain in inhabited else text
-    return Kept(attached, inhabited)
+    return DomainContents(attached, inhabited)
 
 
 def _nonzero_counts(account_count: int, entity_count: int) -> tuple[tuple[int, str, str], ...]:

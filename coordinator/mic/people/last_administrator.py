@@ -11,7 +11,7 @@ from coordinator.domains import accounts
 from coordinator.mic.request import context
 
 
-async def not_the_last(
+async def check_not_last(
     ctx: context.RequestContext, person: accounts.PersonRecord, after: accounts.PersonRecord | None
 ) -> None:
     """Reject a change to an account if it would lock out all administrators of the master domain, by raising
@@ -26,7 +26,7 @@ async def not_the_last(
         for account in await accounts.list_accounts(ctx.store, person.domain)
         if account.name != person.name
     ]
-    if any(_is_admin_with_password(ctx, account) for account in others) or await firsts(ctx):
+    if any(_is_admin_with_password(ctx, account) for account in others) or await bootstrap_tokens(ctx):
         return
     raise errors.RefusedError(
         f"{person.name} is the last administrator of {person.domain} who can log in",
@@ -42,7 +42,7 @@ def _is_admin_with_password(ctx: context.RequestContext, person: accounts.Person
     return administrates and bool(person.password)
 
 
-async def still_enters(
+async def check_import(
     ctx: context.RequestContext, domain: str, new: Sequence[accounts.PersonRecord]
 ) -> None:
     """Raise `RefusedError` if importing the accounts in `new` would leave no administrator who can log in."""
@@ -50,12 +50,12 @@ async def still_enters(
     if (
         domain == ctx.master_domain
         and not any(_is_admin_with_password(ctx, person) for person in after.values())
-        and not await firsts(ctx)
+        and not await bootstrap_tokens(ctx)
     ):
         raise errors.RefusedError(f"after this import, no administrator could log in to domain {domain}")
 
 
-async def somebody_enters(ctx: context.RequestContext) -> None:
+async def check_login_possible(ctx: context.RequestContext) -> None:
     """Raise `RefusedError` if no administrator of the master domain has a password."""
     if not any(
         _is_admin_with_password(ctx, person)
@@ -67,7 +67,7 @@ async def somebody_enters(ctx: context.RequestContext) -> None:
         )
 
 
-async def firsts(ctx: context.RequestContext) -> tuple[accounts.TokenRecord, ...]:
+async def bootstrap_tokens(ctx: context.RequestContext) -> tuple[accounts.TokenRecord, ...]:
     """Return the token records of the one-time secret of `server init`. The result is empty after an
     administrator's first login.
     """

@@ -24,14 +24,14 @@ async def login(
     `TooManyAttemptsError` after too many attempts, `UsageError` for an invalid token lifetime, or the error of a failed
     commit.
     """
-    ctx.may_change()
+    ctx.require_writable()
     ttl_s = tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     domain = request.domain or ctx.master_domain
     account = keeping.account(request.name, domain)
     person = await accounts.find(ctx.store, domain, request.name)
     if person is not None and domain not in ctx.state.document.domains:
         person = None
-    await keeping.proven(ctx, caller, person, request.password, account)
+    await keeping.verify_password(ctx, caller, person, request.password, account)
     assert person is not None
     async with ctx.write_lock:
         current = await accounts.find(ctx.store, domain, request.name)
@@ -41,9 +41,9 @@ async def login(
         record, token, operations = await tokens.build_token(
             ctx, authenticated, tokens.TokenOptions(current, accounts.Kind.LOGIN, ttl_s)
         )
-        operations += keeping.drops(await _one_time_secrets_to_revoke(ctx, current))
+        operations += keeping.deletes(await _one_time_secrets_to_revoke(ctx, current))
         await keeping.commit(ctx, authenticated, operations, f"{account} logged in")
-    return tokens.issued(record, token)
+    return tokens.issued_response(record, token)
 
 
 def _authenticated_caller(
@@ -62,7 +62,7 @@ async def _one_time_secrets_to_revoke(
     """
     if person.domain != ctx.master_domain or person.rank is not accounts.Rank.ADMINISTRATOR:
         return ()
-    return await last_administrator.firsts(ctx)
+    return await last_administrator.bootstrap_tokens(ctx)
 
 
 async def claim(
@@ -77,9 +77,9 @@ async def claim(
             "only the one-time secret of `server init` can create the first account",
             hint="log in with a name and password",
         )
-    name, ttl_s = keeping.name_meant(request.name), tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
+    name, ttl_s = keeping.validate_name(request.name), tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     plain = passwords.checked(request.password, name)
-    ctx.may_change()
+    ctx.require_writable()
     stored = await ctx.password_workers.hash(plain)
     domain = ctx.master_domain
     async with ctx.write_lock:
@@ -88,7 +88,7 @@ async def claim(
                 f"account {name} already exists in domain {domain}",
                 hint=f"choose another name or, if the account is yours, run `tiercast login {name}@{domain}`",
             )
-        if not await last_administrator.firsts(ctx):
+        if not await last_administrator.bootstrap_tokens(ctx):
             raise errors.NotAllowedError(
                 "the one-time secret was just used by another login", hint="log in with a name and password"
             )
@@ -106,14 +106,17 @@ async def claim(
         record, token, operations = await tokens.build_token(
             ctx, authenticated, tokens.TokenOptions(person, accounts.Kind.LOGIN, ttl_s)
         )
-        operations += [*keeping.puts(person), *keeping.drops(await last_administrator.firsts(ctx))]
+        operations += [
+            *keeping.puts(person),
+            *keeping.deletes(await last_administrator.bootstrap_tokens(ctx)),
+        ]
         await keeping.commit(
             ctx,
             authenticated,
             operations,
             f"created {name}@{domain} with the one-time secret of `server init`",
         )
-    return tokens.issued(record, token)
+    return tokens.issued_response(record, token)
 
 
 async def logout(
@@ -128,10 +131,10 @@ async def logout(
             hint="run `tiercast login` first to create an account with the secret",
         )
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         account_tokens = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
         own = [token for token in account_tokens if token.id == caller.person.token]
-        await keeping.commit(ctx, caller, keeping.drops(own), f"{caller.name} logged out")
+        await keeping.commit(ctx, caller, keeping.deletes(own), f"{caller.name} logged out")
     return apitypes_people.Done(f"{caller.name} is logged out")
 
 
@@ -141,9 +144,9 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
     All tokens of the account are revoked, and so is the one-time secret. Raises `UsageError` for an invalid name or
     password, `NeedsRecoveryError` if the store needs recovery, or the error of a failed commit.
     """
-    keeping.name_meant(name)
+    keeping.validate_name(name)
     plain = passwords.checked(password, name)
-    ctx.may_change()
+    ctx.require_writable()
     stored = await ctx.password_workers.hash(plain)
     caller = context.Caller("root", "this machine", "server.reset-admin", "")
     domain = ctx.master_domain
@@ -153,8 +156,11 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
             domain, name, accounts.Rank.ADMINISTRATOR, "", "", ctx.clock.wall(), "root"
         )
         after = msgspec.structs.replace(person, rank=accounts.Rank.ADMINISTRATOR, password=stored, sites=None)
-        ended = (*await accounts.tokens_of(ctx.store, domain, name), *await last_administrator.firsts(ctx))
-        operations = keeping.puts(after) + keeping.drops({token.id: token for token in ended}.values())
+        ended = (
+            *await accounts.tokens_of(ctx.store, domain, name),
+            *await last_administrator.bootstrap_tokens(ctx),
+        )
+        operations = keeping.puts(after) + keeping.deletes({token.id: token for token in ended}.values())
         text = f"{name}@{domain} is now an administrator with a new password"
         await keeping.commit(ctx, caller, operations, text)
     return apitypes_people.Done(f"{text}; revoked {wording.count(len(ended), 'token')}")

@@ -20,7 +20,7 @@ KEEP_S = 2.0
 _LOG = logs.Log("mic")
 
 
-async def recall(ctx: context.RequestContext) -> None:
+async def load(ctx: context.RequestContext) -> None:
     """Load the login attempts that the previous leader saved. Errors of the store are passed on to the caller."""
     item = await ctx.store.get(keys.TRIES)
     if item is None:
@@ -60,7 +60,8 @@ async def save(ctx: context.RequestContext) -> float:
 async def _write(ctx: context.RequestContext) -> None:
     counts = ctx.password_workers.tries.snapshot(ctx.clock.monotonic())
     put = commands.put(
-        keys.TRIES, msgspec.msgpack.encode(records.Tried(ctx.clock.wall(), counts.spent, counts.entered))
+        keys.TRIES,
+        msgspec.msgpack.encode(records.LoginAttempts(ctx.clock.wall(), counts.spent, counts.entered)),
     )
     async with ctx.write_lock:
         await ctx.commit(context.Change((put,), ctx.state))

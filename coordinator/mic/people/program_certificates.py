@@ -40,14 +40,14 @@ async def renew(
     `UsageError` for an invalid signing request, and `RefusedError` if the caller's current certificate was not
     issued for this token.
     """
-    public, _digest = enroll.requested(request.request_pem)
+    public, _digest = enroll.parse_csr(request.request_pem)
     if not _is_issued_for(ctx, caller.person.token, request.certificate_pem):
         raise errors.RefusedError(
             "this certificate does not belong to the token that sent the request",
             hint="create a token that has a certificate with `tiercast admin token create NAME --certificate DIR`",
         )
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         item = await ctx.store.get(accounts.token_key(caller.person.token))
         if item is None:
             raise errors.UnauthenticatedError("this token was revoked while the request was being processed")

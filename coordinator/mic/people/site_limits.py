@@ -12,7 +12,7 @@ from coordinator.support import name_lists
 LIMIT_CHARACTERS = 2000  # every token of the account has a copy
 
 
-def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
+def to_stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
     """Convert an account's site limit from its API form to its stored form. Return None if the account is not
     limited to sites. Raises `UsageError` if the limit is malformed.
     """
@@ -27,15 +27,15 @@ def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
     return accounts.Sites(",".join(name_lists.split(limit.site)), ",".join(name_lists.split(limit.label)))
 
 
-def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> accounts.Sites | None:
+def parse_requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> accounts.Sites | None:
     """Convert a requested site limit to its stored form, and check it against the document. Raises `UsageError` if
     the limit is malformed, and `NotFoundError` for a name or label that no site has.
     """
-    sites, document = stored(limit), ctx.state.document
+    sites, document = to_stored(limit), ctx.state.document
     if sites is None:
         return None
     for pattern in sites.names.split(",") if sites.names else ():
-        if not pattern or not visibility.within(document, accounts.Sites(names=pattern)):
+        if not pattern or not visibility.sites_within(document, accounts.Sites(names=pattern)):
             hint = findings.suggest(
                 pattern[:64], document.sites, "run `tiercast sites` to see the existing sites"
             )
@@ -45,7 +45,7 @@ def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> ac
     )
     for condition in sites.labels.split(",") if sites.labels else ():
         label = condition.replace("!=", "=", 1)  # a typing error after `!=` would select every site
-        if not label or not visibility.within(document, accounts.Sites(labels=label)):
+        if not label or not visibility.sites_within(document, accounts.Sites(labels=label)):
             hint = findings.suggest(label[:64], known, "add `labels` to the sites in the document")
             raise errors.NotFoundError(f"no site has the label {label[:64]!r}", hint=hint)
     return sites

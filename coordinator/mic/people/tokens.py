@@ -87,7 +87,7 @@ async def build_token(
         wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
         wanted.groups,
     )  # fmt: skip
-    return record, new, [*keeping.drops(obsolete), *keeping.puts(record)]
+    return record, new, [*keeping.deletes(obsolete), *keeping.puts(record)]
 
 
 def _check_sessions(every: tuple[accounts.TokenRecord, ...], deleted_ids: set[str]) -> None:
@@ -117,7 +117,7 @@ def _logins_to_evict(
     return logins[:1]
 
 
-def issued(record: accounts.TokenRecord, token: tokens.Token) -> apitypes_people.Issued:
+def issued_response(record: accounts.TokenRecord, token: tokens.Token) -> apitypes_people.Issued:
     """Build the response that contains the new token. The token cannot be retrieved again."""
     return apitypes_people.Issued(
         token=token.text,
@@ -144,15 +144,15 @@ async def create(
             "the one-time secret of `server init` does not belong to an account",
             hint="run `tiercast login` first, or specify an account name",
         )
-    domain = keeping.domain_meant(ctx, caller, request.domain)
+    domain = keeping.resolve_managed_domain(ctx, caller, request.domain)
     token_scopes = _scopes(request.scopes, caller.person)
-    ttl_s, note = ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S), keeping.note_meant(request.note)
-    public = enroll.requested(request.request_pem)[0] if request.request_pem else b""
+    ttl_s, note = ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S), keeping.validate_note(request.note)
+    public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         person = await keeping.find(ctx, domain, request.name or caller.person.name)
         if (domain, person.name) != (caller.person.domain, caller.person.name):
-            keeping.check_reach(caller, person.rank)
+            keeping.check_token_scopes(caller, person.rank)
         rank = accounts.rank(request.role) if request.role else person.rank
         if rank > person.rank:
             raise errors.UsageError(
@@ -167,7 +167,7 @@ async def create(
         await keeping.commit(
             ctx, caller, operations, f"{text}, limited to {scope_list}" if scope_list else text
         )
-    answer = issued(record, token)
+    answer = issued_response(record, token)
     if not public:
         return answer
     pem, ca_pem = program_certificates.issue(ctx, caller, record, public), ctx.deps.authority.ca_pem.decode()
@@ -218,12 +218,12 @@ def _without_added_rights(inherited: accounts.Scopes) -> accounts.Scopes:
     return kept
 
 
-async def listed(
+async def list_tokens(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ListTokens
 ) -> apitypes_people.TokensView:
     """List the tokens without their secrets, sorted by domain, name and age."""
     everywhere = caller.person.domain == ctx.master_domain and not request.domain
-    domain = "" if everywhere else keeping.domain_meant(ctx, caller, request.domain)
+    domain = "" if everywhere else keeping.resolve_managed_domain(ctx, caller, request.domain)
     wall = ctx.clock.wall()
     result = await accounts.tokens_of(ctx.store, domain, request.name)
     return apitypes_people.TokensView(
@@ -248,7 +248,7 @@ async def revoke(
     `RefusedError` if the token is the one-time secret of `server init` and no administrator has a password yet.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         own_domain = caller.person.domain
         every = await accounts.tokens_of(ctx.store, "" if own_domain == ctx.master_domain else own_domain)
         record = next((token for token in every if token.id == request.token), None)
@@ -258,9 +258,9 @@ async def revoke(
                 hint="run `tiercast admin token list` to see the existing tokens",
             )
         if (record.domain, record.name) != (own_domain, caller.person.name):
-            keeping.check_reach(caller, record.rank)
+            keeping.check_token_scopes(caller, record.rank)
         if record.kind is accounts.Kind.FIRST:
-            await last_administrator.somebody_enters(ctx)
+            await last_administrator.check_login_possible(ctx)
         text = f"revoked token {record.id} of {record.name}@{record.domain}"
-        await keeping.commit(ctx, caller, keeping.drops((record,)), text)
+        await keeping.commit(ctx, caller, keeping.deletes((record,)), text)
     return apitypes_people.Done(text)

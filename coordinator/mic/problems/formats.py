@@ -45,14 +45,14 @@ def encode(
         case "alertmanager-api":
             return msgspec.json.encode(_posted_alerts(receiver, system, message, web_url, wall))
         case "slack":
-            text = _slack_text(_fitting(message, web_url, _slack_text, SLACK_BYTES))
+            text = _slack_text(_lines_within_limit(message, web_url, _slack_text, SLACK_BYTES))
             return msgspec.json.encode(
                 {"text": text, "mrkdwn": False, "unfurl_links": False, "unfurl_media": False}
             )
         case "teams":
-            return _teams_card(_fitting(message, web_url, _paragraphs, TEAMS_BYTES))
+            return _teams_card(_lines_within_limit(message, web_url, _paragraphs, TEAMS_BYTES))
         case "email":
-            lines = _fitting(message, web_url, _paragraphs, MAIL_BYTES)
+            lines = _lines_within_limit(message, web_url, _paragraphs, MAIL_BYTES)
             return _mail(f"{system}/{name}", receiver, message, lines)
 
 
@@ -149,7 +149,7 @@ def _common(maps: Sequence[Mapping[str, str]]) -> dict[str, str]:
 # --- text for people ------------------------------------------------------------------------------------------------
 
 
-def _fitting(
+def _lines_within_limit(
     message: outbox.Message, web_url: str, join: Callable[[_Lines], str], limit_bytes: int
 ) -> _Lines:
     limit_bytes = BRIEF_BYTES if message.is_brief else limit_bytes

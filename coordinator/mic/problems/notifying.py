@@ -117,7 +117,9 @@ def _follow_problems(ctx: context.RequestContext) -> None:
     boxes, removed = ctx.component(outbox.Outboxes), ctx.component(_Stored).removed
     entries, wall = ctx.component(tracking.Tracker).register.entries, ctx.clock.wall()
     is_complete = not tracking.is_warming_up(ctx)
-    given_up = {name: box.follow(entries, wall, is_complete=is_complete) for name, box in boxes.items()}
+    given_up = {
+        name: box.update_notices(entries, wall, is_complete=is_complete) for name, box in boxes.items()
+    }
     for name, box in tuple(removed.items()):
         target = box.receiver.url, box.receiver.format  # a renamed receiver takes the alerts over
         successors = (one for one in boxes.values() if (one.receiver.url, one.receiver.format) == target)

@@ -98,11 +98,11 @@ class Survey:
         for server in online:
             item = self._observed.targets[server]
             for problem in self._of_server(server, acks.get(item.name), roles):
-                yield self._at(problem, item.site, item.name)
+                yield self._with_location(problem, item.site, item.name)
             if of_outbox := _of_outbox(item.name, backlogs.of_server(self._ctx, server)):
-                yield self._at(of_outbox, item.site, item.name)
+                yield self._with_location(of_outbox, item.site, item.name)
 
-    def _at(self, problem: _Problem, site: str, server: str) -> _Problem:
+    def _with_location(self, problem: _Problem, site: str, server: str) -> _Problem:
         is_silenced, owners = server in self._in_maintenance, self._applications(names.RoleName(problem.role))
         return msgspec.structs.replace(
             problem, site=site, server=server, silenced=is_silenced, applications=owners
@@ -125,7 +125,7 @@ class Survey:
 
     def _why_offline(self, server: names.ServerId) -> str:
         facts = self._observed.facts[server]
-        if not membership.enrolled(server):
+        if not membership.is_enrolled(server):
             return "it was revoked, and no machine has replaced it"
         if facts.refused:
             return f"its connection is refused: {facts.refused}"
@@ -158,7 +158,7 @@ class Survey:
             f"tiercast describe {item.name}",
             since=self._last_contact((server,)),
         )
-        return self._at(problem, item.site, item.name)
+        return self._with_location(problem, item.site, item.name)
 
     # --- a connected server ---------------------------------------------------------------------------------------
 
@@ -267,7 +267,7 @@ class Survey:
                     f"tiercast logs {job.name}",
                     role=job.name,
                 )
-                yield self._at(problem, job.site, job.server)
+                yield self._with_location(problem, job.site, job.server)
 
     def _of_groups(self) -> Iterator[_Problem]:
         """Yield the groups that are not protected. Maintenance on one instance's server excuses only the missing

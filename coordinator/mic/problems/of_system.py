@@ -24,12 +24,12 @@ _Problem = problems.OpenProblem
 _validity = functools.lru_cache(maxsize=2)(certificates.validity)
 
 
-def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[_Problem]:
+def find_problems(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[_Problem]:
     """Yield the problems. `store` is the store's last known status."""
     wall = ctx.clock.wall()
     for record in ctx.state.unfinished_releases:
         yield from () if record.is_replaced else _of_rollout(record)
-    yield from map(_of_revert, reverts.unsettled(ctx))
+    yield from map(_of_revert, reverts.unsettled_reverts(ctx))
     yield from urgent_fixes.open_problems(ctx)
     if (until := _validity(ctx.deps.authority.ca_pem)[1]) < wall + of_sites.CERTIFICATE_S:
         yield _Problem(

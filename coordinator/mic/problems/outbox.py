@@ -137,7 +137,9 @@ class Outbox:
             return False
         return entry.is_listed and is_severe and is_selected and not (problem.silenced or is_own)
 
-    def follow(self, entries: Mapping[str, register.Entry], wall: float, *, is_complete: bool = True) -> int:
+    def update_notices(
+        self, entries: Mapping[str, register.Entry], wall: float, *, is_complete: bool = True
+    ) -> int:
         """Update the notices from the open problems, and return how many undelivered notices were given up. Unless
         `entries` is known to be complete, no problem ends.
         """
@@ -170,9 +172,9 @@ class Outbox:
         return given_up
 
     def resolve_all(self, inherited: Collection[str], wall: float) -> int:
-        """Replace `follow` for a removed receiver: end every problem that it may know, except those in `inherited`."""
+        """Replace `update_notices` for a removed receiver: end every problem that it may know, except those in `inherited`."""
         self.notices = {key: one for key, one in self.notices.items() if one.group and key not in inherited}
-        return self.follow({}, wall)
+        return self.update_notices({}, wall)
 
     def next_message(self, wall: float, now: float) -> Message | None:
         """Return the message to send now. The caller must report the result to `record`."""
@@ -233,13 +235,13 @@ class Outbox:
     def record(self, message: Message, result: Result, now: float) -> None:
         """Record the result of sending the message that `next_message` has returned."""
         if not result.is_processed:
-            self.failed(result.cause, now, is_rejected=result.is_rejected)
+            self.record_failure(result.cause, now, is_rejected=result.is_rejected)
         else:
-            self.delivered(message)
+            self.record_delivery(message)
             self.failure = result.cause or self.failure
         self._paused_until = now + min(result.pause_s, LONGEST_PAUSE_S)
 
-    def delivered(self, message: Message) -> None:
+    def record_delivery(self, message: Message) -> None:
         """Record that the receiver has accepted a message. The problems may have changed while it was on its way."""
         self._sending = None
         self._failures = {  # the receiver works again, so only the rejected messages keep waiting
@@ -259,7 +261,7 @@ class Outbox:
                     known, is_sent=True, changed=known.ended or known.changed
                 )
 
-    def failed(self, cause: str, now: float, *, is_rejected: bool = False) -> None:
+    def record_failure(self, cause: str, now: float, *, is_rejected: bool = False) -> None:
         """Record that the message was not delivered, and schedule its next attempt. A rejected message is repeated
         soon in its brief form, and after that only rarely.
         """

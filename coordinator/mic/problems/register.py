@@ -63,6 +63,6 @@ class Register:
                 entries[key] = msgspec.structs.replace(entry, is_listed=False)
         self.entries = entries
 
-    def listed(self) -> list[problems.OpenProblem]:
+    def listed_problems(self) -> list[problems.OpenProblem]:
         """Return the problems that the last observation has found, worst first."""
         return sorted((one.problem for one in self.entries.values() if one.is_listed), key=problems.rank)

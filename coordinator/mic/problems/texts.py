@@ -75,11 +75,11 @@ def lines(
 def _line(notice: outbox.Notice, web_url: str, *, is_brief: bool) -> tuple[str, str]:
     problem, text = notice.problem, headline(notice)
     if not notice.is_resolved:
-        text += f": {outbox.OMITTED if is_brief else _inert(problem.cause)} (run: {plain(problem.command)})"
+        text += f": {outbox.OMITTED if is_brief else _defuse_links(problem.cause)} (run: {plain(problem.command)})"
     return text, link(web_url, problem)
 
 
-def _inert(cause: str) -> str:
+def _defuse_links(cause: str) -> str:
     """Return a cause that reads the same, but in which zero-width spaces break up links and mentions."""
     text = plain(cause)
     clipped = text if len(text) <= CAUSE_CHARACTERS else f"{text[:CAUSE_CHARACTERS]}…"

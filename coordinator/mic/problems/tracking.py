@@ -56,12 +56,12 @@ def current(
     is_new = is_warming_up(ctx)
     found = [  # until the servers have had time to connect to a new leader, none of them becomes a problem
         one
-        for one in (*survey.found, *of_system.found(ctx, tracker.store))
+        for one in (*survey.found, *of_system.find_problems(ctx, tracker.store))
         if ctx.settled or one.kind not in _OFFLINE or one.id in known
     ]
     found += (one.problem for one in known.values() if one.is_listed and survey.is_unresolved(one.problem))
     tracker.register.observe(found, lambda problem: is_new or survey.is_unknown(problem), ctx.clock.wall())
-    listed = (one for one in tracker.register.listed() if sites is None or one.site in sites)
+    listed = (one for one in tracker.register.listed_problems() if sites is None or one.site in sites)
     return [
         one for one in listed if not (application and one.applications) or application in one.applications
     ]

@@ -43,10 +43,10 @@ operations.
 """
 EVENT = group_events.KIND
 _LOG = logs.Log("mic.active")
-_SharedRequest = server_requests.Shared[activity.Decisions]
+_SharedRequest = server_requests.SharedRequest[activity.Decisions]
 
 
-class _Described(msgspec.Struct, frozen=True):
+class _GroupDescription(msgspec.Struct, frozen=True):
     """One standby group's part of the `failover.FailoverState`, which stays valid as long as the group's `rest` lasts."""
 
     rest: coordinating.Rest | None
@@ -77,7 +77,7 @@ class ActiveRoles:
         self._polling: set[names.ServerName] = set()
         self._next_turn = 0.0
         self._named: tuple[object, naming.Names] = (None, naming.Names())
-        self._described: dict[str, _Described] = {}
+        self._described: dict[str, _GroupDescription] = {}
 
     @property
     def stored_records(self) -> dict[str, records.Record]:
@@ -89,15 +89,15 @@ class ActiveRoles:
         until the next pass. The servers are polled in `tasks`.
         """
         if not self.recalled:
-            await self._load_votes(ctx.may_change())
+            await self._load_votes(ctx.require_writable())
         if self._revisions.have_changed or anyio.current_time() >= self._next_turn:
-            await self.turn(tasks)
+            await self.run_pass(tasks)
             self._next_turn = anyio.current_time() + (
                 ticks.delay_s(TURN_S) if self._machine.sets_of else EVERY_S
             )
         return max(0.0, self._next_turn - anyio.current_time())
 
-    async def turn(self, tasks: anyio.abc.TaskGroup) -> None:
+    async def run_pass(self, tasks: anyio.abc.TaskGroup) -> None:
         """Make the failover decisions, store them, and start the polls that are due. Raises the error of the store
         if the commit fails.
         """
@@ -175,14 +175,14 @@ class ActiveRoles:
 
     def _describe(
         self, identity: str, standby_group: standby.StandbyGroup | None, fleet: electorate.Fleet
-    ) -> _Described:
+    ) -> _GroupDescription:
         current, participant = self._names, self._machine.participants[identity]
         record = current.record(participant.record)
         view = current.view(participant.view(self._ctx.clock.monotonic()))
         pending = self._ctx.component(failover.FailoverState).requests.get(current.set(identity))
         intent = succession.Intent(request=None if pending is None else pending.request)
         site = None if standby_group is None else standby_group.site
-        return _Described(
+        return _GroupDescription(
             self._machine.resting.get(identity),
             record,
             view,
@@ -334,7 +334,9 @@ class ActiveRoles:
             batch = dict(changed[start : start + SETS_PER_COMMIT])
             operations = tuple(operation for vote in batch.values() for operation in _operations(vote))
             operations += tuple(
-                one for name, vote in batch.items() for one in _ended(self._stored.get(name), vote)
+                one
+                for name, vote in batch.items()
+                for one in _dissolve_operations(self._stored.get(name), vote)
             )
             events = tuple(
                 event for vote in batch.values() if (event := self._event(vote.record)) is not None
@@ -385,7 +387,7 @@ def _shared_request(
     """Return the request that carries `message` to several agents, each given by its server's id and its boot counter."""
     (server_id, boot), *others = agents
     reports = records.encode(message.reports)
-    return server_requests.Shared(
+    return server_requests.SharedRequest(
         lambda _server_id, _boot, number: activity.Decisions(
             server_id, boot, number, 0.0, (), reports=reports, others=tuple(others)
         )
@@ -406,7 +408,7 @@ def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
     return (put,) if record.synced else (put, commands.delete(keys.active(record.name)))
 
 
-def _ended(before: records.Vote | None, vote: records.Vote) -> tuple[commands.Operation, ...]:
+def _dissolve_operations(before: records.Vote | None, vote: records.Vote) -> tuple[commands.Operation, ...]:
     """Return the write that records the last active instance of a standby group, if `vote` dissolves the group."""
     holder = None if before is None else before.record.holder
     if holder is None or vote.record.holder is not None:

@@ -58,10 +58,10 @@ class Followers:
 
     async def reconcile(self, _ctx: context.RequestContext) -> float:
         """Send the updates that are due, and return the seconds until the next pass."""
-        await self.turn()
+        await self.send_updates()
         return CHECK_INTERVAL_S
 
-    async def turn(self) -> None:
+    async def send_updates(self) -> None:
         """Send the current active instances to every connected server that has not saved them yet."""
         if not self._deciding.recalled:
             return
@@ -97,7 +97,8 @@ class Followers:
         self._known = state.content
         newest = [state.version.revision, *([state.prepared.record.revision] if state.prepared else [])]
         self._subjects = {
-            revision: await self._subjects_of(revision) for revision in {*newest, *plan.ranges(self._ctx)}
+            revision: await self._subjects_of(revision)
+            for revision in {*newest, *plan.servers_by_oldest_revision(self._ctx)}
         }
         known, before = membership.by_name(state.content), self._followers
         self._followers = {
@@ -119,7 +120,9 @@ class Followers:
         body = await self._ctx.body(revision)
         if body is None or not references.in_body(body):
             return {}
-        expanded = await plan.run_in_thread_if_large(state, expansion.expand, await self._ctx.decoded(body))
+        expanded = await plan.run_in_thread_if_large(
+            state, expansion.expand, await self._ctx.decode_document(body)
+        )
         return active_references.by_server(expanded)
 
     def _refresh_instances(self) -> bool:

@@ -40,7 +40,7 @@ class LiveGroups:
                     groups[name] = (
                         standby.with_previous_instances(standby_group, active)
                         if known is None
-                        else _joined(known, standby_group)
+                        else _merge_groups(known, standby_group)
                     )
             self._sources, self._groups = (active, staged), groups
         return self._groups
@@ -58,10 +58,10 @@ class LiveGroups:
         return await self._ctx.body(max(parents)) if parents else None
 
     async def _expanded(self, body: bytes | None) -> expansion.Expanded | None:
-        return None if body is None else expansion.expand(await self._ctx.decoded(body))
+        return None if body is None else expansion.expand(await self._ctx.decode_document(body))
 
 
-def _joined(active: standby.StandbyGroup, staged: standby.StandbyGroup) -> standby.StandbyGroup:
+def _merge_groups(active: standby.StandbyGroup, staged: standby.StandbyGroup) -> standby.StandbyGroup:
     """Return a group of the active revision together with the instances that the staged revision adds."""
     addresses = {**staged.addresses, **active.addresses}
     return msgspec.structs.replace(

@@ -35,7 +35,7 @@ async def restart(
             hint=f"run `tiercast describe {place.server}` to see the server's state",
         )
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         detail = f"restart of {place.role} on {place.server}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     order = functools.partial(orders.Order, role=place.role)

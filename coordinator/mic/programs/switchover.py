@@ -54,11 +54,11 @@ async def switch(
     if asked.rehearse:
         return result
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         detail = f"{'forced ' if asked.force else ''}switchover of {asked.group} from {old or 'no instance'} to {to}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     request = succession.Request(to, record.fence, asked.force)
-    ctx.component(failover.FailoverState).requests[standby_group.name] = failover.Pending(
+    ctx.component(failover.FailoverState).requests[standby_group.name] = failover.PendingSwitchover(
         request, ctx.clock.monotonic() + PENDING_S
     )
     ctx.notifier.notify()

@@ -37,14 +37,14 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
     server = delivery.authenticate(ctx, wanted.server_id, signer)
     copies.check(ctx, caller, server.server_id)
     is_placed = server.state is objects.AdmissionState.PLACED and wanted.name == revision_package.REQUEST
-    application = wanted.pin if wanted.pin in tracks.listed(ctx.state) else ""
-    view = tracks.named(ctx, application)
+    application = wanted.pin if wanted.pin in tracks.application_names(ctx.state) else ""
+    view = tracks.view_by_name(ctx, application)
     replacing = (successors.replaced_canaries(one).values() for one in (view, tracks.view(ctx, tracks.JOINT)))
     if is_placed and any(server.server_id in servers for servers in replacing):
         return revision_package.Piece(is_pending=True)
     if not is_placed or pending.restart_of(view, server.server_id) is None:
         return revision_package.Piece()
-    revision, start = pending.runs(ctx, server.server_id, application), max(0, wanted.offset)
+    revision, start = pending.running_revision(ctx, server.server_id, application), max(0, wanted.offset)
     if (package := await _package(ctx, revision)) is None:
         return revision_package.Piece()
     return revision_package.Piece(
@@ -59,12 +59,14 @@ async def _package(ctx: context.RequestContext, revision: int) -> bytes | None:
             record, body = ctx.state.records.get(revision), await ctx.body(revision)
             if record is None or body is None:
                 return None
-            package = await anyio.to_thread.run_sync(revision_package.pack, await _signed(ctx, record), body)
+            package = await anyio.to_thread.run_sync(
+                revision_package.pack, await _sign_content(ctx, record), body
+            )
             cache.by_revision = dict([*cache.by_revision.items(), (key, package)][-PACKAGES_KEPT:])
         return cache.by_revision[key]
 
 
-async def _signed(ctx: context.RequestContext, record: objects.Record) -> mirror.Content:
+async def _sign_content(ctx: context.RequestContext, record: objects.Record) -> mirror.Content:
     is_second_schema = kept_source.has_second_schema(ctx, await kept_source.of_revision(ctx, record.revision))
     content = ctx.state.content
     assert content.target is not None

@@ -33,7 +33,7 @@ from coordinator.propagation.protocol import objects, restarts
 CHECK_S = 1.0
 
 
-class _Seen(set[names.Serial]):
+class _RestoredTargets(set[names.Serial]):
     """The targets of late sites whose freezes this coordinator has restored."""
 
 
@@ -54,7 +54,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
 
 async def _restore_freezes(ctx: context.RequestContext, offered: offered_revisions.Offered) -> None:
     """Store the freezes that only a late site knows. Each target is read once, so that an operator can thaw the sites."""
-    target, seen = offered.content.target, ctx.component(_Seen)
+    target, seen = offered.content.target, ctx.component(_RestoredTargets)
     if target is not None and target.content.serial not in seen:
         await hold_verbs.restore(ctx, recovered_limits.freezes(target.content, (), ctx.clock.wall()))
         seen.add(target.content.serial)
@@ -131,7 +131,7 @@ async def overwrite(
     site.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         newest, sites = _newest(ctx, arguments), ctx.master.newer_sites
         if not arguments.dry_run:
             txn = transaction.Transaction(ctx, caller)

@@ -19,7 +19,7 @@ REQUEST_S = 2.0  # after this time, no further piece of a request is begun
 SPACE_WAIT_S = 1.0
 
 
-def accepted(session: sessions.Session) -> remote.Accepted:
+def input_status(session: sessions.Session) -> remote.Accepted:
     is_over = session.outcome is not None or bool(session.stop_reason)
     return remote.Accepted(session.written.offset, session.written.is_closed or is_over)
 
@@ -29,7 +29,7 @@ async def forward(ctx: context.RequestContext, session: sessions.Session, reques
     until, end = anyio.current_time() + REQUEST_S, request.offset + len(request.data)
     with anyio.CancelScope(deadline=until):
         await session.opened.wait()
-    while session.ticket and anyio.current_time() < until and not accepted(session).closed:
+    while session.ticket and anyio.current_time() < until and not input_status(session).closed:
         offset, space_bytes = session.written.offset, session.written.space_bytes
         if not request.offset <= offset <= end or (offset == end and not request.last):
             return
@@ -68,7 +68,7 @@ async def _write_in_turn(
         limits = filter(None, (site_budget.bytes_per_s(ctx, session.site), uplink))
         size_bytes = line.input_pace.piece_bytes(min(limits, default=None))
         size_bytes = min(size_bytes, session.written.space_bytes, request.offset + len(request.data) - offset)
-        await site_budget.send(ctx, session.site, transfer.budgeted(size_bytes))
+        await site_budget.send(ctx, session.site, transfer.budget_piece(size_bytes))
         await anyio.sleep(ctx.component(pacing.Uplink).reserve(size_bytes, uplink, anyio.current_time()))
         began = anyio.current_time()
         if has_arrived := await _write(ctx, session, request, size_bytes):

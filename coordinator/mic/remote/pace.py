@@ -16,7 +16,7 @@ LARGEST_BYTES = (
 )  # if a line suddenly drops to 128 kbit/s, this piece still ends before a heartbeat is missed
 
 
-class Pace:
+class PieceSizer:
     """The size of the next piece in one direction of a site's line, and the start time of the next small piece."""
 
     def __init__(self) -> None:

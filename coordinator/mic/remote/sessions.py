@@ -19,13 +19,13 @@ from coordinator.support import exec_messages
 AUDIT_S = 10.0  # how long a result waits for the results of other servers, to share an audit entry with them
 
 
-class Line:
+class SiteChannel:
     """What the sessions of one site share."""
 
     def __init__(self) -> None:
-        self.pace = pace.Pace()
+        self.pace = pace.PieceSizer()
         self.turn = anyio.Lock()
-        self.input_pace, self.input_turn = pace.Pace(), anyio.Lock()
+        self.input_pace, self.input_turn = pace.PieceSizer(), anyio.Lock()
         """The same for the other direction, which often has another speed."""
         self.waiting = 0
         """The number of requests that are waiting for output or space at the site's servers."""
@@ -48,7 +48,7 @@ class Group:
         self.changed = anyio.Event()
 
     @contextlib.contextmanager
-    def attended(self) -> Iterator[None]:
+    def track_request(self) -> Iterator[None]:
         """Count the caller as present during a request, which may have to wait for a long change."""
         self._requests += 1
         try:
@@ -87,7 +87,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     server: names.ServerName
     server_id: names.ServerId
     site: names.SiteName
-    line: Line
+    line: SiteChannel
     max_bytes: float
     """How much data the server may send."""
     ticket: str = ""
@@ -161,7 +161,7 @@ class Table:
 
     def __init__(self) -> None:
         self.groups: dict[tuple[str, str], Group] = {}
-        self.lines = weakref.WeakValueDictionary[names.SiteName, Line]()
+        self.lines = weakref.WeakValueDictionary[names.SiteName, SiteChannel]()
         self.in_progress = collections.Counter[bool]()
         """The number of running sessions, by whether they are connections."""
         self._tasks: anyio.abc.TaskGroup | None = None
@@ -174,7 +174,7 @@ class Table:
     def group(self, ctx: context.RequestContext, key: tuple[str, str]) -> Group:
         """Return the group with this key, and create it if necessary."""
         if key not in self.groups:
-            self.begin(lambda: self._attend(ctx, key))
+            self.begin(lambda: self._supervise_group(ctx, key))
             self.groups[key] = Group(key[1])
         return self.groups[key]
 
@@ -194,7 +194,7 @@ class Table:
             raise errors.NoCoordinatorError("the coordinator is still starting", hint="try again")
         self._tasks.start_soon(task)
 
-    async def _attend(self, ctx: context.RequestContext, key: tuple[str, str]) -> None:
+    async def _supervise_group(self, ctx: context.RequestContext, key: tuple[str, str]) -> None:
         """Record a group's results, stop its sessions when its caller has gone away, and later remove the group."""
         group, audited_at = self.groups[key], anyio.current_time()
         while group.silent_s < limits.EXEC_SILENT_S or group.running:

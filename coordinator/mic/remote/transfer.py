@@ -40,7 +40,7 @@ Opening = tuple[operations.Operation[Any, None], Callable[..., Any]]
 """The operation that opens a session, and a function that builds its order from the fields that all orders have."""
 
 
-async def attend(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> None:
+async def run_session(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> None:
     """Carry out a session. The caller has counted it in `Table.in_progress` and `Group.running`."""
     try:
         outcome = await _open(ctx, session, opening) or await _follow(ctx, session)
@@ -73,7 +73,7 @@ async def send(
     return (await ctx.servers.call_each(operation, {0: (session.server_id, request)}))[0]
 
 
-def budgeted(size_bytes: int) -> pacing.Piece:
+def budget_piece(size_bytes: int) -> pacing.Piece:
     """Describe a piece of a session's data for the site's budget."""
     return pacing.Piece(pacing.Traffic.SESSIONS, size_bytes, is_metered=True)
 
@@ -169,7 +169,7 @@ async def _next_piece(
             size_bytes = line.pace.piece_bytes(limit := site_budget.bytes_per_s(ctx, session.site))
             if limit is not None:
                 size_bytes = min(size_bytes, session.size - session.received + PROMPT_BYTES)
-            await site_budget.receive(ctx, session.site, budgeted(size_bytes))
+            await site_budget.receive(ctx, session.site, budget_piece(size_bytes))
             began = anyio.current_time()
             piece = await _read(ctx, session, size_bytes)
             if not isinstance(piece, _Failure):

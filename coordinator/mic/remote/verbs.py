@@ -217,9 +217,9 @@ async def _begin(
     _check_visible(sites, list(keys))
     group = table.group(ctx, (caller.person.token, request.id))
     async with contextlib.AsyncExitStack() as stack:
-        stack.enter_context(group.attended())
+        stack.enter_context(group.track_request())
         await stack.enter_async_context(ctx.write_lock)
-        ctx.may_change()
+        ctx.require_writable()
         online = _online(ctx)
         new = [server for server, key in keys.items() if server in online and key not in group.sessions]
         table.check_capacity(len(new), are_connections=bool(task.need.port))
@@ -239,12 +239,12 @@ async def _begin(
                 key=keys[server], need=own.need, group=group, caller=caller, user=user,
                 role=request.role if isinstance(request, remote.Open) else "",
                 summary=summary, server=server, server_id=online[server], site=site,
-                line=table.lines.setdefault(site, sessions.Line()), max_bytes=task.max_bytes,
+                line=table.lines.setdefault(site, sessions.SiteChannel()), max_bytes=task.max_bytes,
                 confirmed=request.offset if isinstance(request, remote.Open) else 0,
             )  # fmt: skip
             table.in_progress[session.is_connection] += 1
             group.running += 1
-            table.begin(functools.partial(transfer.attend, ctx, session, own.opening))
+            table.begin(functools.partial(transfer.run_session, ctx, session, own.opening))
     states = {
         key: exec_messages.RUNNING if key in group.sessions else exec_messages.OFFLINE
         for key in keys.values()
@@ -263,7 +263,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: rem
         if request.stop:
             session.stop("interrupted by the caller")
     with (
-        group.attended(),
+        group.track_request(),
         anyio.move_on_after(min(request.wait_s, WAIT_S) if len(wanted) == len(request.offsets) else 0),
     ):
         while not any(session.has_updates for session in wanted.values()):
@@ -291,13 +291,13 @@ async def send(ctx: context.RequestContext, caller: context.Caller, request: rem
     group = ctx.component(sessions.Table).groups.get((caller.person.token, request.id)) or sessions.Group()
     wanted = {key: group.sessions[key] for key in request.servers if key in group.sessions}
     _check_sites(ctx, caller, list(wanted.values()))
-    with group.attended():
+    with group.track_request():
         async with anyio.create_task_group() as tasks:
             for session in wanted.values():
                 tasks.start_soon(inputs.forward, ctx, session, request)
     lost = remote.Accepted(request.offset, closed=True)
     return remote.Sent(
-        {key: inputs.accepted(wanted[key]) if key in wanted else lost for key in request.servers}
+        {key: inputs.input_status(wanted[key]) if key in wanted else lost for key in request.servers}
     )
 
 

@@ -36,7 +36,7 @@ class DeniedError(errors.NotAllowedError):
         self.name = name
 
 
-class Reception:
+class Authenticator:
     """Authenticates callers and audits refusals."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
@@ -48,7 +48,7 @@ class Reception:
         one.
         """
 
-    async def known(self, caller: context.Caller, token: str, certified: str = "") -> context.Caller:
+    async def authenticate(self, caller: context.Caller, token: str, certified: str = "") -> context.Caller:
         """Authenticate a request, and return the caller with the account filled in. Raises `UnauthenticatedError`
         if the token is invalid or the account's domain no longer exists.
 
@@ -70,7 +70,9 @@ class Reception:
             )
         return msgspec.structs.replace(caller, name=person.qualified_name(master), person=person)
 
-    async def refused(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:
+    async def audit_refusal(
+        self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool
+    ) -> None:
         """Record a rejected request in the audit log, unless too many similar entries were just written. This
         method never raises an error.
         """

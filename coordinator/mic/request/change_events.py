@@ -16,4 +16,4 @@ async def commit(
         return
     writes, first = kept_events.writes(log, events), log.next
     await ctx.commit(msgspec.structs.replace(change, operations=(*change.operations, *writes)))
-    log.take((first, events))
+    log.add_batch((first, events))

@@ -162,7 +162,9 @@ class RequestContext:
             self.bodies.add(past.content.digest, past.body)
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
         self._driver: Callable[[Iterable[object]], None] = _no_driver
-        self.servers = server_requests.ServerRequests(self.master, deps.clock, self.act, self._authority)
+        self.servers = server_requests.ServerRequests(
+            self.master, deps.clock, self.dispatch_outputs, self._authority
+        )
         self.settled = False
         """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
         offline.
@@ -214,7 +216,7 @@ class RequestContext:
 
     @property
     def is_writable(self) -> bool:
-        """Return whether this coordinator may commit changes now, in which case `may_change` succeeds."""
+        """Return whether this coordinator may commit changes now, in which case `require_writable` succeeds."""
         return not (self.recovery or self.leadership is None or self.step_down_reason or self.moving)
 
     @functools.cached_property
@@ -256,19 +258,19 @@ class RequestContext:
     def served(self) -> master.Served:
         current = self.state
         request = (
-            self._targets_cache.of(current.content, current.expanded)
+            self._targets_cache.get(current.content, current.expanded)
             if current.content.target is not None
             else {}
         )
-        in_maintenance = holds.maintained(current.holds, request, self.clock.wall())
+        in_maintenance = holds.servers_in_maintenance(current.holds, request, self.clock.wall())
         return master.Served(current.content, current.expanded, current.rollout, request, in_maintenance)
 
     async def document(self, revision: int) -> model.Document | None:
         """Return the document of a revision, or None if it has been pruned."""
         data = await self.body(revision)
-        return None if data is None else await self.decoded(data)
+        return None if data is None else await self.decode_document(data)
 
-    async def decoded(self, body: bytes) -> model.Document:
+    async def decode_document(self, body: bytes) -> model.Document:
         """Decode and expand a stored document without blocking the event loop. The result shares its unchanged parts
         with the active document.
         """
@@ -310,7 +312,7 @@ class RequestContext:
     # --- changes --------------------------------------------------------------------------------------------------
 
     @property
-    def compatible(self) -> bool:
+    def is_mode_0_1(self) -> bool:
         """Return whether the coordinator behaves like release 0.1.0; see `host.compatibility`."""
         return self.mode() == compatibility.MODE
 
@@ -320,13 +322,13 @@ class RequestContext:
         published = target and target.published_mode
         return compatibility.oldest(published or "", self.deps.server_mode(), caller.mode if caller else "")
 
-    def may_change(self) -> leadership.Leadership:
+    def require_writable(self) -> leadership.Leadership:
         """Check that this coordinator may commit a change, and return its leadership term. Raises
         `NeedsRecoveryError` if the store needs recovery, and `NoCoordinatorError` if this coordinator is stepping
         down or moving to another server.
         """
         if self.recovery or self.leadership is None:
-            raise high_water_mark.refuse(self.recovery)
+            raise high_water_mark.recovery_error(self.recovery)
         if self.step_down_reason is not None:
             raise errors.NoCoordinatorError(
                 f"this coordinator is stepping down: {self.step_down_reason.message}", hint="try again"
@@ -343,12 +345,12 @@ class RequestContext:
         Raises `NoSpaceError` and what `Office.commit` raises. After an `UnknownOutcomeError`, this coordinator
         steps down.
         """
-        leader = self.may_change()
+        leader = self.require_writable()
         operations = change.operations
         new_state = change.after
         index, number = self.component(audit_log.Index), self.state.audit_next
         entry = None if change.caller is None else self._entry(change.caller, change.outcome, change.detail)
-        displaced = () if entry is None else await index.displaced(self.store, number, entry)
+        displaced = () if entry is None else await index.displaced_by(self.store, number, entry)
         if entry is not None:
             operations += audit_log.operations(number, entry, displaced)
             new_state = msgspec.structs.replace(new_state, audit_next=number + 1)
@@ -361,7 +363,7 @@ class RequestContext:
                 self.step_down(problem)
                 raise
             if entry is not None:
-                index.written(number, entry, displaced)
+                index.record_write(number, entry, displaced)
             self.state = await self._record_high_water(new_state, revision)
             if change.publish:
                 self.publish()
@@ -376,7 +378,7 @@ class RequestContext:
     def _entry(self, caller: Caller, outcome: str, detail: str) -> records.AuditEntry:
         return records.AuditEntry(
             self.clock.wall(), caller.name[: 2 * limits.NAME_CHARACTERS], caller.source[: limits.SOURCE_CHARACTERS],
-            caller.verb, caller.request[:128], outcome, _cut(detail), self.state.version, caller.digest,
+            caller.verb, caller.request[:128], outcome, _truncate(detail), self.state.version, caller.digest,
         )  # fmt: skip
 
     async def _prepare_mark(self, mark: high_water_mark.Mark) -> None:
@@ -407,7 +409,7 @@ class RequestContext:
             if self.mark is not None:
                 await anyio.to_thread.run_sync(self.mark.raise_to, high_water_mark.mark_of(new_state.content))
                 if self.recovery:  # detected during the commit, and the new mark must not hide it
-                    newer = high_water_mark.outdated(
+                    newer = high_water_mark.outdated_mark(
                         new_state.content, new_state.content.version, self.recovery
                     )
                     await anyio.to_thread.run_sync(self.mark.raise_to, newer)
@@ -427,13 +429,13 @@ class RequestContext:
         self._driver = driver
         self.publish()
 
-    def act(self, outputs: Iterable[object]) -> None:
+    def dispatch_outputs(self, outputs: Iterable[object]) -> None:
         """Pass the outputs of the propagation state machine, such as frames for servers, to the driver that
         performs the I/O.
         """
         self._driver(outputs)
 
-    def settle(self) -> None:
+    def end_grace_period(self) -> None:
         """Mark the end of the startup grace period, in which servers connect to this coordinator and none counts as
         offline.
         """
@@ -455,7 +457,7 @@ class RequestContext:
             self.bodies.keep(frozenset([*target_digests, *(current.records[n].digest for n in newest)]))
         if current.prepared is not None:
             self.bodies.add(current.prepared.record.digest, current.prepared.body)
-        self.act(self.master.serve(self.served(), now))
+        self.dispatch_outputs(self.master.serve(self.served(), now))
         self.notifier.notify()
 
     def publish_after_response(self) -> None:
@@ -464,13 +466,13 @@ class RequestContext:
         """
         self._publication_is_owed = True
 
-    def publish_owed(self) -> None:
+    def publish_postponed(self) -> None:
         """Send the last commit to the servers, if `publish_after_response` has postponed sending it."""
         if self._publication_is_owed:
             self._publication_is_owed = False
             self.publish()
 
-    def moves(self) -> None:
+    def mark_store_moved(self) -> None:
         """Record that a move of the store to other members has just been committed. From now on, this coordinator
         rejects changes.
         """
@@ -486,7 +488,7 @@ class RequestContext:
         _LOG.error("needs recovery", reason=reason)
         self.recovery = reason
         if self.mark is not None:
-            self.mark.raise_to(high_water_mark.outdated(self.state.content, version, reason))
+            self.mark.raise_to(high_water_mark.outdated_mark(self.state.content, version, reason))
         self.notifier.notify()
 
     def step_down(self, problem: errors.TiercastError) -> None:
@@ -498,7 +500,7 @@ class RequestContext:
         self.notifier.notify()
 
 
-def _cut(detail: str) -> str:
+def _truncate(detail: str) -> str:
     return detail.encode(errors="replace")[:_DETAIL_BYTES].decode(errors="ignore")
 
 

@@ -149,7 +149,7 @@ def scheduled_roles(
     """
     known = {**ctx.component(_Revisions).expanded, ctx.state.version.revision: ctx.state.expanded}
     awaited, result = known.get(_next_revision(ctx)), dict[names.RoleName, bool]()
-    for application in tracks.listed(ctx.state) or (applications.DEFAULT,):
+    for application in tracks.application_names(ctx.state) or (applications.DEFAULT,):
         running = known.get(by_application.ack_of(ack, (application,)).version.revision)
         if running is None or awaited is None:
             return None

@@ -24,7 +24,7 @@ class _Responses(dict[tuple[str, str], base.Applied]):
     """
 
 
-def keep_response(ctx: context.RequestContext, caller: context.Caller, response: base.Applied) -> None:
+def cache_response(ctx: context.RequestContext, caller: context.Caller, response: base.Applied) -> None:
     """Keep the response to a committed change in memory, so that a retry gets all of it."""
     if caller.request:
         responses = ctx.component(_Responses)
@@ -33,7 +33,7 @@ def keep_response(ctx: context.RequestContext, caller: context.Caller, response:
             del responses[next(iter(responses))]
 
 
-def kept_response(ctx: context.RequestContext, caller: context.Caller) -> base.Applied | None:
+def cached_response(ctx: context.RequestContext, caller: context.Caller) -> base.Applied | None:
     """Return the whole first response to a request that is known to be a retry, if this coordinator has sent it."""
     return ctx.component(_Responses).get((caller.name, caller.request))
 
@@ -47,7 +47,7 @@ def digest(caller: context.Caller, request: msgspec.Struct) -> str:
     return hashlib.sha256(digests.request(caller.verb, request)).hexdigest()
 
 
-def reused(what: str) -> errors.ReusedKeyError:
+def reused_key_error(what: str) -> errors.ReusedKeyError:
     """Return the error for an idempotency key that was reused for a different request. `what` describes the effect
     of the first request.
     """
@@ -57,7 +57,9 @@ def reused(what: str) -> errors.ReusedKeyError:
     )
 
 
-def activation(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Rollout | None:
+def earlier_activation(
+    ctx: context.RequestContext, caller: context.Caller, request: str
+) -> records.Rollout | None:
     """Detect a retry of a request that activates a revision. Return the rollout that the earlier attempt started,
     or None if there was none. Raises `ReusedKeyError` if the same idempotency key was used for different content.
     """
@@ -65,12 +67,12 @@ def activation(ctx: context.RequestContext, caller: context.Caller, request: str
         if not caller.request or (rollout.request, rollout.author) != (caller.request, caller.name):
             continue
         if rollout.request_digest not in {"", request}:
-            raise reused(f"the earlier request created {rollout.version}")
+            raise reused_key_error(f"the earlier request created {rollout.version}")
         return rollout
     return None
 
 
-def preparation(
+def earlier_preparation(
     ctx: context.RequestContext, caller: context.Caller, request: str
 ) -> records.Preparation | None:
     """Detect a retry of a prepare or withdraw request. Return the stored result of the earlier attempt, or None if
@@ -80,12 +82,12 @@ def preparation(
         if not caller.request or (earlier.request, earlier.author) != (caller.request, caller.name):
             continue
         if earlier.request_digest != request:
-            raise reused(f"the earlier request prepared or withdrew {earlier.version}")
+            raise reused_key_error(f"the earlier request prepared or withdrew {earlier.version}")
         return earlier
     return None
 
 
-def remembered(
+def record_request(
     current: state.State, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
 ) -> tuple[tuple[commands.Operation, ...], state.State]:
     """Record a prepare or withdraw request, so that a retry can be recognised later. Return the store operations

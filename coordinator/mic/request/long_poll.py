@@ -19,7 +19,7 @@ def index(ctx: context.RequestContext) -> int:
     return term * TERM_STEP + ctx.root.master.convergence.index + ctx.settled
 
 
-async def until_above(ctx: context.RequestContext, given: int, wait_s: float) -> None:
+async def wait_until_above(ctx: context.RequestContext, given: int, wait_s: float) -> None:
     """Block a long-poll request until the state index exceeds `given`, `wait_s` seconds have passed, or this
     coordinator steps down.
     """

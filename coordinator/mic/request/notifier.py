@@ -7,7 +7,7 @@ class Notifier:
     """Wakes the tasks that wait for the coordinator's state to change.
 
     During a rollout, servers send hundreds of reports that only change the number of ready servers. Those reports
-    wake the tasks that called `wait`. Tasks that called `changed` are woken only by significant changes.
+    wake the tasks that called `wait`. Tasks that called `wait_for_change` are woken only by significant changes.
     """
 
     def __init__(self) -> None:
@@ -19,9 +19,9 @@ class Notifier:
         change, self._change = self._change, None
         if change is not None:
             change.set()
-        self.progressed()
+        self.notify_progress()
 
-    def progressed(self) -> None:
+    def notify_progress(self) -> None:
         """Announce progress reports from servers that have not changed the rollout's state. Only the tasks that
         follow the rollout's progress are woken.
         """
@@ -35,7 +35,7 @@ class Notifier:
             self._anything = anyio.Event()
         await self._anything.wait()
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait for the next significant state change, ignoring progress reports from servers."""
         await self.next_change().wait()
 

@@ -22,14 +22,14 @@ _WEB = frozenset({messages.ChildKind.WS})
 _FROM_SERVERS = frozenset({messages.ChildKind.WS, messages.ChildKind.IC, messages.ChildKind.SHELL})
 
 
-def least(route: routes.Route) -> accounts.Rank | None:
+def minimum_rank(route: routes.Route) -> accounts.Rank | None:
     """Return the least privileged user role that may call an API operation, or None if the operation needs no
     token.
     """
     return None if route.permission is routes.Permission.ANYONE else accounts.rank(route.permission)
 
 
-def over(route: routes.Route) -> frozenset[messages.ChildKind]:
+def accepted_connections(route: routes.Route) -> frozenset[messages.ChildKind]:
     """Return the kinds of connection on which an API operation is accepted."""
     return _FROM_SERVERS if route.from_servers else _WEB
 
@@ -38,7 +38,7 @@ JOIN_ENDPOINT = "door"
 """The connection kind of a machine that has no identity yet and connects directly to the coordinator's port."""
 
 
-class Proven(enum.StrEnum):
+class SignedOperation(enum.StrEnum):
     """The operations that are authenticated by a signature or proof in the request instead of by a token.
     `PROVEN` lists their permissions.
     """
@@ -51,9 +51,9 @@ class Proven(enum.StrEnum):
     SITE_REVISION = operations.SITE_REVISION.name
 
 
-_P = Proven
+_P = SignedOperation
 
-PROVEN: Mapping[Proven, frozenset[str]] = {
+PROVEN: Mapping[SignedOperation, frozenset[str]] = {
     _P.JOIN: frozenset({JOIN_ENDPOINT, messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.INSTALL: frozenset({JOIN_ENDPOINT, messages.ChildKind.IC}),
     _P.LEAVE: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
@@ -66,7 +66,7 @@ accepted.
 """
 
 
-def proven(verb: str, over: str | None) -> Proven | None:
+def find_signed_operation(verb: str, over: str | None) -> SignedOperation | None:
     """Look up an API operation that is authenticated by a signature or proof in the request instead of by a token.
     Return None for any other operation.
 
@@ -74,7 +74,7 @@ def proven(verb: str, over: str | None) -> Proven | None:
     """
     if verb not in PROVEN:
         return None
-    known = Proven(verb)
+    known = SignedOperation(verb)
     if over not in PROVEN[known]:
         raise errors.NotAllowedError(
             f"this operation is not allowed over a connection of type {over or 'unknown'}"
@@ -92,7 +92,7 @@ def route(verb: str, link: str | None) -> routes.Route:
         route = routes.BY_VERB[base.Verb(verb)]
     except ValueError:
         raise errors.NotFoundError(f"no such verb: {verb[:64]!r}") from None  # web roles look for these words
-    if link not in over(route):
+    if link not in accepted_connections(route):
         raise errors.NotAllowedError(
             f"this operation is not allowed over a connection of type {link or 'none'}"
         )
@@ -134,7 +134,7 @@ def allows(person: accounts.Person, request: routes.Route, master: str) -> bool:
 
 def check(person: accounts.Person, request: routes.Route, master: str) -> None:
     """Raise `NotAllowedError` unless the account may make the request. `master` is the name of the master domain."""
-    verb, needed = request.verb, least(request)
+    verb, needed = request.verb, minimum_rank(request)
     if needed is None:
         return
     if not request.other_domains and person.domain != master:

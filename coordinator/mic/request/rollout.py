@@ -43,7 +43,7 @@ def is_active(ctx: context.RequestContext, rollout: state_records.Rollout) -> bo
     return rollout.id == ctx.state.rollout
 
 
-def now(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
+def with_current_state(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
     """Return a rollout's history entry. If the rollout's revision is active, the entry gets the current state and
     server counts.
     """
@@ -91,12 +91,12 @@ def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> fl
     return max(0.0, ctx.clock.wall() - rollout.started)
 
 
-def ended(ctx: context.RequestContext) -> bool:
+def has_unrecorded_end(ctx: context.RequestContext) -> bool:
     """Return whether the rollout of the active revision has finished but is still recorded as running in the store."""
     entry = ctx.state.rollouts.get(ctx.state.rollout)
     if entry is None or entry.state != convergence.RolloutState.RUNNING:
         return False
-    return now(ctx, entry).state != convergence.RolloutState.RUNNING
+    return with_current_state(ctx, entry).state != convergence.RolloutState.RUNNING
 
 
 # --- rollback ---------------------------------------------------------------------------------------------------------
@@ -109,13 +109,13 @@ _BAD = _UNDONE | {_FAILED}
 _GOOD = frozenset({convergence.RolloutState.CONVERGED, convergence.RolloutState.REACHED})
 
 
-def superseded(
+def with_final_outcome(
     ctx: context.RequestContext, rollout: state_records.Rollout, *, is_scheduled: bool = False
 ) -> state_records.Rollout:
     """Return the history entry of the active rollout with its final outcome filled in. Call this when a new
     revision replaces the active one. `is_scheduled` means that servers still wait for their time to start it.
     """
-    final = msgspec.structs.replace(now(ctx, rollout), was_scheduled=is_scheduled)
+    final = msgspec.structs.replace(with_current_state(ctx, rollout), was_scheduled=is_scheduled)
     view = ctx.master.convergence
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
@@ -144,7 +144,7 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
     if rollout is None:
         return ""
     if is_active(own := tracks.of_entry(ctx, rollout), rollout):
-        return str(now(own, rollout).state)
+        return str(with_current_state(own, rollout).state)
     if rollout.overtaken not in _BAD and rollout.converged_ms is not None:
         return str(convergence.RolloutState.CONVERGED)
     is_interrupted = rollout.overtaken == convergence.RolloutState.RUNNING
@@ -197,7 +197,7 @@ def _was_scheduled(rollout: state_records.Rollout | None) -> bool:
     return bool(rollout.keep) if rollout.was_scheduled is None else rollout.was_scheduled
 
 
-def back(ctx: context.RequestContext) -> int:
+def default_rollback_revision(ctx: context.RequestContext) -> int:
     """Return the revision that a rollback restores by default, or 0 if there is no revision before the active one."""
     return next(earlier_revisions(ctx), 0)
 
@@ -205,7 +205,7 @@ def back(ctx: context.RequestContext) -> int:
 def _with_failed_application(ctx: context.RequestContext, outcomes: dict[int, str]) -> Iterator[int]:
     """Yield the revisions that still contain the failed change of an application from an earlier revision."""
     failed: set[str] = set()
-    for entry in reversed(tracks.changes(ctx.state, ()) if tracks.listed(ctx.state) else ()):
+    for entry in reversed(tracks.changes(ctx.state, ()) if tracks.application_names(ctx.state) else ()):
         failed = failed.difference(entry.applications) if entry.applications else set()
         if outcomes.get(entry.version.revision) in _BAD:
             failed.update(entry.applications)

@@ -90,7 +90,7 @@ class Failure(msgspec.Struct, frozen=True):
         return errors.ProtocolError(f"{server} responded with the unexpected error {self.detail or code}")
 
 
-class Shared(Generic[Request]):
+class SharedRequest(Generic[Request]):
     """Wraps a signed request that names several servers, so that it is built and signed only once."""
 
     def __init__(self, build: Signed[Request]) -> None:
@@ -199,7 +199,7 @@ class ServerRequests:
                 times[key] = call.sent_at, call.answered_at
         return responses
 
-    def answered(self, number: int, code: str, data: bytes) -> None:
+    def on_response(self, number: int, code: str, data: bytes) -> None:
         """Deliver a response to the request that is waiting for it."""
         if (call := self._waiting.pop(number, None)) is not None:
             call.result, call.answered_at = (code, data), self._clock.monotonic()
@@ -236,7 +236,7 @@ class ServerRequests:
         await call.done.wait()
 
     def send(self, number: int, peer: Peer, verb: str, data: bytes) -> None:
-        """Pass an encoded request to the state machine. The result must be passed to `answered`."""
+        """Pass an encoded request to the state machine. The result must be passed to `on_response`."""
         now = self._clock.monotonic()
         if isinstance(peer, str):
             self._act(self._machine.ask(number, peer, verb, data, now))
@@ -271,12 +271,12 @@ class ServerRequests:
         ack, authority = self.ack(peer), self._authority()
         if ack is None or authority is None:
             return None
-        if isinstance(request, Shared) and request.encoded is not None:
+        if isinstance(request, SharedRequest) and request.encoded is not None:
             return request.encoded
         signer, generation, term = authority
         number = orders.Number(generation, term, next(self._numbers))
         data = operation.encode_request(request(peer, ack.epoch.boot, number), signer)
-        if isinstance(request, Shared):
+        if isinstance(request, SharedRequest):
             request.encoded = data
         return data
 

@@ -56,7 +56,7 @@ class _View:
     def state(self) -> mic_state.State:
         whole = self.root.state
         if self._projected is None or self._projected[0] is not whole:
-            self._projected = whole, projected(whole, self.track, self.applications)
+            self._projected = whole, project_state(whole, self.track, self.applications)
         return self._projected[1]
 
     def component(self, kind: type[_Component]) -> _Component:
@@ -88,7 +88,7 @@ def progress(ctx: context.RequestContext, track: str) -> rollout_progress.Progre
     return timers[track]
 
 
-def listed(state: mic_state.State) -> tuple[str, ...]:
+def application_names(state: mic_state.State) -> tuple[str, ...]:
     """Return the applications that are released independently, or an empty tuple if the system has none."""
     return by_application.listed(None if state.content.target is None else state.content.target.content)
 
@@ -98,7 +98,7 @@ def view(
 ) -> context.RequestContext:
     """Return the view of a track. The joint track is limited to `applications`, if any are given."""
     root = ctx.root
-    if not (known := listed(root.state)):
+    if not (known := application_names(root.state)):
         return root
     key, views = (track, frozenset((track,) if track else applications or known)), root.component(_Views)
     if key not in views:
@@ -106,13 +106,13 @@ def view(
     return cast("context.RequestContext", views[key])
 
 
-def named(ctx: context.RequestContext, application: str) -> context.RequestContext:
+def view_by_name(ctx: context.RequestContext, application: str) -> context.RequestContext:
     """Return the view of the application that a request names, or `ctx` if it names none. Raises `NotFoundError` if
     there is no such application.
     """
     if not application:
         return ctx
-    if application not in (known := listed(ctx.root.state)):
+    if application not in (known := application_names(ctx.root.state)):
         hint = (
             f"the applications are {', '.join(known)}"
             if known
@@ -148,7 +148,7 @@ def of_entry(ctx: context.RequestContext, entry: records.Rollout) -> context.Req
     return view(ctx, entry.applications[0] if len(entry.applications) == 1 else JOINT, entry.applications)
 
 
-def joint(ctx: context.RequestContext) -> context.RequestContext:
+def joint_view(ctx: context.RequestContext) -> context.RequestContext:
     """Return the view of the joint track for its most recent release."""
     latest = ctx.root.state.latest_rollout
     record = latest.in_progress or (latest.owed[-1] if latest.owed else latest.record)
@@ -163,10 +163,10 @@ def each_application(ctx: context.RequestContext) -> Iterator[context.RequestCon
         yield view(ctx, ctx.track, (name,))
 
 
-def busy(ctx: context.RequestContext) -> list[context.RequestContext]:
+def busy_views(ctx: context.RequestContext) -> list[context.RequestContext]:
     """Return the view of the joint track, and of each application that has an unfinished release or a pending change."""
     state = ctx.root.state
-    assert state.content.target is not None or not listed(state)
+    assert state.content.target is not None or not application_names(state)
     window = state.content.target.content.window if state.content.target else None
     owing = {change.application for change in (window and window.pending) or ()}
     parts = state.content.target.content.applications if state.content.target else ()
@@ -177,7 +177,7 @@ def busy(ctx: context.RequestContext) -> list[context.RequestContext]:
         or one.early
         or state.tracks.get(one.name, rollout_store.Latest()).unfinished
     )
-    return [joint(ctx), *(view(ctx, name) for name in found)]
+    return [joint_view(ctx), *(view(ctx, name) for name in found)]
 
 
 def outside_hold(ctx: context.RequestContext) -> objects.Hold:
@@ -191,7 +191,7 @@ def outside_hold(ctx: context.RequestContext) -> objects.Hold:
     return own.joint_hold if ctx.track else objects.Hold() if own.window is None else own.window.hold
 
 
-def concerns(entry: records.Rollout, applications: Collection[str]) -> bool:
+def affects_applications(entry: records.Rollout, applications: Collection[str]) -> bool:
     """Return whether the revision of a history entry has changed one of these applications. No names stand for all."""
     return not (entry.applications and applications) or any(
         name in applications for name in entry.applications
@@ -207,12 +207,12 @@ def changes(state: mic_state.State, applications: Collection[str]) -> list[recor
         for entry in state.rollouts.values()
         if entry.version <= state.version
         and entry.state != convergence.RolloutState.ABORTED
-        and concerns(entry, applications)
+        and affects_applications(entry, applications)
     )
     return sorted(found, key=lambda entry: entry.version, reverse=True)
 
 
-def projected(state: mic_state.State, track: str, applications: frozenset[str]) -> mic_state.State:
+def project_state(state: mic_state.State, track: str, applications: frozenset[str]) -> mic_state.State:
     """Return the state of the whole system as a track sees it. In the view of a single application, the pending changes
     name no application.
     """

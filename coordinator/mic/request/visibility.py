@@ -19,10 +19,10 @@ from coordinator.mic.request import context
 def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[names.SiteName] | None:
     """Return the sites that this account may see, or None for all sites."""
     document = ctx.state.document
-    limited = None if person.sites is None else within(document, person.sites)
+    limited = None if person.sites is None else sites_within(document, person.sites)
     if person.domain == ctx.master_domain or person == accounts.NOBODY:
         return limited
-    served = serving(document, person.domain)
+    served = sites_serving(document, person.domain)
     return served if limited is None else served & limited
 
 
@@ -52,7 +52,7 @@ def check_may_act(
             raise errors.NotAllowedError(f"{subject} serves the whole system, but {limit}", hint=hint)
 
 
-def within(document: model.Document, limit: accounts.Sites) -> frozenset[names.SiteName]:
+def sites_within(document: model.Document, limit: accounts.Sites) -> frozenset[names.SiteName]:
     """Return the sites that an account's site limit selects. A label in the limit is matched against the labels
     of sites, not those of servers.
     """
@@ -72,7 +72,7 @@ def _meets(labels: Mapping[str, str], condition: str) -> bool:
     return labels.get(key[:-1]) != value if key.endswith("!") else labels.get(key) == value
 
 
-def serving(document: model.Document, domain: str) -> frozenset[names.SiteName]:
+def sites_serving(document: model.Document, domain: str) -> frozenset[names.SiteName]:
     """Return the sites that serve a domain."""
     known = document.domains.get(domain)
     by_fqdn = {item.fqdn.lower(): name for name, item in document.domains.items()}

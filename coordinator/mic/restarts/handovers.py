@@ -16,7 +16,7 @@ from coordinator.mic.restarts import projection
 from coordinator.propagation.failover import departures
 
 
-def followers(
+def follower_restarts(
     found: Sequence[projection.Restart],
     servers: Sequence[projection.Server],
     documents: tuple[Sequence[expansion.Expanded], expansion.Expanded],

@@ -19,10 +19,10 @@ from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
 
 _ORDER = tuple[int, int]
-_FIX = 0  # the first of the parts into which `compacted` divides a server's changes
+_FIX = 0  # the first of the parts into which `compact_changes` divides a server's changes
 
 
-class Owed(msgspec.Struct, frozen=True):
+class OwedChange(msgspec.Struct, frozen=True):
     """A pending change, with the servers that may not have started it."""
 
     change: objects.Pending
@@ -40,29 +40,29 @@ class Restart(msgspec.Struct, frozen=True):
     """The revisions of the changes that the server owes."""
 
 
-class _Decoded:
+class _DecodeCache:
     """Caches the decoded list of the most recent target, because every status request reads it."""
 
     is_per_track = True
 
     def __init__(self) -> None:
         self.key: object = None
-        self.changes: tuple[Owed, ...] = ()
+        self.changes: tuple[OwedChange, ...] = ()
         self.by_server: Mapping[names.ServerName, Sequence[objects.Pending]] = {}
         self.restarts: dict[names.ServerId, tuple[object, Restart | None]] = {}
         """The restart of each server, with the running revisions for which it was computed."""
         self.site_windows: dict[names.SiteName, str] = {}
 
 
-def _decoded(ctx: context.RequestContext, state: mic_state.State) -> _Decoded:
-    cache, signed = ctx.component(_Decoded), state.content.target
+def _decode_cache(ctx: context.RequestContext, state: mic_state.State) -> _DecodeCache:
+    cache, signed = ctx.component(_DecodeCache), state.content.target
     if cache.key is not signed:
         cache.key, cache.changes = signed, () if signed is None else _decode(signed.content, state.document)
         cache.by_server, cache.restarts, cache.site_windows = _by_server(cache.changes), {}, {}
     return cache
 
 
-def _decode(target: objects.Target, document: model.Document) -> tuple[Owed, ...]:
+def _decode(target: objects.Target, document: model.Document) -> tuple[OwedChange, ...]:
     window = target.window
     if window is None:
         return ()
@@ -70,16 +70,17 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[Owed, ...
         conditions = objects.Conditions(window.period, window.keep, window.keep_per)
         pointers = filter(None, (target.active, target.prepared))
         return tuple(
-            Owed(objects.Pending(one.revision, conditions), frozenset(document.servers)) for one in pointers
+            OwedChange(objects.Pending(one.revision, conditions), frozenset(document.servers))
+            for one in pointers
         )
     ordered = sorted(document.servers)
     return tuple(
-        Owed(msgspec.structs.replace(one, listed=b"", others=()), restarts.selected(one, ordered))
+        OwedChange(msgspec.structs.replace(one, listed=b"", others=()), restarts.selected(one, ordered))
         for one in window.pending
     )
 
 
-def _by_server(changes: Iterable[Owed]) -> dict[names.ServerName, list[objects.Pending]]:
+def _by_server(changes: Iterable[OwedChange]) -> dict[names.ServerName, list[objects.Pending]]:
     result: dict[names.ServerName, list[objects.Pending]] = {}
     for owed in changes:
         for server in owed.servers:
@@ -94,46 +95,46 @@ def by_server(
     return _by_server(_decode(target, active))
 
 
-def of(ctx: context.RequestContext, state: mic_state.State) -> tuple[Owed, ...]:
+def changes_of(ctx: context.RequestContext, state: mic_state.State) -> tuple[OwedChange, ...]:
     """Return the pending changes in the target of `state`."""
-    return _decoded(ctx, state).changes
+    return _decode_cache(ctx, state).changes
 
 
-def encoded(changes: Iterable[Owed], document: model.Document) -> tuple[objects.Pending, ...]:
+def encode_changes(changes: Iterable[OwedChange], document: model.Document) -> tuple[objects.Pending, ...]:
     """Return the pending changes in the form for a target whose active revision has this document."""
     listed = [owed for owed in changes if owed.servers]
     ordered = sorted(document.servers) if listed else []
     return tuple(restarts.selecting(owed.change, owed.servers, ordered) for owed in listed)
 
 
-def grouped(
+def group_by_conditions(
     revision: int, conditions: Mapping[names.ServerName, objects.Conditions], application: str = ""
-) -> tuple[Owed, ...]:
+) -> tuple[OwedChange, ...]:
     """Return the entries for one change, with one entry for all servers that have the same conditions."""
     groups: dict[objects.Conditions, set[names.ServerName]] = {}
     for server, own in sorted(conditions.items()):
         groups.setdefault(own, set()).add(server)
     return tuple(
-        Owed(objects.Pending(revision, own, application=application), frozenset(servers))
+        OwedChange(objects.Pending(revision, own, application=application), frozenset(servers))
         for own, servers in groups.items()
     )
 
 
-def of_application(owed: Owed, application: str) -> Owed:
+def of_application(owed: OwedChange, application: str) -> OwedChange:
     """Return a copy of an entry for another application."""
-    return Owed(msgspec.structs.replace(owed.change, application=application), owed.servers)
+    return OwedChange(msgspec.structs.replace(owed.change, application=application), owed.servers)
 
 
-def with_conditions(owed: Owed, **changes: object) -> Owed:
+def with_conditions(owed: OwedChange, **changes: object) -> OwedChange:
     """Return a copy of an entry with some of its conditions replaced."""
     conditions = msgspec.structs.replace(owed.change.conditions, **changes)
-    return Owed(msgspec.structs.replace(owed.change, conditions=conditions), owed.servers)
+    return OwedChange(msgspec.structs.replace(owed.change, conditions=conditions), owed.servers)
 
 
 # --- what one server owes ---------------------------------------------------------------------------------------------
 
 
-def runs(ctx: context.RequestContext, server: names.ServerId, application: str = "") -> int:
+def running_revision(ctx: context.RequestContext, server: names.ServerId, application: str = "") -> int:
     """Return the revision that a server last reported as running, or 0 if that is unknown. Until a new machine has
     reported, the server that it replaces counts. Without an `application`, the result is the oldest revision of the
     applications of `ctx`.
@@ -187,17 +188,17 @@ def still_running(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]
     """Return the earlier revisions that servers keep running while they wait for a change, each with its servers."""
     result: dict[int, set[names.ServerId]] = {}
     ctx = ctx.root
-    for server in owing(ctx):
-        changes = _decoded(ctx, ctx.state).by_server[ctx.master.convergence.targets[server].name]
+    for server in restarts_by_server(ctx):
+        changes = _decode_cache(ctx, ctx.state).by_server[ctx.master.convergence.targets[server].name]
         for application in {change.application for change in changes}:
-            if (revision := runs(ctx, server, application)) in ctx.state.records:
+            if (revision := running_revision(ctx, server, application)) in ctx.state.records:
                 result.setdefault(revision, set()).add(server)
     return result
 
 
 def exists(ctx: context.RequestContext) -> bool:
     """Return whether any server may owe a restart with conditions."""
-    return bool(_decoded(ctx, ctx.state).by_server)
+    return bool(_decode_cache(ctx, ctx.state).by_server)
 
 
 def restart_of(
@@ -207,17 +208,17 @@ def restart_of(
     default is the committed state. If several applications owe a restart, one that waits for a window is returned.
     """
     state = state or ctx.state
-    return _restart_of(ctx, server, state, _decoded(ctx, state))
+    return _restart_of(ctx, server, state, _decode_cache(ctx, state))
 
 
 def _restart_of(
-    ctx: context.RequestContext, server: names.ServerId, state: mic_state.State, cache: _Decoded
+    ctx: context.RequestContext, server: names.ServerId, state: mic_state.State, cache: _DecodeCache
 ) -> Restart | None:
     entry, target = ctx.master.convergence.targets.get(server), state.content.target
     if entry is None or target is None or entry.name not in cache.by_server:
         return None
     listed = cache.by_server[entry.name]
-    since = {change.application: runs(ctx, server, change.application) for change in listed}
+    since = {change.application: running_revision(ctx, server, change.application) for change in listed}
     if (known := cache.restarts.get(server)) is not None and known[0] == since:
         return known[1]
     found = []
@@ -241,10 +242,12 @@ def _restart_of(
     return restart
 
 
-def owing(ctx: context.RequestContext, state: mic_state.State | None = None) -> dict[names.ServerId, Restart]:
+def restarts_by_server(
+    ctx: context.RequestContext, state: mic_state.State | None = None
+) -> dict[names.ServerId, Restart]:
     """Return every server that owes a restart with conditions, whether or not the server is connected."""
     state = state or ctx.state
-    cache = _decoded(ctx, state)
+    cache = _decode_cache(ctx, state)
     servers = ctx.master.convergence.targets if cache.by_server else ()
     found = ((server, _restart_of(ctx, server, state, cache)) for server in servers)
     return {server: restart for server, restart in found if restart is not None}
@@ -253,7 +256,7 @@ def owing(ctx: context.RequestContext, state: mic_state.State | None = None) -> 
 # --- an activation ----------------------------------------------------------------------------------------------------
 
 
-def outstanding(ctx: context.RequestContext, changes: Sequence[Owed]) -> tuple[Owed, ...]:
+def drop_started(ctx: context.RequestContext, changes: Sequence[OwedChange]) -> tuple[OwedChange, ...]:
     """Remove the servers that have started a change, or that have left the system."""
     if not changes:
         return ()
@@ -261,13 +264,16 @@ def outstanding(ctx: context.RequestContext, changes: Sequence[Owed]) -> tuple[O
     known = {entry.name: server for server, entry in view.targets.items()}
 
     def owes(server: names.ServerName, change: objects.Pending) -> bool:
-        revision, links = runs(ctx, known[server], change.application), view.facts[known[server]].links
+        revision, links = (
+            running_revision(ctx, known[server], change.application),
+            view.facts[known[server]].links,
+        )
         if change.withdrawn:  # an offline canary may have started the revision without reporting it
             return revision == change.revision or (revision < change.revision and not links)
         return revision < change.revision
 
     remaining = (
-        Owed(
+        OwedChange(
             owed.change,
             frozenset(server for server in owed.servers & known.keys() if owes(server, owed.change)),
         )
@@ -276,7 +282,7 @@ def outstanding(ctx: context.RequestContext, changes: Sequence[Owed]) -> tuple[O
     return tuple(owed for owed in remaining if owed.servers)
 
 
-def compacted(changes: Sequence[Owed]) -> tuple[Owed, ...]:
+def compact_changes(changes: Sequence[OwedChange]) -> tuple[OwedChange, ...]:
     """Combine changes that can no longer be reverted. Each server keeps one entry for the changes up to the last one
     that decides its window, and one entry for the later changes. An urgent change that precedes a window stays apart,
     because `urgent_fixes` delivers it alone.
@@ -288,11 +294,11 @@ def compacted(changes: Sequence[Owed]) -> tuple[Owed, ...]:
     return tuple(
         owed
         for name in applications
-        for owed in _compacted([one for one in changes if one.change.application == name], name)
+        for owed in _compact_application([one for one in changes if one.change.application == name], name)
     )
 
 
-def _compacted(changes: Sequence[Owed], application: str) -> tuple[Owed, ...]:
+def _compact_application(changes: Sequence[OwedChange], application: str) -> tuple[OwedChange, ...]:
     ordered = sorted(
         (owed for owed in changes if not owed.change.withdrawn), key=lambda owed: owed.change.revision
     )
@@ -307,7 +313,7 @@ def _compacted(changes: Sequence[Owed], application: str) -> tuple[Owed, ...]:
             merged = revision if part == _FIX else newest[part, conditions]
             groups.setdefault(((part, merged), conditions), set()).update(servers)
     combined = (
-        Owed(objects.Pending(key[0][1], key[1], application=application), frozenset(groups[key]))
+        OwedChange(objects.Pending(key[0][1], key[1], application=application), frozenset(groups[key]))
         for key in sorted(groups, key=_order)
     )
     withdrawn = [owed for owed in changes if owed.change.withdrawn]
@@ -338,8 +344,8 @@ def urgent_count(changes: Sequence[objects.Pending]) -> int:
 
 
 def with_vanishing_windows(
-    ctx: context.RequestContext, changes: Sequence[Owed], old: model.Document, new: model.Document
-) -> tuple[Owed, ...]:
+    ctx: context.RequestContext, changes: Sequence[OwedChange], old: model.Document, new: model.Document
+) -> tuple[OwedChange, ...]:
     """Write a site's window into the entries that refer to the document, if the `new` document has no window for the
     site or no longer contains the site.
     """
@@ -349,7 +355,7 @@ def with_vanishing_windows(
         for site in set(sites.values())
         if site not in new.sites or not maintenance_windows.of_site(new, site)
     }
-    result: list[Owed] = []
+    result: list[OwedChange] = []
     for owed in changes:
         conditions = owed.change.conditions
         if conditions.period != restarts.DOCUMENT:
@@ -359,5 +365,5 @@ def with_vanishing_windows(
         own = {
             server: msgspec.structs.replace(conditions, period=period) for server, period in periods.items()
         }
-        result += grouped(owed.change.revision, own, owed.change.application)
+        result += group_by_conditions(owed.change.revision, own, owed.change.application)
     return tuple(result)

@@ -290,7 +290,7 @@ class Instructions:
         )
 
 
-class Staged(msgspec.Struct, frozen=True):
+class StagedRevision(msgspec.Struct, frozen=True):
     """A revision that becomes active later: that of a staged rollout, or the first step of a migration."""
 
     record: rollout_record.Record
@@ -321,7 +321,7 @@ class Projection:
     """Compares the instructions that the servers have now with those that a change gives them."""
 
     def __init__(
-        self, revisions: Revisions, before: Instructions, after: Instructions, staged: Staged | None
+        self, revisions: Revisions, before: Instructions, after: Instructions, staged: StagedRevision | None
     ) -> None:
         self._revisions, self._before, self._after, self._staged = revisions, before, after, staged
         steps = () if staged is None else staged.record.steps
@@ -370,7 +370,7 @@ class Projection:
             return self._switch(server, target, wanted, programs, is_own=bool(own)) if programs else None
         earlier = self._before.timing(server, expected, revisions.document(expected))
         if not self._stays_put(server, earlier, target):
-            programs = _either(programs, revisions.programs(server, expected, wanted), server)
+            programs = _combine_programs(programs, revisions.programs(server, expected, wanted), server)
         if not programs:
             return None
         restart = self._switch(server, target, wanted, programs, is_own=bool(own))
@@ -403,7 +403,7 @@ class Projection:
         is_prompt = target is self._after or (self._staged is not None and self._staged.is_prompt)
         return is_prompt and server.online and server.is_waiting and earlier.when != forecast.NOW
 
-    def _in_stage(self, restart: Restart, staged: Staged) -> Restart:
+    def _in_stage(self, restart: Restart, staged: StagedRevision) -> Restart:
         record, timing = staged.record, restart.timing
         if not record.steps:
             timing = timing if staged.is_prompt else msgspec.structs.replace(timing, when=forecast.STEP)
@@ -466,7 +466,7 @@ def _cause(server: Server, own: Programs, earlier: Timing, timing: Timing) -> st
     return forecast.RESCHEDULED if is_moved else forecast.WAITING
 
 
-def _either(reported: Programs, expected: Programs, server: Server) -> Programs:
+def _combine_programs(reported: Programs, expected: Programs, server: Server) -> Programs:
     """Combine the programs for a server that runs either the revision that it has reported, or the one that it should
     run. A connected server has not started the latter yet, so only an offline server's reported programs are uncertain.
     """

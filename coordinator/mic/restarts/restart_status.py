@@ -112,17 +112,17 @@ def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = 
     facts = ctx.master.convergence.facts
     return [
         server
-        for server, restart in pending.owing(ctx).items()
+        for server, restart in pending.restarts_by_server(ctx).items()
         if restart.conditions.period
         and restarts.Reason.FREEZE not in _reasons(ctx, restart, server)
         and ((ack := facts[server].ack) is None or ack.digest not in digests)
     ]
 
 
-def scheduled(ctx: context.RequestContext) -> int:
+def count_scheduled(ctx: context.RequestContext) -> int:
     """Return how many connected servers have stored the active revision, and wait for their window or for a thaw."""
     view, count = ctx.master.convergence, 0
-    for server, restart in pending.owing(ctx).items():
+    for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
         is_counted = facts.links and server not in view.in_maintenance and not view.expected.is_ahead(server)
         if is_counted and facts.ack is not None and restarts.awaited_revision(facts.ack) == restart.revision:
@@ -134,15 +134,15 @@ def scheduled(ctx: context.RequestContext) -> int:
 def only_windows_remain(ctx: context.RequestContext) -> bool:
     """Return whether every reachable server that is not ready waits for its maintenance window or for a thaw."""
     summary = ctx.master.convergence.summary
-    return 0 < scheduled(ctx) >= summary.reachable - summary.ready
+    return 0 < count_scheduled(ctx) >= summary.reachable - summary.ready
 
 
-def left_waiting(ctx: context.RequestContext) -> int:
+def count_left_waiting(ctx: context.RequestContext) -> int:
     """Return how many connected servers wait for a freeze to end, or wait for an earlier change while the active
     revision does not affect them.
     """
     view, count = ctx.master.convergence, 0
-    for server, restart in pending.owing(ctx).items():
+    for server, restart in pending.restarts_by_server(ctx).items():
         if view.facts[server].links and view.defers(server) and not view.expected.is_ahead(server):
             is_earlier = ctx.state.last_change.revision not in restart.changes
             reasons = _reasons(ctx, restart, server)
@@ -152,12 +152,12 @@ def left_waiting(ctx: context.RequestContext) -> int:
     return count
 
 
-def interrupted(ctx: context.RequestContext) -> list[names.ServerName]:
+def interrupted_servers(ctx: context.RequestContext) -> list[names.ServerName]:
     """Return the offline servers that were connected during the active rollout, and whose restart was due when they
     disconnected. A server that was offline from the start, or that waits for a window or a thaw, is not among them.
     """
     view, result = ctx.master.convergence, []
-    for server, restart in pending.owing(ctx).items():
+    for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
         if facts.links or facts.ack is None or not view.defers(server):
             continue

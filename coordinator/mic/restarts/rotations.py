@@ -17,7 +17,7 @@ from coordinator.propagation import server_facts
 from coordinator.propagation.protocol import objects, restarts
 
 
-def sharing(
+def servers_sharing_secret(
     ctx: context.RequestContext, difference: diff.Difference, *, has_stages: bool = True
 ) -> set[names.ServerName]:
     """Return the servers on which a change rotates a secret that another server of the same site uses too. In a rollout
@@ -48,7 +48,7 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
     """Return the servers that share a rotated secret at a site where one of them has to download something first. They
     must wait for each other even if the change has no other conditions.
     """
-    if not (servers := sharing(ctx, difference, has_stages=False)):
+    if not (servers := servers_sharing_secret(ctx, difference, has_stages=False)):
         return set()
     view, roles, fetching = ctx.master.convergence, ctx.state.expanded.roles, set[names.ServerName | None]()
     for change in difference.roles:
@@ -71,13 +71,17 @@ def _may_be_downloading(ctx: context.RequestContext, server: names.ServerId) -> 
     view = ctx.master.convergence
     if server_facts.is_downloading(view.facts[server]):
         return True
-    is_unknown = not view.facts[server].links or pending.runs(ctx, server) < ctx.state.version.revision
+    is_unknown = (
+        not view.facts[server].links or pending.running_revision(ctx, server) < ctx.state.version.revision
+    )
     return is_unknown and bool(artifact_references.on_server(ctx.state.expanded, view.targets[server].name))
 
 
-def _waiting(ctx: context.RequestContext, changes: Iterable[pending.Owed]) -> list[set[names.ServerName]]:
+def _waiting(
+    ctx: context.RequestContext, changes: Iterable[pending.OwedChange]
+) -> list[set[names.ServerName]]:
     """Return the servers that still owe a rotation, grouped by site."""
-    owing = pending.outstanding(ctx, [owed for owed in changes if owed.change.conditions.rotates])
+    owing = pending.drop_started(ctx, [owed for owed in changes if owed.change.conditions.rotates])
     servers = frozenset[names.ServerName]().union(*(owed.servers for owed in owing))
     by_site: dict[names.SiteName, set[names.ServerName]] = {}
     for entry in ctx.master.convergence.targets.values() if servers else ():
@@ -88,14 +92,14 @@ def _waiting(ctx: context.RequestContext, changes: Iterable[pending.Owed]) -> li
 
 def started_by(ctx: context.RequestContext, changed: Collection[names.ServerName]) -> set[names.ServerName]:
     """Return all servers that must start a waiting rotation if the servers in `changed` restart."""
-    groups = _waiting(ctx, pending.of(ctx, ctx.state))
+    groups = _waiting(ctx, pending.changes_of(ctx, ctx.state))
     return {server for group in groups if not group.isdisjoint(changed) for server in group}
 
 
 def with_partners(
     ctx: context.RequestContext,
     conditions: Mapping[names.ServerName, objects.Conditions],
-    earlier: Iterable[pending.Owed],
+    earlier: Iterable[pending.OwedChange],
 ) -> dict[names.ServerName, objects.Conditions]:
     """Extend the conditions of a change to the servers that owe the same rotation as a server whose window the change
     sets or overrides.

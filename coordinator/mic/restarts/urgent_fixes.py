@@ -18,17 +18,21 @@ from coordinator.propagation.protocol import effective, objects, restarts
 PROBLEM = "urgent_fix"
 
 
-def postponed(ctx: context.RequestContext, state: mic_state.State) -> dict[names.ServerId, int]:
+def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> dict[names.ServerId, int]:
     """Return the servers whose urgent fix would wait for a later change, each with the revision of the fix."""
     assert state.content.target is not None
-    view, target, changes = ctx.master.convergence, state.content.target.content, pending.of(ctx, state)
+    view, target, changes = (
+        ctx.master.convergence,
+        state.content.target.content,
+        pending.changes_of(ctx, state),
+    )
     fixing = set[str]().union(*(owed.servers for owed in changes if restarts.passes(owed.change.conditions)))
     hold = (objects.Hold() if target.window is None else target.window.hold).joined(tracks.outside_hold(ctx))
     result = {}
     for server, entry in view.targets.items() if fixing else ():
         if entry.name not in fixing or view.facts[server].ack is None:
             continue
-        runs = pending.runs(ctx, server)
+        runs = pending.running_revision(ctx, server)
         wanted = max(target.active.revision, effective.running(target, server, entry.site).revision)
         own = [
             one.change
@@ -58,17 +62,17 @@ def is_blocked(state: mic_state.State) -> bool:
     """Return whether the target has no room for a fix."""
     assert state.content.target is not None
     target = state.content.target.content
-    return target.unconfirmed is not None or (target.prepared is not None and not offered(target)[0])
+    return target.unconfirmed is not None or (target.prepared is not None and not offered_fix(target)[0])
 
 
-def offered(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]:
+def offered_fix(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]:
     """Return the revision of the fix that a target offers, or 0, and the servers that are to run it."""
     if target.prepared is None or target.early is None or target.prepared.revision > target.active.revision:
         return 0, frozenset()
     return target.prepared.revision, frozenset(target.early.servers)
 
 
-def to_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId]]:
+def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId]]:
     """Return what the target should offer now. The servers that have begun with a fix finish before the next fix."""
     state, view = ctx.state, ctx.master.convergence
     assert state.content.target is not None
@@ -76,34 +80,34 @@ def to_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId
         return 0, frozenset()
     due = {
         server: revision
-        for server, revision in postponed(ctx, state).items()
+        for server, revision in postponed_servers(ctx, state).items()
         if revision in state.records
         and view.facts[server].links
         and not view.keeps_newer(server)
         and not restart_status.frozen_until(ctx, objects.Conditions(), view.targets[server].site)
     }
-    current, _ = offered(state.content.target.content)
+    current, _ = offered_fix(state.content.target.content)
     revision = current if current in due.values() else max(due.values(), default=0)
     servers = sorted(server for server in due if due[server] == revision)
     return revision, frozenset(servers[: limits.EARLY_SERVERS])
 
 
-def undeliverable(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:
+def undeliverable_sites(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:
     """Return the sites that cannot get their urgent fix alone, each with the revision of the fix."""
     targets = ctx.master.convergence.targets
     return {
         targets[server].site: revision
-        for server, revision in postponed(ctx, state).items()
+        for server, revision in postponed_servers(ctx, state).items()
         if is_blocked(state) or revision not in state.records
     }
 
 
 def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:
     """Yield a problem for each site that cannot get its urgent fix alone."""
-    views = () if ctx.state.content.target is None else tracks.busy(ctx)
+    views = () if ctx.state.content.target is None else tracks.busy_views(ctx)
     single = (one for one in views if one.track or not one.applications)
     for site, revision in {
-        key: value for one in single for key, value in undeliverable(one, one.state).items()
+        key: value for one in single for key, value in undeliverable_sites(one, one.state).items()
     }.items():
         yield problems.OpenProblem(
             f"{PROBLEM}/{site}",

@@ -76,7 +76,7 @@ def divide(layout: Layout, members: Collection[Member], version: names.Version) 
             assigned_ids = frozenset(servers)
             remaining = [unit for unit in remaining if unit[0].id not in assigned_ids]
         elif not layout.lenient and (":" in stage or not cohorts):
-            raise _unusable(stage, units, is_offline=bool(chosen) or ":" not in stage)
+            raise _unusable_stage_error(stage, units, is_offline=bool(chosen) or ":" not in stage)
     rest = _standbys_first(remaining, len(remaining))
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
@@ -162,7 +162,7 @@ def _selectors(member: Member) -> Iterable[str]:
     return (f"site:{member.site}", f"server:{member.name}", *labels)
 
 
-def _unusable(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors.TiercastError:
+def _unusable_stage_error(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors.TiercastError:
     if is_offline:
         return errors.ConflictError(
             f"every server of stage {stage} is offline, so the stage would not test the change",
@@ -180,7 +180,7 @@ def _unusable(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors
     )
 
 
-def early(
+def encode_early_servers(
     version: names.Version,
     released: Collection[names.ServerId],
     sites: Mapping[names.ServerId, names.SiteName],

@@ -7,7 +7,7 @@ import msgspec
 from coordinator.apitypes import base, forecast
 
 
-def applied(parts: Sequence[base.Applied]) -> base.Applied:
+def combine_applied(parts: Sequence[base.Applied]) -> base.Applied:
     """Return the response to a change that has several releases."""
     if len(parts) == 1:
         return parts[0]
@@ -17,19 +17,19 @@ def applied(parts: Sequence[base.Applied]) -> base.Applied:
         plan_text=_text((one.applications, one.plan_text) for one in parts),
         warnings=tuple(dict.fromkeys(warning for one in parts for warning in one.warnings)),
         left_out=sum(one.left_out for one in parts),
-        forecast=forecasts([one.forecast for one in parts]),
+        forecast=combine_forecasts([one.forecast for one in parts]),
         parts=tuple(parts),
     )
 
 
-def planned(parts: Sequence[base.Planned], whole: base.Planned) -> base.Planned:
+def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Planned:
     """Return the plan of a change that has several releases. `whole` describes the difference that they make together."""
     return msgspec.structs.replace(
         whole,
         text=_text((one.applications, one.text) for one in parts),
         findings=tuple(dict.fromkeys(finding for one in parts for finding in one.findings)),
         left_out=sum(one.left_out for one in parts),
-        forecast=forecasts([one.forecast for one in parts]),
+        forecast=combine_forecasts([one.forecast for one in parts]),
         applications=tuple(sorted({name for one in parts for name in one.applications})),
         parts=tuple(parts),
     )
@@ -45,7 +45,7 @@ def _heading(names: Sequence[str]) -> str:
     return f"Applications {', '.join(names)}:" if names else "All applications:"
 
 
-def forecasts(found: Sequence[forecast.Forecast | None]) -> forecast.Forecast | None:
+def combine_forecasts(found: Sequence[forecast.Forecast | None]) -> forecast.Forecast | None:
     """Return one forecast for several tracks. If two of them cover an application, the later one describes it."""
     known = [one for one in found if one is not None]
     if len(known) <= 1:

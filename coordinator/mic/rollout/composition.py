@@ -45,7 +45,7 @@ def are_sources(*documents: _Prepared) -> bool:
     return all(kept_source.is_source(one.texts) for one in documents)
 
 
-async def declared(texts: Iterable[records.Text | base.File]) -> frozenset[str]:
+async def declared_applications(texts: Iterable[records.Text | base.File]) -> frozenset[str]:
     """Return the applications that have a section in some source files. Raises `UsageError` for unreadable text."""
     return await anyio.to_thread.run_sync(application_sections.declared_applications, _pairs(texts))
 
@@ -55,7 +55,7 @@ async def has_shared_part(texts: _Texts) -> bool:
     return await anyio.to_thread.run_sync(application_sections.has_shared_part, _pairs(texts))
 
 
-async def differing(one: _Texts, other: _Texts) -> frozenset[str]:
+async def differing_sections(one: _Texts, other: _Texts) -> frozenset[str]:
     """Return the sections in which two sources differ, which may include `SHARED`."""
     if not kept_source.differ(one, other):
         return frozenset()
@@ -64,7 +64,7 @@ async def differing(one: _Texts, other: _Texts) -> frozenset[str]:
     )
 
 
-async def spliced(
+async def splice_sections(
     onto: Iterable[records.Text | base.File],
     origin: Iterable[records.Text | base.File],
     sections: Collection[str],
@@ -81,10 +81,10 @@ async def spliced(
     return tuple(records.Text(name, text) for name, text in await anyio.to_thread.run_sync(splice))
 
 
-async def compiled(ctx: context.RequestContext, texts: _Texts) -> _Prepared:
+async def compile_source(ctx: context.RequestContext, texts: _Texts) -> _Prepared:
     """Compile a combined source as if a user had uploaded it. Raises `InvalidError` if it has errors."""
     files = tuple(base.File(text.name, text.text) for text in texts)
-    return await pinning.resolve(ctx, await document_source.prepared(ctx, base.Source(files=files)))
+    return await pinning.resolve(ctx, await document_source.prepare_document(ctx, base.Source(files=files)))
 
 
 async def with_section(
@@ -93,9 +93,9 @@ async def with_section(
     """Compile the source `current` with one section from the source `given`. Raises `InvalidError` if the result has
     errors, which point into the files that the user knows.
     """
-    texts = await spliced(current, given, (application,))
+    texts = await splice_sections(current, given, (application,))
     try:
-        return await compiled(ctx, texts)
+        return await compile_source(ctx, texts)
     except document_source.InvalidError as error:
         if application == SHARED:
             raise
@@ -113,20 +113,20 @@ async def changes_shared_part(old: _Prepared, new: _Prepared) -> bool:
     """Return whether a change alters anything that belongs to no application's section."""
     if application_parts.shared_parts_differ(old.document, new.document):
         return True
-    return are_sources(old, new) and SHARED in await differing(old.texts, new.texts)
+    return are_sources(old, new) and SHARED in await differing_sections(old.texts, new.texts)
 
 
 async def with_shared_edits(common: _Texts, one: _Texts, other: _Texts) -> _Texts:
     """Return the source `other` with the edits that `one` has made to the shared part of `common`. Return nothing if
     the edits conflict.
     """
-    sections = (await differing(common, one) | await differing(common, other)) - {SHARED}
-    alike = [await spliced(texts, other, sections) for texts in (common, one)]
+    sections = (await differing_sections(common, one) | await differing_sections(common, other)) - {SHARED}
+    alike = [await splice_sections(texts, other, sections) for texts in (common, one)]
     files = await anyio.to_thread.run_sync(lambda: merging.merged_files(*alike, other))
     return tuple(records.Text(file.name, file.text) for file in files)
 
 
-async def transplanted(
+async def transplant_change(
     ctx: context.RequestContext,
     onto: _Prepared,
     change: tuple[_Prepared, _Prepared],
@@ -152,16 +152,16 @@ async def transplanted(
         flat, release_labels.of_document((origin if is_upgrade else onto).document)
     )
     if not are_sources(onto, common, origin):
-        return await _checked(ctx, flat, ())
-    if SHARED not in await differing(common.texts, onto.texts):
-        return await _checked(ctx, flat, await spliced(onto.texts, origin.texts, sections))
+        return await _validate(ctx, flat, ())
+    if SHARED not in await differing_sections(common.texts, onto.texts):
+        return await _validate(ctx, flat, await splice_sections(onto.texts, origin.texts, sections))
     # The sites or the shared variables have changed, so the roles of the moved applications must be compiled again.
     shared = await with_shared_edits(common.texts, origin.texts, onto.texts) if with_shared else onto.texts
     if not shared:
         raise merging.OverlapError("both changes edit the same lines outside `applications`")
     try:
-        result = await compiled(ctx, await spliced(shared, origin.texts, sections - {SHARED}))
-        result = await secret_pins.pinned(ctx, result, secrets)
+        result = await compile_source(ctx, await splice_sections(shared, origin.texts, sections - {SHARED}))
+        result = await secret_pins.pin_secrets(ctx, result, secrets)
     except document_source.InvalidError as error:
         causes = (finding.message for finding in error.findings if finding.severity == "error")
         raise merging.OverlapError(f"their combination is invalid: {next(causes, error.message)}") from None
@@ -174,8 +174,8 @@ async def transplanted(
     )
 
 
-async def _checked(ctx: context.RequestContext, document: model.Document, texts: _Texts) -> _Prepared:
-    result = await document_source.generated(ctx, document, texts)
+async def _validate(ctx: context.RequestContext, document: model.Document, texts: _Texts) -> _Prepared:
+    result = await document_source.prepare_generated(ctx, document, texts)
     findings = await document_source.findings_of(ctx, result.document)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise merging.OverlapError(f"their combination is invalid: {error.message}")
@@ -184,7 +184,7 @@ async def _checked(ctx: context.RequestContext, document: model.Document, texts:
 
 def members(ctx: context.RequestContext, record: Record) -> tuple[str, ...]:
     """Return the applications of a release."""
-    return record.applications or tracks.listed(ctx.root.state)
+    return record.applications or tracks.application_names(ctx.root.state)
 
 
 def is_shared_revision(ctx: context.RequestContext) -> bool:
@@ -196,12 +196,12 @@ async def staged_document(ctx: context.RequestContext, record: Record) -> _Prepa
     """Return the active document with the change of one staged rollout, and without those of other tracks. Raises
     `RefusedError` if that document is invalid.
     """
-    staged = await document_source.kept_revision(ctx, record.version.revision)
+    staged = await document_source.load_stored_revision(ctx, record.version.revision)
     if not is_shared_revision(ctx):
         return staged
     active = await secret_pins.active_document(ctx)
     try:
-        return await transplanted(
+        return await transplant_change(
             ctx, active, (active, staged), members(ctx, record), with_shared=record.changes_shared_part
         )
     except merging.OverlapError as overlap:
@@ -215,12 +215,12 @@ async def without_release(
     ctx: context.RequestContext, record: Record, undo: tuple[_Prepared, _Prepared], active: _Prepared
 ) -> _Prepared | None:
     """Return the active document with the parts that a release has replaced. `undo` holds the release's own document
-    and the one before. Return None if a later change has altered those parts too. Raises what `transplanted` raises.
+    and the one before. Return None if a later change has altered those parts too. Raises what `transplant_change` raises.
     """
     released, previous = undo
     if not are_sources(released, previous, active):
         return None
-    later = await differing(released.texts, active.texts)
+    later = await differing_sections(released.texts, active.texts)
     if SHARED not in later:  # a rotation changes roles without changing their source
         later = await plan.run_in_thread_if_large(
             active, application_parts.changed_applications, released.document, active.document
@@ -232,7 +232,7 @@ async def without_release(
     if not later.isdisjoint(record.applications):
         return None
     with_shared = await changes_shared_part(previous, released)
-    return await transplanted(ctx, active, undo, record.applications, with_shared=with_shared)
+    return await transplant_change(ctx, active, undo, record.applications, with_shared=with_shared)
 
 
 def _with_other_secrets(old: model.Document, new: model.Document) -> frozenset[str]:
@@ -254,15 +254,17 @@ async def prepared_document(
         latest.staged for name, latest in ctx.root.state.tracks.items() if name != ctx.track and latest.staged
     ]
     active = await secret_pins.active_document(ctx)
-    change = active, await document_source.kept_revision(ctx, others[0].version.revision)
+    change = active, await document_source.load_stored_revision(ctx, others[0].version.revision)
     moved = {name for record in others for name in members(ctx, record)}
     with_shared = any(record.changes_shared_part for record in others)
     try:
-        return await plan.once(
+        return await plan.compute_cached(
             ctx,
             "prepared document",
             (own and (own.digest, own.texts), change[1].digest, moved),
-            lambda: transplanted(ctx, own or active, change, moved, with_shared=with_shared, secrets=secrets),
+            lambda: transplant_change(
+                ctx, own or active, change, moved, with_shared=with_shared, secrets=secrets
+            ),
         )
     except merging.OverlapError as overlap:
         raise errors.RefusedError(

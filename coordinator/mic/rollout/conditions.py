@@ -62,16 +62,18 @@ def opens_all_windows(policy: Policy) -> bool:
     return not (policy.window or policy.respects_windows)
 
 
-def prepared(ctx: context.RequestContext, state: mic_state.State, change: Change) -> objects.Window | None:
+def window_for_prepare(
+    ctx: context.RequestContext, state: mic_state.State, change: Change
+) -> objects.Window | None:
     """Return the window settings for a target that distributes the revision of a staged rollout."""
-    earlier = [owed for owed in pending.of(ctx, state) if owed.change.revision != change.revision]
+    earlier = [owed for owed in pending.changes_of(ctx, state) if owed.change.revision != change.revision]
     changes = _by_application(
         ctx, earlier, lambda own, owed: (*owed, *_entries(own, change, owed, is_active=False))
     )
     return _for_change(ctx, state, change, changes, state.document)
 
 
-def activated(
+def window_for_activation(
     ctx: context.RequestContext, state: mic_state.State, change: Change, *, undone: int = 0, staged: int = 0
 ) -> objects.Window | None:
     """Return the window settings for a target that activates a revision.
@@ -79,16 +81,18 @@ def activated(
     `undone` is a revision that the change reverts, whose conditions therefore end. `staged` is the revision of a staged
     rollout that the change passes.
     """
-    listed = [owed for owed in pending.of(ctx, state) if owed.change.revision != undone]
-    changes = _by_application(ctx, listed, lambda own, owed: _activated(own, state, change, owed, staged))
+    listed = [owed for owed in pending.changes_of(ctx, state) if owed.change.revision != undone]
+    changes = _by_application(
+        ctx, listed, lambda own, owed: _changes_after_activation(own, state, change, owed, staged)
+    )
     return _for_change(ctx, state, change, changes, change.document)
 
 
 def _by_application(
     ctx: context.RequestContext,
-    changes: Sequence[pending.Owed],
-    update: Callable[[context.RequestContext, Sequence[pending.Owed]], Sequence[pending.Owed]],
-) -> Sequence[pending.Owed]:
+    changes: Sequence[pending.OwedChange],
+    update: Callable[[context.RequestContext, Sequence[pending.OwedChange]], Sequence[pending.OwedChange]],
+) -> Sequence[pending.OwedChange]:
     """Update the pending changes of each application of a joint change separately."""
     if len(ctx.applications) <= 1:
         return update(ctx, changes)
@@ -102,13 +106,13 @@ def _by_application(
     ]
 
 
-def _activated(
+def _changes_after_activation(
     ctx: context.RequestContext,
     state: mic_state.State,
     change: Change,
-    listed: Sequence[pending.Owed],
+    listed: Sequence[pending.OwedChange],
     staged: int,
-) -> Sequence[pending.Owed]:
+) -> Sequence[pending.OwedChange]:
     if ctx.track == tracks.JOINT:  # a joint change passes the staged rollout of a single application
         own_tracks = (ctx.root.state.application_rollouts.get(name) for name in ctx.applications)
         staged = next((one.staged.version.revision for one in own_tracks if one and one.staged), staged)
@@ -117,12 +121,12 @@ def _activated(
     )
     # The entries after a staged rollout are urgent changes that passed it.
     split = next(in_flight, len(listed))
-    earlier = pending.compacted(pending.outstanding(ctx, listed[:split]))
-    later = pending.outstanding(
+    earlier = pending.compact_changes(pending.drop_started(ctx, listed[:split]))
+    later = pending.drop_started(
         ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision]
     )
     if opens_all_windows(change.policy) and _takes_part(ctx, change):
-        earlier = tuple(opened(earlier, forced=change.policy.forced))
+        earlier = tuple(without_windows(earlier, forced=change.policy.forced))
     earlier, later = (
         pending.with_vanishing_windows(ctx, part, state.document, change.document)
         for part in (earlier, later)
@@ -143,7 +147,7 @@ def _takes_part(ctx: context.RequestContext, change: Change) -> bool:
     )
 
 
-def opened(changes: Iterable[pending.Owed], *, forced: bool) -> Iterable[pending.Owed]:
+def without_windows(changes: Iterable[pending.OwedChange], *, forced: bool) -> Iterable[pending.OwedChange]:
     """Remove the maintenance windows from pending changes. The replicas still restart in turn."""
     return (
         pending.with_conditions(owed, period="", forced=forced or owed.change.conditions.forced)
@@ -151,10 +155,10 @@ def opened(changes: Iterable[pending.Owed], *, forced: bool) -> Iterable[pending
     )
 
 
-def with_changes(state: mic_state.State, changes: Iterable[pending.Owed]) -> objects.Window | None:
+def with_changes(state: mic_state.State, changes: Iterable[pending.OwedChange]) -> objects.Window | None:
     """Return the window settings of `state` with another list of pending changes."""
     assert state.content.target is not None
-    window, listed = state.content.target.content.window, pending.encoded(changes, state.document)
+    window, listed = state.content.target.content.window, pending.encode_changes(changes, state.document)
     if not listed:
         return None
     window = msgspec.structs.replace(window or objects.Window(""), pending=listed)
@@ -163,8 +167,8 @@ def with_changes(state: mic_state.State, changes: Iterable[pending.Owed]) -> obj
 
 
 def _entries(
-    ctx: context.RequestContext, change: Change, earlier: Sequence[pending.Owed], *, is_active: bool
-) -> tuple[pending.Owed, ...]:
+    ctx: context.RequestContext, change: Change, earlier: Sequence[pending.OwedChange], *, is_active: bool
+) -> tuple[pending.OwedChange, ...]:
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
     policy, kind, whole = change.policy, kind_of(change.policy), change.difference
     own = application_changes.restrict_difference(
@@ -185,9 +189,9 @@ def _entries(
     ):
         return ()
     servers = _affected(ctx, change)
-    sharing = rotations.sharing(ctx, change.difference, has_stages=bool(policy.stages))
+    sharing = rotations.servers_sharing_secret(ctx, change.difference, has_stages=bool(policy.stages))
     in_turn = _restarting_in_turn(ctx, change, servers, sharing, is_active=is_active)
-    simultaneous, bound = _bound(ctx, whole, policy)
+    simultaneous, bound = _coupled_servers(ctx, whole, policy)
     coordinators = _with_changed_coordinator(ctx, change.difference)
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
@@ -223,14 +227,14 @@ def _entries(
                 ignores_offline=server in change.last_replicas,
                 rotates=entry.name in sharing,
             )
-    return pending.grouped(change.revision, rotations.with_partners(ctx, result, earlier))
+    return pending.group_by_conditions(change.revision, rotations.with_partners(ctx, result, earlier))
 
 
-def _bound(
+def _coupled_servers(
     ctx: context.RequestContext, difference: diff.Difference, policy: Policy
 ) -> tuple[set[names.ServerName], set[names.ServerName]]:
     """Return the servers that must start a change at the same moment, and those that must start it in the same window."""
-    simultaneous = changed_servers(freezes.indivisible(ctx, difference))
+    simultaneous = changed_servers(freezes.indivisible_changes(ctx, difference))
     moves = [one for one in difference.roles if one.action is diff.Action.MOVE and not policy.kind]
     return simultaneous, simultaneous | _following_moves(ctx, difference, moves)
 
@@ -305,9 +309,9 @@ def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerI
         server
         for server, entry in ctx.master.convergence.targets.items()
         if entry.name in changed
-        and (membership.enrolled(server) or pending.last_version(ctx, server))
+        and (membership.is_enrolled(server) or pending.last_version(ctx, server))
         and (running.get(entry.name) or change.policy.skip_frozen or pending.restart_of(ctx, server))
-        and pending.runs(ctx, server) < change.revision
+        and pending.running_revision(ctx, server) < change.revision
     ]
 
 
@@ -355,7 +359,7 @@ def _restarting_in_turn(
         }
         unstaged = (view.targets[one] for one in servers if one not in change.staged)
         joined = {entry.name: entry.site for entry in unstaged if not entry.leaving}
-        too_old = set(known_versions.lacking(ctx, features.STAGES, joined))
+        too_old = set(known_versions.servers_lacking(ctx, features.STAGES, joined))
         sites |= {site for name, site in joined.items() if name not in too_old}
         sites |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
     return frozenset(server for server in servers if view.targets[server].site in sites)
@@ -391,20 +395,20 @@ def _for_change(
     ctx: context.RequestContext,
     state: mic_state.State,
     change: Change,
-    changes: Sequence[pending.Owed],
+    changes: Sequence[pending.OwedChange],
     active: model.Document,
 ) -> objects.Window | None:
     assert state.content.target is not None
     before, listed = (
         state.content.target.content.window or objects.Window(""),
-        pending.encoded(changes, active),
+        pending.encode_changes(changes, active),
     )
     if not listed and not change.policy.window:
         return None
-    is_new = all(owed.change.revision != change.revision for owed in pending.of(ctx, state))
+    is_new = all(owed.change.revision != change.revision for owed in pending.changes_of(ctx, state))
     period, keep, keep_per = _for_release_0_3(ctx, before, change, changes)
     is_urgent = change.policy.kind == restarts.URGENT  # the rollout in progress may continue
-    promoted = windows.promoted(ctx) if is_new else before.promoted
+    promoted = windows.promoted_servers(ctx) if is_new else before.promoted
     exempt = before.exempt if is_urgent or not is_new else ()
     hold = before.hold if change.policy.window or is_urgent else objects.Hold()
     return objects.Window(
@@ -413,7 +417,7 @@ def _for_change(
 
 
 def _for_release_0_3(
-    ctx: context.RequestContext, before: objects.Window, change: Change, changes: Sequence[pending.Owed]
+    ctx: context.RequestContext, before: objects.Window, change: Change, changes: Sequence[pending.OwedChange]
 ) -> tuple[str, int, str]:
     """Return the one window and `keep` that agents of release 0.3.0 apply to every restart. An earlier window stays in
     force unless one of those agents must start this change immediately.
@@ -431,6 +435,6 @@ def _for_release_0_3(
         for server, entry in view.targets.items()
         if entry.name in affected and view.facts[server].links
     ]
-    if known_versions.lacking(ctx, features.PENDING_RESTARTS, connected):
+    if known_versions.servers_lacking(ctx, features.PENDING_RESTARTS, connected):
         return "", 0, ""
     return before.period, before.keep, before.keep_per

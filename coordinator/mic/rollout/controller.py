@@ -46,7 +46,7 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     if folding.is_outdated(ctx.state):
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
-    views, delays = tracks.busy(ctx), []
+    views, delays = tracks.busy_views(ctx), []
     for own in views:
         try:
             delays.append(await _reconcile_track(own))
@@ -71,18 +71,18 @@ async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     try:
         return await _reconcile(ctx)
     except errors.TiercastError as problem:
-        if _show(ctx, decide.Wait("error", problem.message, problem.hint)):
+        if _publish_wait_reason(ctx, decide.Wait("error", problem.message, problem.hint)):
             _LOG.warning("rollout delayed", reason=problem.message)
     except Exception:  # noqa: BLE001 the coordinator must keep running, so that the rollout can be aborted
         text = "an internal error occurred; see the coordinator's log"
-        if _show(ctx, decide.Wait("error", text, decide.ABORT)):
+        if _publish_wait_reason(ctx, decide.Wait("error", text, decide.ABORT)):
             _LOG.crashed("rollout cannot continue")
     return POLL_S
 
 
 async def _delay_restarts(ctx: context.RequestContext) -> bool:
     """Update the delays of the pending restarts, and return whether any server owes such a restart."""
-    if not pending.owing(ctx):
+    if not pending.restarts_by_server(ctx):
         return False
     async with ctx.write_lock:
         await transaction.Transaction(ctx, None).commit()
@@ -95,10 +95,10 @@ async def _offer_urgent_fix(ctx: context.RequestContext) -> bool:
     if target is None or not ctx.settled or not (pending.exists(ctx) or target.content.early):
         return False
     async with ctx.write_lock:
-        if not ctx.applications and tracks.listed(ctx.state):
+        if not ctx.applications and tracks.application_names(ctx.state):
             return True  # the first revision with applications has just been activated
-        txn, wanted = transaction.Transaction(ctx, None), urgent_fixes.to_offer(ctx)
-        if wanted != urgent_fixes.offered(txn.target):
+        txn, wanted = transaction.Transaction(ctx, None), urgent_fixes.next_offer(ctx)
+        if wanted != urgent_fixes.offered_fix(txn.target):
             await txn.offer_fix(*wanted)
             await txn.commit()
     return bool(wanted[0])
@@ -134,7 +134,7 @@ async def _react(ctx: context.RequestContext, record: Record, reaction: decide.S
         txn.detail = message
         try:
             reverted = msgspec.structs.replace(record, reverted_automatically=True)
-            txn.operations.append(await reverts.noting(ctx, record, reason))
+            txn.operations.append(await reverts.record_operation(ctx, record, reason))
             await engine.revert_owed(txn, reverted, message, engine.FAILED)
             await txn.for_whole_system()
         except (errors.RefusedError, errors.NotFoundError) as problem:
@@ -158,7 +158,7 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
         and record.state is State.RUNNING
         and observation.needs_checks(ctx, record)
     ):
-        await prepare_status.ask(ctx, prepared)
+        await prepare_status.poll_servers(ctx, prepared)
     async with ctx.write_lock:
         record = ctx.state.latest_rollout.in_progress
         if record is None or tracks.of_record(ctx, record) is not ctx:
@@ -173,11 +173,11 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
             if ctx.component(_Action).migration == record.id and record.state is State.RUNNING:
                 await _count_action(ctx, record)  # the planner no longer proposes it, so it has finished
             elif isinstance(decision, decide.Wait):
-                _show(ctx, decision)
+                _publish_wait_reason(ctx, decision)
                 is_long = decision.code in {"operator", "window"} and not record.awaits_confirmation
                 return POLL_S * (4 if is_long else 1)
             else:
-                await carry_out(ctx, record, decision, observed)
+                await commit_decision(ctx, record, decision, observed)
             return 0.0
     return await _run_action(ctx, record.id, action)
 
@@ -189,7 +189,7 @@ async def _note_faults(ctx: context.RequestContext, record: Record, observed: de
     await txn.commit()
 
 
-async def carry_out(
+async def commit_decision(
     ctx: context.RequestContext,
     record: Record,
     decision: decide.Decision,
@@ -205,8 +205,10 @@ async def carry_out(
         txn.save(await _apply_decision(txn, record, decision, observed))
         await txn.for_whole_system()
     except (errors.RefusedError, errors.NotFoundError) as problem:
-        is_temporary = isinstance(problem, request.RuledOutError) and returning.concerns(problem.refusals)
-        if operator is not None or (is_temporary and returning.present(ctx)):
+        is_temporary = isinstance(problem, request.RuleViolationError) and returning.may_resolve(
+            problem.refusals
+        )
+        if operator is not None or (is_temporary and returning.reconnecting_servers(ctx)):
             raise
         txn = transaction.Transaction(ctx, None)
         prefix = "the automatic revert is not possible: " if isinstance(decision, decide.Revert) else ""
@@ -225,12 +227,12 @@ async def _apply_decision(
                 msgspec.structs.replace(txn.target.window or objects.Window("", pending=()), hold=decision)
             )
         case decide.Release(servers):
-            record = engine.release(txn, record, decide.early(record, observed, servers))
+            record = engine.release(txn, record, decide.encode_early_servers(record, observed, servers))
         case decide.Activate():
             txn.caller, txn.request_digest = await _as_author(ctx, record), record.request_digest
             record = await engine.activate_prepared(txn, record)
         case decide.Advance():
-            record = rollout_record.advanced(record)
+            record = rollout_record.advance_step(record)
         case decide.Skip(servers, overrides_keep):
             exempt = engine.exempt(txn, servers) if overrides_keep else record.exempt
             record = msgspec.structs.replace(record, skipped=(*record.skipped, *servers), exempt=exempt)
@@ -239,7 +241,7 @@ async def _apply_decision(
         case decide.Revert(reason, is_expired):
             txn.caller, txn.detail = context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""), reason
             record = msgspec.structs.replace(record, reverted_automatically=True)
-            txn.operations.append(await reverts.noting(ctx, record, reason))
+            txn.operations.append(await reverts.record_operation(ctx, record, reason))
             return await engine.revert(txn, record, reason, history.REVERTED if is_expired else engine.FAILED)
         case decide.Migrate(step):
             assert ctx.state.latest_rollout.documents is not None
@@ -291,10 +293,12 @@ async def _count_action(ctx: context.RequestContext, record: Record) -> None:
 
 def _show_action(ctx: context.RequestContext, action: kinds.Action, status: str) -> None:
     gates = (kinds.Precondition(action.text, closed=status),)
-    _show(ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates))
+    _publish_wait_reason(
+        ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates)
+    )
 
 
-def _show(ctx: context.RequestContext, wait: decide.Wait) -> bool:
+def _publish_wait_reason(ctx: context.RequestContext, wait: decide.Wait) -> bool:
     """Make the reason why the rollout is waiting visible in API responses, and return whether the reason has
     changed.
     """

@@ -433,20 +433,22 @@ def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -
             waiting = {s.site for s in servers if s.is_online and not s.released and s.id not in batch}
             complete = {server.site for server in chosen} - waiting
             batch |= dict.fromkeys(s.id for s in servers if s.site in complete and not s.released)
-        if cohorts.fits(early(record, observed, tuple(batch))):
+        if cohorts.fits(encode_early_servers(record, observed, tuple(batch))):
             return tuple(batch)
         chosen = chosen[: len(chosen) // 2]
     return ()
 
 
-def early(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -> cohorts.Early:
+def encode_early_servers(
+    record: Record, observed: Observed, batch: Sequence[names.ServerId]
+) -> cohorts.Early:
     """Encode which servers run the new revision before it is active. These are the servers in `batch` and the
     servers of earlier batches. The result is compact, because it is sent to the servers.
     """
     servers = observed.servers.values()
     released = {*batch, *(server.id for server in servers if server.released)}
     optional = frozenset() if record.policy.by_site else frozenset(s.id for s in servers if not s.is_online)
-    selection = cohorts.early(
+    selection = cohorts.encode_early_servers(
         record.first_version, released, {server.id: server.site for server in servers}, optional
     )
     return msgspec.structs.replace(selection, hashed_with=record.first_revision)

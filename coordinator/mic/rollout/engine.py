@@ -51,7 +51,7 @@ async def begin(txn: transaction.Transaction, record: Record, revision: transact
     record = msgspec.structs.replace(record, already_failing=failing)
     if not record.is_staged:
         return await _activate(txn, record, revision)
-    window = conditions.prepared(txn.ctx, txn.state, change_of(record, revision))
+    window = conditions.window_for_prepare(txn.ctx, txn.state, change_of(record, revision))
     summary = await txn.prepare(revision, window=window)
     stages = ", ".join(step.stage for step in record.steps)
     txn.detail = f"{txn.detail} (stages {stages})"
@@ -66,7 +66,9 @@ async def begin_migration_step(
     migration = record.migration
     assert migration is not None
     assert step.plan is not None
-    document = await document_source.generated(txn.ctx, step.document, documents.texts_of(step.document))
+    document = await document_source.prepare_generated(
+        txn.ctx, step.document, documents.texts_of(step.document)
+    )
     number = migration.done + 1
     direction = f" back to revision {record.base.revision}" if migration.back else ""
     subject = record.message or "; ".join(step.notes[:2]) or rendering.text(step)
@@ -93,11 +95,11 @@ def release(txn: transaction.Transaction, record: Record, early: objects.Early) 
 def _add_pending(
     txn: transaction.Transaction, change: objects.Pending, servers: Iterable[names.ServerId]
 ) -> None:
-    changes, targets = pending.of(txn.ctx, txn.state), txn.ctx.master.convergence.targets
+    changes, targets = pending.changes_of(txn.ctx, txn.state), txn.ctx.master.convergence.targets
     owing = frozenset(targets[server].name for server in servers if server in targets)
     owing = owing.union(*(owed.servers for owed in changes if owed.change == change))
     others = (owed for owed in changes if owed.change != change)
-    txn.set_window(conditions.with_changes(txn.state, (*others, pending.Owed(change, owing))))
+    txn.set_window(conditions.with_changes(txn.state, (*others, pending.OwedChange(change, owing))))
 
 
 def _withdraw(txn: transaction.Transaction, record: Record) -> None:
@@ -109,7 +111,7 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
         if server in targets and effective.is_early(txn.target, server, targets[server].site)
     ]
     txn.withdraw()
-    remaining = (owed for owed in pending.of(txn.ctx, txn.state) if owed.change.revision != revision)
+    remaining = (owed for owed in pending.changes_of(txn.ctx, txn.state) if owed.change.revision != revision)
     txn.set_window(conditions.with_changes(txn.state, remaining))
     if canaries and policy.keep and not record.restarts_together:
         is_overdue = _is_overdue(txn, record)
@@ -126,7 +128,7 @@ def _may_run(ctx: context.RequestContext, canary: names.ServerId, revision: int,
     """Return whether a canary may run an earlier revision of its rollout. An offline canary may have received any
     revision since its last report; the target has room for the first and the last few of them.
     """
-    reported = pending.runs(ctx, canary)
+    reported = pending.running_revision(ctx, canary)
     possible = [number for number in record.earlier_revisions if number >= reported]
     first = possible[:1] if ctx.master.convergence.facts[canary].links else possible[:MISSED_REVISIONS]
     return revision in first or revision in possible[-MISSED_REVISIONS:]
@@ -154,13 +156,13 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
         skips_sites=record.policy.skip_frozen and record.migration is None,
     )
     if change_plan.refusals and record.migration is None:  # the planner has checked the steps of a migration
-        raise request.RuledOutError(change_plan.refusals)
+        raise request.RuleViolationError(change_plan.refusals)
     return await _activate(txn, record, transaction.Revision(document, change_plan.difference, ""))
 
 
 async def _activate(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    window = conditions.activated(txn.ctx, txn.state, change_of(record, revision))
+    window = conditions.window_for_activation(txn.ctx, txn.state, change_of(record, revision))
     await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), window)
     _note_keep(txn, record.policy)
     record = _note_offline(txn, record)
@@ -201,20 +203,21 @@ async def activate_alone(
     undone: int = 0,
     staged: int = 0,
 ) -> None:
-    """Activate a revision that has no rollout record of its own. `conditions.activated` describes `undone`
+    """Activate a revision that has no rollout record of its own. `conditions.window_for_activation` describes `undone`
     and `staged`.
     """
     number = txn.next_version(revision.document.digest).revision
     document, difference = revision.document.document, revision.difference
-    announced = replicas.announced(txn.ctx, document, difference, policy)
+    announced = replicas.announced_last_replicas(txn.ctx, document, difference, policy)
     change = conditions.Change(number, document, difference, policy, last_replicas=announced)
     await txn.activate(
-        revision, window=conditions.activated(txn.ctx, txn.state, change, undone=undone, staged=staged)
+        revision,
+        window=conditions.window_for_activation(txn.ctx, txn.state, change, undone=undone, staged=staged),
     )
     _note_keep(txn, policy)
 
 
-async def pass_rollout(
+async def overtake_rollout(
     txn: transaction.Transaction,
     record: Record,
     revision: transaction.Revision,
@@ -252,7 +255,9 @@ async def _prepare_again(
 ) -> Record:
     """Continue a staged rollout with a new revision of the document `staged`."""
     ctx, version = txn.ctx, txn.next_version(staged.digest)
-    changes = renumbering.of_changes(pending.of(ctx, txn.state), record.version.revision, version.revision)
+    changes = renumbering.of_changes(
+        pending.changes_of(ctx, txn.state), record.version.revision, version.revision
+    )
     difference = await plan.run_in_thread_if_large(
         staged, diff.difference, txn.state.document, staged.document, ctx.catalogue
     )
@@ -302,8 +307,8 @@ def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Re
 def open_window(txn: transaction.Transaction) -> None:
     """Let the servers that wait for a maintenance window restart now. They still restart one after another."""
     txn.detail = txn.detail or f"revision {txn.state.version.revision}: maintenance window ignored"
-    opened = conditions.opened(pending.of(txn.ctx, txn.state), forced=True)
-    txn.change_window(period="", pending=pending.encoded(opened, txn.state.document))
+    opened = conditions.without_windows(pending.changes_of(txn.ctx, txn.state), forced=True)
+    txn.change_window(period="", pending=pending.encode_changes(opened, txn.state.document))
     record = txn.state.latest_rollout.in_progress
     if record is not None and record.policy.window and not record.ignores_window:
         txn.save(msgspec.structs.replace(record, ignores_window=True))
@@ -343,7 +348,7 @@ def supersede(
     elif txn.target.unconfirmed is not None:
         txn.withdraw()
     assert txn.caller is not None
-    record = rollout_record.aborted(record, f"replaced by a change from {txn.caller.name}")
+    record = rollout_record.mark_aborted(record, f"replaced by a change from {txn.caller.name}")
     txn.announce(record, record.state, record.reason)
     txn.save(record)
 
@@ -381,11 +386,13 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         )
         undone = record.own_revision
         await activate_alone(txn, revision, policy, undone=_separate_entry(ctx, record))
-        if waiting := await withdrawn.by(ctx, undone, change_plan.difference.affected_servers):
-            txn.set_window(conditions.with_changes(txn.state, withdrawn.restored(ctx, txn.state, waiting)))
+        if waiting := await withdrawn.undone_conditions(ctx, undone, change_plan.difference.affected_servers):
+            txn.set_window(
+                conditions.with_changes(txn.state, withdrawn.restore_conditions(ctx, txn.state, waiting))
+            )
         issued -= 1
     txn.announce(record, State.ABORTED, reason)
-    record = rollout_record.aborted(record, reason)
+    record = rollout_record.mark_aborted(record, reason)
     if record.migration is None:
         return record
     return_steps: tuple[steps.Step, ...] = ()
@@ -422,13 +429,15 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
     freezes.check(ctx, change_plan, document.document)
     if change_plan.refusals:
-        raise request.RuledOutError(change_plan.refusals)
+        raise request.RuleViolationError(change_plan.refusals)
     txn.record_outcome(record, outcome)
     txn.announce(record, State.ABORTED, reason)
     revision = transaction.Revision(
         document, change_plan.difference, undo_notes.revision_message(record, reason)
     )
-    txn.save(await pass_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged))
+    txn.save(
+        await overtake_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged)
+    )
 
 
 async def _with_usable_address(
@@ -442,7 +451,7 @@ async def _with_usable_address(
     current, earlier = expansion.control_address(old), expansion.control_address(new)
     if current == earlier or ctx.deps.can_listen_on(earlier):
         return wanted
-    return await document_source.generated(
+    return await document_source.prepare_generated(
         ctx, addresses.with_control_address(wanted.document, server, current), ()
     )
 
@@ -474,12 +483,12 @@ async def _revert_in_steps(
     """
     ctx = txn.ctx
     if ctx.track or folding.staged_elsewhere(ctx):  # a migration concerns the whole system
-        raise request.RuledOutError(refusals, "apply the earlier document, which needs a migration")
+        raise request.RuleViolationError(refusals, "apply the earlier document, which needs a migration")
     migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
     if migration_plan.refusals or not migration_plan.steps:
-        raise request.RuledOutError(steps.permanent_obstacles(migration_plan, refusals) or refusals)
+        raise request.RuleViolationError(steps.permanent_obstacles(migration_plan, refusals) or refusals)
     txn.announce(record, State.ABORTED, reason)
-    record = rollout_record.aborted(record, reason)
+    record = rollout_record.mark_aborted(record, reason)
     txn.summarise(record)
     migration = rollout_record.Migration(ctx.state.content.digest, document.digest)
     record = _going_back(
@@ -517,7 +526,7 @@ async def _revert_steps(
         )
     return_plan = await plan_migration(ctx, documents.base, migration.stranded, is_abort=True)
     if return_plan.refusals:
-        raise request.RuledOutError(return_plan.refusals)
+        raise request.RuleViolationError(return_plan.refusals)
     return return_plan.steps
 
 
@@ -533,7 +542,7 @@ async def plan_migration(
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
     observed = msgspec.structs.replace(observed, is_just_aborted=is_abort)
     inputs = (await plan.run_in_thread_if_large(ctx.state, model.canonical, goal), observed)
-    return await plan.once(
+    return await plan.compute_cached(
         ctx,
         "way",
         inputs,

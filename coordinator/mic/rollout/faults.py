@@ -34,7 +34,7 @@ class Verdict(msgspec.Struct, frozen=True):
     """The failure of a role on another server, which this server's own report does not show."""
 
 
-def failing(view: convergence.Convergence) -> Iterator[tuple[names.ServerId, messages.RoleAck]]:
+def failing_roles(view: convergence.Convergence) -> Iterator[tuple[names.ServerId, messages.RoleAck]]:
     """Yield the failed roles in the last report of each server."""
     for server in view.targets:
         ack = view.facts[server].ack
@@ -46,7 +46,7 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
     """Return the roles that are failing before any server has started a change. A changed role that has fallen back
     to earlier parameters is not among them, because its program works.
     """
-    roles = [role for _, role in failing(ctx.master.convergence)]
+    roles = [role for _, role in failing_roles(ctx.master.convergence)]
     changed = {change.role for change in difference.roles} if roles else ()
     return tuple(sorted({role.role for role in roles if not (role.serves and role.role in changed)}))
 
@@ -66,7 +66,7 @@ class Attribution:
         `known` holds the roles that are known to have failed before the change.
         """
         self._view, self.scope, self._expanded, self._is_in = view, scope, expanded, is_in
-        self._failing = list(failing(view))
+        self._failing = list(failing_roles(view))
         self._ids = {entry.name: one for one, entry in view.targets.items()} if self._failing or known else {}
         self.already_failing = frozenset(filter(self._may_be_down, known)).union(
             role.role for server, role in self._failing if self._fails_before_start(server, role)
@@ -153,8 +153,10 @@ class Attribution:
 async def of_rollout(ctx: context.RequestContext, record: Record) -> Attribution:
     """Return the attribution for the revision of a rollout."""
     scope, state = await scopes.of_revision(ctx, record.own_revision), ctx.state
-    is_needed = not record.activated and any(failing(ctx.master.convergence))
+    is_needed = not record.activated and any(failing_roles(ctx.master.convergence))
     expanded = (
         await turns.expanded_revision(ctx, state, record.version.revision) if is_needed else state.expanded
     )
-    return Attribution(ctx.master.convergence, scope, expanded, record.is_in, record.already_failing)
+    return Attribution(
+        ctx.master.convergence, scope, expanded, record.is_contained_in, record.already_failing
+    )

@@ -55,7 +55,7 @@ def is_needed(ctx: context.RequestContext, after: mic_state.State) -> bool:
 
 def is_outdated(state: mic_state.State) -> bool:
     """Return whether the target lacks an application of the active document, as after a recovery by an older release."""
-    return not set(applications.of_document(state.document)).issubset(tracks.listed(state))
+    return not set(applications.of_document(state.document)).issubset(tracks.application_names(state))
 
 
 def moves_documents(ctx: context.RequestContext, after: mic_state.State) -> bool:
@@ -69,7 +69,7 @@ def staged_elsewhere(ctx: context.RequestContext) -> list[Record]:
     return [record for name, latest in found if name != ctx.track and (record := latest.staged) is not None]
 
 
-async def folded(ctx: context.RequestContext, after: mic_state.State) -> mic_state.State:
+async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) -> mic_state.State:
     """Return the state of the whole system after a transaction has led the view `ctx` to the state `after`. The target
     is not signed. If another track is staged and the documents have moved, the caller must prepare a revision for it.
 
@@ -84,15 +84,15 @@ async def folded(ctx: context.RequestContext, after: mic_state.State) -> mic_sta
     found: Mapping[str, _Latest] = {**before.tracks, ctx.track: after.latest_rollout}
     if after.version != before.version:
         found = {
-            name: latest if name == ctx.track else _passed(ctx, latest, after)
+            name: latest if name == ctx.track else _after_overtaking(ctx, latest, after)
             for name, latest in found.items()
         }
     changes, parts = _changes(ctx, after), _parts(ctx, after)
     joint = own.window if ctx.track == _JOINT else target_of(before).window
     early = own.early if ctx.track == _JOINT else target_of(before).early
     if not ctx.applications:
-        changes = await _attributed(ctx, after, changes)
-        found, parts, joint = await _divided(ctx, after, found, joint or objects.Window(""))
+        changes = await _attribute_changes(ctx, after, changes)
+        found, parts, joint = await _divide_into_tracks(ctx, after, found, joint or objects.Window(""))
     is_kept = not moves_documents(ctx, after) and (
         own.prepared == target_of(before).prepared or bool(staged_elsewhere(ctx))
     )
@@ -104,13 +104,13 @@ async def folded(ctx: context.RequestContext, after: mic_state.State) -> mic_sta
             for name, part in parts.items()
         }
     settings = _replace(joint or objects.Window(""), queued=(), frozen=(), cleared=None, pending=())
-    needed = _needed(after.document, found, changes)
+    needed = _needed_applications(after.document, found, changes)
     if not needed:
         changes, settings = (
             [pending.of_application(one, "") for one in changes],
             _replace(settings, cleared=()),
         )
-    window = _replace(settings, pending=pending.encoded(changes, after.document))
+    window = _replace(settings, pending=pending.encode_changes(changes, after.document))
     target = _replace(
         own,
         rollout=own.rollout if after.version != before.version else target_of(before).rollout,
@@ -119,7 +119,7 @@ async def folded(ctx: context.RequestContext, after: mic_state.State) -> mic_sta
         window=window if needed or window.pending else None,
         second_schema=tuple(sorted({*own.second_schema, *target_of(before).second_schema})),
         applications=tuple(
-            _following(ctx, parts.get(name, objects.Application(name)), found, early, settings)
+            _inherit_joint_settings(ctx, parts.get(name, objects.Application(name)), found, early, settings)
             for name in needed
         ),
     )
@@ -129,7 +129,7 @@ async def folded(ctx: context.RequestContext, after: mic_state.State) -> mic_sta
     )
 
 
-def _passed(ctx: context.RequestContext, latest: _Latest, after: mic_state.State) -> _Latest:
+def _after_overtaking(ctx: context.RequestContext, latest: _Latest, after: mic_state.State) -> _Latest:
     record = latest.in_progress
     if record is None or not record.activated:
         return latest
@@ -138,21 +138,21 @@ def _passed(ctx: context.RequestContext, latest: _Latest, after: mic_state.State
     )
 
 
-def _changes(ctx: context.RequestContext, after: mic_state.State) -> list[pending.Owed]:
+def _changes(ctx: context.RequestContext, after: mic_state.State) -> list[pending.OwedChange]:
     """Return the pending changes of all applications, ordered by application."""
     root = ctx.root
     if not ctx.applications:
-        return list(pending.of(ctx, after))
-    names = [name for name in tracks.listed(root.state) if name not in ctx.applications]
-    others = tuple(_for_each(pending.of(root, root.state), names))
+        return list(pending.changes_of(ctx, after))
+    names = [name for name in tracks.application_names(root.state) if name not in ctx.applications]
+    others = tuple(_for_each(pending.changes_of(root, root.state), names))
     if after.version != root.state.version:
-        others = pending.outstanding(root, others)
+        others = pending.drop_started(root, others)
         others = pending.with_vanishing_windows(root, others, root.state.document, after.document)
-    own = _for_each(pending.of(ctx, after), sorted(ctx.applications))
+    own = _for_each(pending.changes_of(ctx, after), sorted(ctx.applications))
     return sorted((*others, *own), key=lambda owed: owed.change.application)
 
 
-def _for_each(changes: Iterable[pending.Owed], names: Collection[str]) -> Iterable[pending.Owed]:
+def _for_each(changes: Iterable[pending.OwedChange], names: Collection[str]) -> Iterable[pending.OwedChange]:
     """Yield the changes of these applications. A change that names no application becomes one for each."""
     return (
         pending.of_application(owed, name)
@@ -180,8 +180,8 @@ def _parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, obj
     return parts
 
 
-def _needed(
-    document: model.Document, found: Mapping[str, _Latest], changes: Iterable[pending.Owed]
+def _needed_applications(
+    document: model.Document, found: Mapping[str, _Latest], changes: Iterable[pending.OwedChange]
 ) -> list[str]:
     """Return the applications that the target must list. A removed application stays until no server owes it anything."""
     names = {*applications.of_document(document), *(one.change.application for one in changes if one.servers)}
@@ -192,7 +192,7 @@ def _needed(
     return [] if is_last else sorted({*names, applications.DEFAULT})
 
 
-def _following(
+def _inherit_joint_settings(
     ctx: context.RequestContext,
     part: objects.Application,
     found: Mapping[str, _Latest],
@@ -239,7 +239,7 @@ def with_prepared(
     staged: Mapping[str, Record],
 ) -> mic_state.State:
     """Return the state of the whole system with a new prepared revision, and with the records that continue with it."""
-    target, changes, record = target_of(state), pending.of(ctx, state), prepared.record
+    target, changes, record = target_of(state), pending.changes_of(ctx, state), prepared.record
     for one in staged.values():
         changes = tuple(renumbering.of_changes(changes, one.earlier_revisions[-1], record.revision))
 
@@ -252,7 +252,7 @@ def with_prepared(
         prepared=objects.Pointer(record.revision, record.digest, len(prepared.body)),
         early=selection(_JOINT, target.early),
         window=_replace(
-            target.window or objects.Window(""), pending=pending.encoded(changes, state.document)
+            target.window or objects.Window(""), pending=pending.encode_changes(changes, state.document)
         ),
         applications=tuple(
             _replace(one, early=selection(one.name, one.early)) for one in target.applications
@@ -276,19 +276,19 @@ def _changed_applications(difference: diff.Difference, *documents: model.Documen
     )
 
 
-async def _attributed(
-    ctx: context.RequestContext, after: mic_state.State, changes: Iterable[pending.Owed]
-) -> list[pending.Owed]:
+async def _attribute_changes(
+    ctx: context.RequestContext, after: mic_state.State, changes: Iterable[pending.OwedChange]
+) -> list[pending.OwedChange]:
     """Give each pending change to the applications that differ between the revisions of its servers and the newest one.
     If that is unknown, the change applies to all applications.
     """
     view, names, result = (
         ctx.master.convergence,
         applications.of_document(after.document),
-        list[pending.Owed](),
+        list[pending.OwedChange](),
     )
-    runs = {entry.name: pending.runs(ctx, server) for server, entry in view.targets.items()}
-    newest = after.document if after.prepared is None else await ctx.decoded(after.prepared.body)
+    runs = {entry.name: pending.running_revision(ctx, server) for server, entry in view.targets.items()}
+    newest = after.document if after.prepared is None else await ctx.decode_document(after.prepared.body)
     differing: dict[int, Collection[str]] = {}
     for owed in changes:
         revisions = {runs.get(server, 0) for server in owed.servers} | {owed.change.revision}
@@ -308,7 +308,7 @@ async def _attributed(
     return sorted(result, key=lambda owed: owed.change.application)
 
 
-async def _divided(
+async def _divide_into_tracks(
     ctx: context.RequestContext,
     after: mic_state.State,
     found: Mapping[str, _Latest],
@@ -318,8 +318,8 @@ async def _divided(
     Return the tracks, each application's part of the target, and the settings of the joint track.
     """
     latest, names = found[_JOINT], applications.of_document(after.document)
-    current = latest.in_progress and await _narrowed(ctx, after, latest.in_progress)
-    owed = tuple([await _narrowed(ctx, after, record) for record in latest.owed])
+    current = latest.in_progress and await _narrow_record(ctx, after, latest.in_progress)
+    owed = tuple([await _narrow_record(ctx, after, record) for record in latest.owed])
     latest = _replace(latest if current is None else latest.with_record(current), owed=owed)
     unheld = _replace(settings, hold=objects.Hold(), pending=())
     parts = {name: objects.Application(name, window=unheld) for name in names}
@@ -332,7 +332,7 @@ async def _divided(
     return {_JOINT: _replace(latest, owed=()), owner[0]: _Latest(current, owed=owed)}, parts, unheld
 
 
-async def _narrowed(ctx: context.RequestContext, after: mic_state.State, record: Record) -> Record:
+async def _narrow_record(ctx: context.RequestContext, after: mic_state.State, record: Record) -> Record:
     revision = record.own_revision if record.activated else record.first_version.revision
     scope = None if record.is_system_wide else await scopes.of_revision(ctx, revision)
     names = () if scope is None else _changed_applications(scope.difference, after.document)

@@ -39,7 +39,7 @@ class _Recent:
     revisions: projection.Revisions | None = None
 
 
-async def of(
+async def predict_restarts(
     ctx: context.RequestContext, after: mic_state.State, proposal: request.Proposal | None = None
 ) -> forecast.Forecast:
     """Return the restarts that follow if the state `after` is committed. `proposal` is None for a command that only
@@ -55,12 +55,12 @@ async def of_transaction(
     `Transaction.for_whole_system`.
     """
     if not txn.ctx.applications:
-        return await of(txn.ctx, txn.state, proposal)
+        return await predict_restarts(txn.ctx, txn.state, proposal)
     whole, views = (await txn.for_whole_system()).state, []
     for name in sorted(txn.ctx.applications):
         own = whole.application_rollouts.get(name)
         ctx = tracks.view(txn.ctx, name if own is not None and own.staged else txn.ctx.track, (name,))
-        after = tracks.projected(whole, ctx.track, frozenset((name,)))
+        after = tracks.project_state(whole, ctx.track, frozenset((name,)))
         views.append((ctx, msgspec.structs.replace(after, prepared=whole.prepared)))
     return await _forecast(txn.ctx, txn.state, views, proposal)
 
@@ -78,7 +78,7 @@ async def _forecast(
     revisions = projection.Revisions(ctx.catalogue)
     for own, state in () if ctx.state.content.target is None else views:
         restarts = await _restarts(own, state, proposal, revisions)
-        grouped, more = await plan.run_in_thread_if_large(after, _grouped, restarts)
+        grouped, more = await plan.run_in_thread_if_large(after, _group_restarts, restarts)
         groups += (msgspec.structs.replace(one, application="".join(own.applications)) for one in grouped)
         found, left_out = found + restarts, left_out + more
     revisions.differences.clear()
@@ -91,13 +91,13 @@ async def _forecast(
         revision=revision,
         policy=tuple(forecast.Setting(*setting) for setting in settings),
         restarts=tuple(groups),
-        notes=tuple(forecast_notes.of(ctx, after, found, proposal)),
+        notes=tuple(forecast_notes.for_restarts(ctx, after, found, proposal)),
         early=_early(found, proposal),
         messages={one.revision: one.message for one in records if one.message},
         left_out=left_out,
         postponed_fixes=()
         if after.content.target is None
-        else tuple(sorted({site for view in views for site in urgent_fixes.undeliverable(*view)})),
+        else tuple(sorted({site for view in views for site in urgent_fixes.undeliverable_sites(*view)})),
         applications=tuple(sorted(ctx.applications)),
     )
 
@@ -141,7 +141,10 @@ async def _restarts(
         if starts_migration:
             found = [projection.in_first_step(restart) for restart in found]
         found += (restart for step in steps for restart in projection.in_step(step, servers))
-        return [*found, *handovers.followers(found, servers, _documents(revisions, servers, final), standbys)]
+        return [
+            *found,
+            *handovers.follower_restarts(found, servers, _documents(revisions, servers, final), standbys),
+        ]
 
     return await plan.run_in_thread_if_large(max(before, after, key=lambda state: len(state.body)), project)
 
@@ -162,8 +165,8 @@ def _target(state: mic_state.State) -> objects.Target:
 def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
     view = ctx.master.convergence
     for server, entry in view.targets.items():
-        facts, since = view.facts[server], pending.runs(ctx, server)
-        if membership.enrolled(server):
+        facts, since = view.facts[server], pending.running_revision(ctx, server)
+        if membership.is_enrolled(server):
             yield projection.Server(
                 server,
                 entry.name,
@@ -247,7 +250,7 @@ async def _load(
     for number, digest in revisions.digests.items():
         if digest not in revisions.documents:
             body = prepared.body if prepared and prepared.record.digest == digest else await ctx.body(number)
-            revisions.documents[digest] = before.document if body is None else await ctx.decoded(body)
+            revisions.documents[digest] = before.document if body is None else await ctx.decode_document(body)
 
 
 def _instructions(
@@ -273,7 +276,7 @@ def _activation(
     """Return the target with which the rollout engine will activate a revision."""
     active, window = (
         objects.Pointer(change.revision, names.Digest("")),
-        conditions.activated(ctx, after, change),
+        conditions.window_for_activation(ctx, after, change),
     )
     target = msgspec.structs.replace(_target(after), active=active, prepared=None, early=None, window=window)
     return _instructions(ctx, target, change.document)
@@ -281,7 +284,7 @@ def _activation(
 
 async def _staged(
     ctx: context.RequestContext, after: mic_state.State, revisions: projection.Revisions
-) -> projection.Staged | None:
+) -> projection.StagedRevision | None:
     record, earlier = after.latest_rollout.in_progress, ctx.state.latest_rollout.in_progress
     if record is None or not record.steps or record.activated or after.prepared is None:
         return None
@@ -294,18 +297,20 @@ async def _staged(
     )
     change = engine.change_of(record, transaction.Revision(document, difference, ""))
     is_new = earlier is None or earlier.id != record.id
-    return projection.Staged(record, number, _activation(ctx, after, change), is_new, len(record.steps) == 1)
+    return projection.StagedRevision(
+        record, number, _activation(ctx, after, change), is_new, len(record.steps) == 1
+    )
 
 
 def _first_step(
     after: mic_state.State, step: projection.Step, revisions: projection.Revisions
-) -> projection.Staged:
+) -> projection.StagedRevision:
     """Treat a first step that has not begun like a staged revision, because waiting servers go straight to it."""
     record, number = after.latest_rollout.in_progress, step.activation.target.active.revision
     assert record is not None
     digest = revisions.digests[number] = names.Digest(f"first step {number}")
     revisions.documents[digest] = step.document
-    return projection.Staged(record, number, step.activation, is_new=True, is_prompt=step.is_ready)
+    return projection.StagedRevision(record, number, step.activation, is_new=True, is_prompt=step.is_ready)
 
 
 async def _later_steps(
@@ -352,7 +357,7 @@ def _of_active_roles(ctx: context.RequestContext, difference: diff.Difference) -
 # --- the result -------------------------------------------------------------------------------------------------------
 
 
-def _grouped(found: Iterable[projection.Restart]) -> tuple[tuple[forecast.Restarts, ...], int]:
+def _group_restarts(found: Iterable[projection.Restart]) -> tuple[tuple[forecast.Restarts, ...], int]:
     """Group the restarts, earliest first. Also return the number of servers that the groups do not list."""
     alike: dict[tuple[projection.Timing, str, bool, bool], list[projection.Restart]] = {}
     for restart in sorted(found, key=lambda one: (one.server.site, one.server.name)):
@@ -399,11 +404,13 @@ def _early(found: Sequence[projection.Restart], proposal: request.Proposal | Non
         return None
     changed = {one.server.site for one in found if one.is_changed}
     sites = {one.server.site for one in early} - changed
-    instead = "" if proposal is None else _instead(proposal, {one.earlier_window for one in early})
+    instead = (
+        "" if proposal is None else _alternative_options(proposal, {one.earlier_window for one in early})
+    )
     return forecast.Early(len(sites), len({one.server.name for one in early}), instead)
 
 
-def _instead(proposal: request.Proposal, windows: set[str]) -> str:
+def _alternative_options(proposal: request.Proposal, windows: set[str]) -> str:
     """Return the options with which a change leaves the servers waiting for these windows, if there are any."""
     if proposal.is_unchanged or proposal.stores_only_source:
         return ""

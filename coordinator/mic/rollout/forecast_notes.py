@@ -21,7 +21,7 @@ LAST_REPLICA, KEEP, BUSY, OLDER_AGENT = "last_replica", "keep", "busy", "older_a
 STAGES, ROLLOUT, REVERT, SECRET = "stages", "rollout", "revert", "secret"
 
 
-def of(
+def for_restarts(
     ctx: context.RequestContext,
     after: mic_state.State,
     found: Sequence[projection.Restart],
@@ -62,7 +62,7 @@ def _replicas(
     working = {
         entry.name
         for server, entry in view.targets.items()
-        if not replicas.is_offline(view, server) and replicas.down(view.facts[server]) == frozenset()
+        if not replicas.is_offline(view, server) and replicas.unready_roles(view.facts[server]) == frozenset()
     }
     troubled = {site for server, site in topology.site_by_server(document).items() if server not in working}
     stops = [

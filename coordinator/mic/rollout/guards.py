@@ -129,7 +129,7 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
         return
     if proposal.passes:
         if proposal.plan.refusals:
-            cause = request.RuledOutError(proposal.plan.refusals)
+            cause = request.RuleViolationError(proposal.plan.refusals)
             raise conflict(
                 record, f", and this change cannot pass it in one step: {cause.message}"
             ) from cause
@@ -139,7 +139,7 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
         return
     if proposal.merged is not None:
         if proposal.plan.refusals:
-            cause = request.RuledOutError(proposal.plan.refusals)
+            cause = request.RuleViolationError(proposal.plan.refusals)
             raise conflict(
                 record, f", and this change would need a separate migration: {cause.message}"
             ) from cause
@@ -177,7 +177,7 @@ def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal)
     """Reject the move of a template to another application while the two may run different revisions on a server. The
     role would jump from one revision to the other, regardless of windows and stages.
     """
-    known, active = tracks.listed(ctx.root.state), ctx.state.expanded
+    known, active = tracks.application_names(ctx.root.state), ctx.state.expanded
     for template, sides in application_changes.reassigned_templates(
         active.document, proposal.document.document
     ).items():
@@ -185,7 +185,7 @@ def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal)
         servers = {role.server for role in roles} if known else set()
         for own in (tracks.view(ctx, name) for name in sides if name in known):
             targets, staged = own.master.convergence.targets, own.state.latest_rollout.staged
-            owing = (*pending.owing(own), *(() if staged is None else staged.servers))
+            owing = (*pending.restarts_by_server(own), *(() if staged is None else staged.servers))
             if sites := sorted(
                 {targets[one].site for one in owing if one in targets and targets[one].name in servers}
             ):
@@ -218,30 +218,30 @@ def conflict(record: rollout_record.Record, detail: str = "") -> errors.Conflict
     hint = f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`"
     return request.InProgressError(
         f"{describe(record)} is {'in progress' if record.state == 'running' else record.state}{detail}",
-        hint=naming_release(hint, record),
+        hint=scope_hint_to_release(hint, record),
     )
 
 
-def naming_release(text: str, record: rollout_record.Record) -> str:
+def scope_hint_to_release(text: str, record: rollout_record.Record) -> str:
     """Limit the commands in a hint to one release, so that following the hint cannot act on another application."""
     if len(record.applications) == 1:
-        return naming_application(text, record.applications[0])
+        return scope_hint_to_application(text, record.applications[0])
     option = f"--revision {record.first_version.revision}"
     return _STEERING.sub(rf"\1 {option}", text) if record.applications else text
 
 
-def naming_application(text: str, application: str) -> str:
+def scope_hint_to_application(text: str, application: str) -> str:
     """Add `--app` to the commands in a hint, if an application is given."""
     return _ABOUT_ROLLOUTS.sub(rf"\1 --app {application}", text) if application else text
 
 
 @contextlib.contextmanager
-def hints_for(ctx: context.RequestContext) -> Iterator[None]:
+def scoped_hints(ctx: context.RequestContext) -> Iterator[None]:
     """Limit the hint of an error to the application of a track."""
     try:
         yield
     except errors.TiercastError as error:
-        error.hint = naming_application(error.hint, ctx.track)
+        error.hint = scope_hint_to_application(error.hint, ctx.track)
         raise
 
 
@@ -274,10 +274,12 @@ def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -
     if not proposal.plan.refusals:
         return
     if migration is None or migration.refusals:
-        raise request.RuledOutError(migration.refusals if migration and proposal.request.steps else refusals)
+        raise request.RuleViolationError(
+            migration.refusals if migration and proposal.request.steps else refusals
+        )
     if not proposal.request.steps:
         listed = (f"{number}. {rendering.text(step)}" for number, step in enumerate(migration.steps, 1))
-        raise request.RuledOutError(
+        raise request.RuleViolationError(
             refusals,
             f"the change needs {len(migration.steps)} steps, but the request does not allow a migration (use `tiercast apply`, or set `steps: -1`): "
             f"{wording.listing(listed, separator='; ')}",

@@ -146,7 +146,7 @@ class Observer:
         """
         is_passed = record.first_version == self._first_version
         passing = await scopes.of_revision(ctx, ctx.state.version.revision) if is_passed else None
-        if is_passed and tracks.listed(ctx.state) and ctx.state.last_change <= self._version:
+        if is_passed and tracks.application_names(ctx.state) and ctx.state.last_change <= self._version:
             passing = scopes.Scope(diff.Difference())  # only other applications have changed
         targets = ctx.master.convergence.targets
         self._earlier_s = {
@@ -200,7 +200,7 @@ class Observer:
         view = ctx.master.convergence
         if migration is None or documents is None:
             return steps.Done()
-        access, index = ctx.component(admin_access.Access), view.index
+        access, index = ctx.component(admin_access.EndpointUsage), view.index
         is_followed = admin_endpoints.is_waited_for(ctx.rollout_progress.waiting.gates)
         situation = (
             migration,
@@ -226,12 +226,12 @@ class Observer:
         )
         if (
             isinstance(outcome, steps.Refused)
-            and returning.concerns(outcome.refusals)
-            and returning.present(ctx)
+            and returning.may_resolve(outcome.refusals)
+            and returning.reconnecting_servers(ctx)
         ):
             gate = kinds.Precondition(
                 "the servers have reconnected",
-                tuple(sorted(returning.present(ctx))),
+                tuple(sorted(returning.reconnecting_servers(ctx))),
                 "they disconnected moments ago",
             )
             outcome = steps.Wait((gate,))
@@ -287,10 +287,10 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
         if released and view.defers(server):
             return None  # it is about to restart
         is_untouched = facts.sync is _Sync.FAILED and not released and not _has_started(facts, record)
-        return replicas.down(facts, is_untouched=is_untouched)
+        return replicas.unready_roles(facts, is_untouched=is_untouched)
 
     sets = {name for restarted in record.restarts.values() for name in restarted}
-    counted = replicas.census(ctx, sets, ctx.state.expanded, not_ready)
+    counted = replicas.list_replicas(ctx, sets, ctx.state.expanded, not_ready)
     started = {
         view.targets[one].name
         for one in record.restarts
@@ -299,7 +299,7 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
     # The revision may remove or rename a replica, so the replicas of these servers come from the new document.
     return (
         *_with_owed_restarts(view, (one for one in counted if one.server not in started)),
-        *(one for one in replicas.census(ctx, sets, wanted, not_ready) if one.server in started),
+        *(one for one in replicas.list_replicas(ctx, sets, wanted, not_ready) if one.server in started),
     )
 
 
@@ -343,7 +343,7 @@ async def _no_freeze(
 ) -> decide.Wait | None:
     step, hint = observed.next_step, "end the freeze with `tiercast thaw`"
     if isinstance(step, steps.Step) and step.plan is not None:
-        reason = freezes.forbidden(ctx, step.plan.difference, step.document)
+        reason = freezes.rejection_reason(ctx, step.plan.difference, step.document)
         return decide.Wait("freeze", reason, hint) if reason else None
     pending_sites = {server.site for server in observed.servers.values() if not server.has_started}
     for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
@@ -419,7 +419,7 @@ async def _no_server_is_reconnecting(
     in_stage = {
         observed.servers[server].name for server in record.current.servers if server in observed.servers
     }
-    if reconnecting := sorted(returning.present(ctx) & in_stage):
+    if reconnecting := sorted(returning.reconnecting_servers(ctx) & in_stage):
         return decide.Wait(
             "reconnect", f"waiting a few seconds for {wording.listing(reconnecting, 3)} to reconnect"
         )

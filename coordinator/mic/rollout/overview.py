@@ -37,8 +37,8 @@ async def overview(
     ctx: context.RequestContext, _caller: context.Caller, request: api.Overview
 ) -> api.ApplicationsView:
     """Describe the applications. Raises `NotFoundError` if the request names one that does not exist."""
-    tracks.named(ctx, request.application)
-    wanted = (request.application,) if request.application else tracks.listed(ctx.state)
+    tracks.view_by_name(ctx, request.application)
+    wanted = (request.application,) if request.application else tracks.application_names(ctx.state)
     releases = await release_views.of_system(ctx, request.application) if wanted else ()
     result = []
     for name in wanted:
@@ -56,7 +56,7 @@ async def overview(
 
 async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
     """Return the metrics of the applications, or nothing if the document declares none."""
-    if not (listed := tracks.listed(ctx.state)):
+    if not (listed := tracks.application_names(ctx.state)):
         return ()
     releases = await release_views.of_system(ctx)
     revisions, sites = dict[str, float](), list[tuple[Mapping[str, str], float]]()
@@ -136,16 +136,16 @@ class _Application:
     def _running(self, server: names.ServerId, ack: messages.AckState | None) -> names.Version | None:
         if ack is not None and ack.outcome is not messages.Outcome.REFUSED:
             return ack.version if ack.version.revision else None
-        revision = pending.runs(self._ctx, server, self._name)
+        revision = pending.running_revision(self._ctx, server, self._name)
         return names.Version(self._ctx.state.version.generation, revision) if revision else None
 
     def _introduced(self, running: names.Version) -> int:
         """Return the revision that introduced the application's version in a revision that a server runs."""
         change = next((one.revision for one in self._changes if one <= running), 0)
         for record in self._records:
-            if record.is_in(running) and not record.activated:
+            if record.is_contained_in(running) and not record.activated:
                 return record.first_version.revision
-            if record.is_in(running):
+            if record.is_contained_in(running):
                 change = max(change, record.own_revision)
         return change
 

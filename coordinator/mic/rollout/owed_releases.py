@@ -24,7 +24,9 @@ KEPT = 16  # a branch that stays offline for months must not keep a record of ev
 _Health = decide.Health
 
 
-def unstarted(view: convergence.Convergence, record: Record, listed: Iterable[str]) -> list[names.ServerId]:
+def unstarted_servers(
+    view: convergence.Convergence, record: Record, listed: Iterable[str]
+) -> list[names.ServerId]:
     """Return those of the `listed` servers that have not reported a revision with a release."""
     wanted = frozenset(listed)
     return [
@@ -32,7 +34,7 @@ def unstarted(view: convergence.Convergence, record: Record, listed: Iterable[st
         for server, entry in view.targets.items()
         if entry.name in wanted
         and (ack := view.facts[server].ack) is not None
-        and not record.is_in(ack.version)
+        and not record.is_contained_in(ack.version)
     ]
 
 
@@ -43,7 +45,7 @@ def from_rollout(view: convergence.Convergence, record: Record) -> Record | None
     if record.state is not State.DONE or not record.activated or record.migration is not None:
         return None
     everyone = (entry.name for entry in view.targets.values())
-    owing = {view.targets[server].name for server in unstarted(view, record, everyone)}
+    owing = {view.targets[server].name for server in unstarted_servers(view, record, everyone)}
     owing.update(
         one.name
         for server, one in view.targets.items()
@@ -80,7 +82,7 @@ async def after_activation(ctx: context.RequestContext, state: mic_state.State) 
     return tuple(result)
 
 
-def _held(ctx: context.RequestContext, state: mic_state.State) -> frozenset[names.ServerId]:
+def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozenset[names.ServerId]:
     """Return the servers that owe a paused or stopped release. A paused release by site finishes the sites that it
     has begun.
     """
@@ -89,10 +91,12 @@ def _held(ctx: context.RequestContext, state: mic_state.State) -> frozenset[name
         if not record.is_halted or record.is_replaced:
             continue
         view = tracks.of_record(ctx, record).master.convergence
-        servers, begun = unstarted(view, record, record.owing), set[str]()
+        servers, begun = unstarted_servers(view, record, record.owing), set[str]()
         if record.policy.by_site and record.state is State.PAUSED:
             acks = ((server, view.facts[server].ack) for server in record.servers if server in view.targets)
-            begun = {view.targets[one].site for one, ack in acks if ack and record.is_in(ack.version)}
+            begun = {
+                view.targets[one].site for one, ack in acks if ack and record.is_contained_in(ack.version)
+            }
         result.update(
             server
             for server in servers
@@ -103,7 +107,7 @@ def _held(ctx: context.RequestContext, state: mic_state.State) -> frozenset[name
 
 def hold(ctx: context.RequestContext, state: mic_state.State) -> objects.Hold:
     """Return the hold that the owed releases need, whatever the rollout in progress does."""
-    servers = _held(ctx, state)
+    servers = _held_servers(ctx, state)
     if len(servers) > limits.EARLY_SERVERS:
         return objects.Hold(everyone=True)
     return objects.Hold(servers=tuple(sorted(servers)))
@@ -115,14 +119,14 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     """
     assert state.content.target is not None
     view = ctx.master.convergence
-    free = [server for server in _held(ctx, state) if pending.restart_of(ctx, server, state) is None]
-    changes = pending.of(ctx, state)
+    free = [server for server in _held_servers(ctx, state) if pending.restart_of(ctx, server, state) is None]
+    changes = pending.changes_of(ctx, state)
     added = frozenset(
-        view.targets[one].name for one in free if pending.runs(ctx, one) < state.version.revision
+        view.targets[one].name for one in free if pending.running_revision(ctx, one) < state.version.revision
     )
     if not added:
         return state.content.target.content.window
-    entry = pending.Owed(objects.Pending(state.version.revision, objects.Conditions()), added)
+    entry = pending.OwedChange(objects.Pending(state.version.revision, objects.Conditions()), added)
     return conditions.with_changes(state, (*changes, entry))
 
 
@@ -140,12 +144,12 @@ async def is_overwritten_untried(
 def started_servers(view: convergence.Convergence, record: Record) -> frozenset[names.ServerName]:
     """Return the servers that have reported a revision with a release, whether or not the release affects them."""
     acks = ((entry.name, view.facts[server].ack) for server, entry in view.targets.items())
-    return frozenset(name for name, ack in acks if ack is not None and record.is_in(ack.version))
+    return frozenset(name for name, ack in acks if ack is not None and record.is_contained_in(ack.version))
 
 
-def continued(view: convergence.Convergence, record: Record, reason: str) -> Record:
+def resume_release(view: convergence.Convergence, record: Record, reason: str) -> Record:
     """Return a halted release in the running state. The failures that have stopped it no longer count."""
-    waiting = sorted(view.targets[server].name for server in unstarted(view, record, record.owing))
+    waiting = sorted(view.targets[server].name for server in unstarted_servers(view, record, record.owing))
     owing = tuple(waiting) if record.state is State.STOPPED else record.owing
     return msgspec.structs.replace(record, state=State.RUNNING, reason=reason, owing=owing)
 
@@ -218,7 +222,7 @@ async def _answers_for(
         return False
     ack, roles = ctx.master.convergence.facts[server].ack, set(verdict.roles)
     for later in ctx.state.latest_rollout.unfinished:
-        is_started = bool(later.steps) and ack is not None and later.is_in(ack.version)
+        is_started = bool(later.steps) and ack is not None and later.is_contained_in(ack.version)
         if is_started and later.own_revision > record.own_revision:
             scope = await scopes.of_revision(ctx, later.own_revision)
             roles.difference_update(() if scope is None else scope.roles)

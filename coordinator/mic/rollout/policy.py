@@ -165,7 +165,7 @@ def resolve(
     }:  # no role changes, but --now still ends the wait for earlier changes
         return Policy(respects_windows=not options.at_once, forced=options.at_once)
     given = _Inputs(kind, options, document, rollout_settings.of_document(document), situation)
-    by, window = _by(given), _window(given)
+    by, window = _batch_unit(given), _window(given)
     is_site = by.value == "site"
     is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
     stages = _stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
@@ -251,7 +251,7 @@ def _from_document(value: _Value, default: _Value, override: Origin | None = Non
     return _Setting(value, Origin.DOCUMENT) if override is None else _Setting(default, override)
 
 
-def _by(given: _Inputs) -> _Setting[str]:
+def _batch_unit(given: _Inputs) -> _Setting[str]:
     if given.options.by:
         return _Setting(given.options.by, Origin.OPTION)
     return _from_document(str(given.section.by), _DEFAULTS.by, given.schedule_override)

@@ -39,11 +39,11 @@ async def propose(
 ) -> request.Proposal:
     """Plan the change to the document `requested`, concurrently with the rollout in progress."""
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
-    requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotations, caller.name)
+    requested = change.adopted or await secret_pins.pin_secrets(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress
     if change.options.urgent and not (change.adopted or (record and record.migration)):
         requested = await planning.run_in_thread_if_large(requested, urgent.in_one_step, ctx, requested)
-    passes, restored = urgent.passes(record, change), change.source.revision if change.is_rollback else 0
+    passes, restored = urgent.overtakes(record, change), change.source.revision if change.is_rollback else 0
     if not passes and (addition := await urgent.as_addition(ctx, caller, change, requested)):
         (document, staged), merged, passes = addition, None, True
     else:
@@ -51,11 +51,11 @@ async def propose(
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     change_plan = await _with_warnings(ctx, change, document, change_plan)
-    passes = passes or urgent.passes_applications(ctx, change, document, change_plan.difference)
+    passes = passes or urgent.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         migration_plan = await engine.plan_migration(ctx, document.document, change.stranded, caller)
-    change_plan, migration_plan = renames.announce(requested.inferred, change_plan, migration_plan)
+    change_plan, migration_plan = renames.add_to_plan(requested.inferred, change_plan, migration_plan)
     facts = msgspec.structs.replace(
         await situation.of_change(ctx, change, requested.document, change_plan),
         passes_rollout=passes,
@@ -103,12 +103,12 @@ async def _with_warnings(
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings += (
             *await undone.warnings(ctx, document, change_plan.difference),
-            *await receiver_warnings.of(ctx, document.document),
+            *await receiver_warnings.for_document(ctx, document.document),
         )
     if change_plan.verdict != "unchanged":
         warnings += tuple(await reverts.warnings(ctx, document))
     warnings += (
-        *backlogs.of_removal(ctx, document.document),
+        *backlogs.removal_warnings(ctx, document.document),
         *routing.joint_warnings(ctx, change, change_plan),
     )
     return msgspec.structs.replace(change_plan, warnings=warnings)
@@ -127,10 +127,10 @@ async def _merge_with_running(
     record = ctx.state.latest_rollout.in_progress
     try:
         if record is not None and _may_merge(record, change, requested):
-            merged, document = await merging.merged(ctx, requested)
+            merged, document = await merging.merge_change(ctx, requested)
             return document, merged, None
         if record is not None and passes and not record.activated and not requested.has_new_source:
-            document, staged = await urgent.separated(
+            document, staged = await urgent.separate_from_rollout(
                 ctx, record, requested, (*change.rotations, *requested.generated)
             )
             return document, None, staged

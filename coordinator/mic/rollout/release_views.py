@@ -24,7 +24,7 @@ _STARTING = "starting"
 _WORST_FIRST = (stages.FAILED, stages.RUNNING, stages.PAUSED, stages.SCHEDULED, stages.FROZEN, stages.DONE)
 
 
-async def unfinished(ctx: context.RequestContext) -> tuple[stages.Release, ...]:
+async def unfinished_releases(ctx: context.RequestContext) -> tuple[stages.Release, ...]:
     """Describe the releases that servers still owe, oldest first. A migration has its own view."""
     latest = ctx.state.latest_rollout
     described = [
@@ -38,9 +38,13 @@ async def unfinished(ctx: context.RequestContext) -> tuple[stages.Release, ...]:
 
 async def of_system(ctx: context.RequestContext, application: str = "") -> tuple[stages.Release, ...]:
     """Describe the unfinished releases of all tracks, or those in which an application takes part, oldest first."""
-    found = [one for own in tracks.busy(ctx) for one in await unfinished(own)]
+    found = [one for own in tracks.busy_views(ctx) for one in await unfinished_releases(own)]
     wanted = (one for one in found if not application or application in (one.applications or (application,)))
-    return tuple(sorted(wanted, key=lambda one: one.revision)) if tracks.listed(ctx.state) else tuple(wanted)
+    return (
+        tuple(sorted(wanted, key=lambda one: one.revision))
+        if tracks.application_names(ctx.state)
+        else tuple(wanted)
+    )
 
 
 async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Release:
@@ -100,7 +104,7 @@ async def of_active_change(ctx: context.RequestContext, entry: records.Rollout) 
         ctx.master.convergence,
         scope,
         ctx.state.expanded,
-        lambda version: version >= entry.version or (own is not None and own.is_in(version)),
+        lambda version: version >= entry.version or (own is not None and own.is_contained_in(version)),
         (*entry.already_failing, *(own.already_failing if own else ())),
     )
     states = {stages.DONE, *_states(ctx, attribution, entry)}
@@ -122,7 +126,7 @@ def _states(
 ) -> Iterator[str]:
     """Yield the progress of each reachable server that the change has to wait for."""
     view, scope, now = ctx.master.convergence, attribution.scope, ctx.clock.monotonic()
-    hurried = _hurried(ctx)
+    hurried = _expedited_servers(ctx)
     for server, place in view.targets.items():
         facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
         if (
@@ -152,7 +156,7 @@ def _states(
             )
 
 
-def _hurried(ctx: context.RequestContext) -> set[names.ServerName]:
+def _expedited_servers(ctx: context.RequestContext) -> set[names.ServerName]:
     """Return the servers that start earlier changes together with the active revision, without a window. The active
     revision answers for those changes too.
     """

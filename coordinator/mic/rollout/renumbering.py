@@ -66,10 +66,10 @@ def _with_offline(ctx: context.RequestContext, record: Record) -> Record:
     )
 
 
-def of_changes(changes: Iterable[pending.Owed], old: int, new: int) -> Iterator[pending.Owed]:
+def of_changes(changes: Iterable[pending.OwedChange], old: int, new: int) -> Iterator[pending.OwedChange]:
     """Move the pending changes of the staged revision `old` to the revision `new`."""
     return (
-        pending.Owed(msgspec.structs.replace(owed.change, revision=new), owed.servers)
+        pending.OwedChange(msgspec.structs.replace(owed.change, revision=new), owed.servers)
         if owed.change.revision == old and not owed.change.withdrawn
         else owed
         for owed in changes

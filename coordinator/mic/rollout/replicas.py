@@ -32,7 +32,7 @@ def restarts(
     by_type = not kept_source.has_second_schema(ctx, document.texts)
     admissions, expanded = membership.by_name(ctx.state.content), ctx.state.expanded
     by_server: dict[names.ServerId, tuple[str, ...]] = {}
-    sharing = rotations.sharing(ctx, difference)
+    sharing = rotations.servers_sharing_secret(ctx, difference)
     for change in difference.roles:
         if (
             change.action in {diff.Action.RESTART, diff.Action.STOP}
@@ -47,7 +47,9 @@ def restarts(
     return by_server
 
 
-def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
+def unready_roles(
+    facts: convergence.Facts, *, is_untouched: bool = False
+) -> frozenset[names.RoleName] | None:
     """Return the roles of a server that are not ready. Return None if no role of the server is known to be ready.
 
     Set `is_untouched` if the server has not started the new revision. The server's status report for the earlier
@@ -61,7 +63,7 @@ def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[n
     return role_states.not_ready(ack, is_untouched=is_untouched)
 
 
-def census(
+def list_replicas(
     ctx: context.RequestContext,
     sets: Collection[str],
     expanded: expansion.Expanded,
@@ -117,7 +119,7 @@ def budget(
         ack = ctx.master.convergence.facts[server].ack
         return None if ack is None else role_states.not_ready(ack, is_untouched=server in owing)
 
-    return restart_gate.Budget(census(ctx, sets, expanded or ctx.state.expanded, not_ready))
+    return restart_gate.Budget(list_replicas(ctx, sets, expanded or ctx.state.expanded, not_ready))
 
 
 def last_replicas(
@@ -145,7 +147,7 @@ def last_replicas(
     return result
 
 
-def announced(
+def announced_last_replicas(
     ctx: context.RequestContext,
     wanted: model.Document,
     difference: diff.Difference | None,
@@ -183,7 +185,7 @@ def with_announced(
     """Add the `last_replicas` to a new rollout. The later steps of a migration have no plan that could announce any."""
     if record.steps:
         return record
-    servers = announced(ctx, wanted, None if record.migration else difference, record.policy)
+    servers = announced_last_replicas(ctx, wanted, None if record.migration else difference, record.policy)
     return msgspec.structs.replace(record, last_replicas=servers)
 
 

@@ -72,7 +72,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(sorted(set(map(names.ServerName, self.options.strand))))
 
 
-def ending_rollout(change: ChangeRequest, application: str) -> ChangeRequest:
+def replacement_request(change: ChangeRequest, application: str) -> ChangeRequest:
     """Return the request with which a joint change replaces the rollout of a single application."""
     return ChangeRequest(
         source=base.Source(),
@@ -164,7 +164,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         return self.request.stranded
 
 
-class RuledOutError(errors.RefusedError):
+class RuleViolationError(errors.RefusedError):
     """The change violates one or more change rules. The hint explains how to satisfy each rule."""
 
     def __init__(self, refusals: tuple[transition.Refusal, ...], hint: str = "") -> None:

@@ -53,14 +53,16 @@ async def parts(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
 ) -> list[Part]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
-    if not tracks.listed(ctx.state):
+    if not tracks.application_names(ctx.state):
         return [Part(ctx, change, requested)]
     active, joint = await secret_pins.active_document(ctx), ctx.state.latest_rollout.in_progress
     is_system_wide = change.options.confirm_s or change.prepare_only or change.kind is policy.Kind.ADOPTION
     if is_system_wide or (joint is not None and joint.is_system_wide) or not active.document.applications:
         return _system_wide(ctx, change, requested, active)
     new, repeated = await _without_staged(ctx, change, requested, active)
-    pinned = await secret_pins.pinned(ctx, new, change.rotations, caller.name) if change.rotations else new
+    pinned = (
+        await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name) if change.rotations else new
+    )
     if pinned.digest == active.digest:
         return await _unchanged(ctx, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
@@ -73,7 +75,7 @@ async def parts(
     )
     groups = [_Group(concerned, new, whole.difference, concerned)]
     if len(concerned) > 1 and composition.are_sources(active, new):
-        sections = await composition.differing(active.texts, new.texts)
+        sections = await composition.differing_sections(active.texts, new.texts)
         groups = await _groups(ctx, active, msgspec.structs.replace(groups[0], sections=sections))
     result: list[Part] = []
     for group in groups:
@@ -94,8 +96,8 @@ async def _with_own_rollout(part: Part, requested: _Prepared, active: _Prepared,
     sections = part.change.sections | set(composition.members(ctx, own)) - {_SHARED}
     sections |= {_SHARED} if own.changes_shared_part else set()
     with contextlib.suppress(document_source.InvalidError):
-        document = await composition.compiled(
-            ctx, await composition.spliced(active.texts, document.texts, sections)
+        document = await composition.compile_source(
+            ctx, await composition.splice_sections(active.texts, document.texts, sections)
         )
         return Part(part.ctx, msgspec.structs.replace(part.change, sections=sections), document)
     return part
@@ -106,14 +108,14 @@ async def without_staged(
 ) -> _Prepared:
     """Return the active document with all releases of a change, and with its secrets pinned."""
     new, _ = await _without_staged(ctx, change, requested, await secret_pins.active_document(ctx))
-    return await secret_pins.pinned(ctx, new, change.rotations, caller.name)
+    return await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name)
 
 
 def joint_warnings(
     ctx: context.RequestContext, change: request.ChangeRequest, planned: transition.Plan
 ) -> Iterable[transition.RuleWarning]:
     """Yield a warning if a change alters running roles, and ties several applications together until it has ended."""
-    names = change.applications or tracks.listed(ctx.root.state)
+    names = change.applications or tracks.application_names(ctx.root.state)
     if len(names) > 1 and any(one.action is not diff.Action.START for one in planned.difference.roles):
         cause = "they share a value, a port or a placement that changes"
         if not change.applications:
@@ -123,15 +125,15 @@ def joint_warnings(
         )
 
 
-async def rebased(ctx: context.RequestContext, part: Part, earlier: _Prepared) -> Part:
+async def rebase_part(ctx: context.RequestContext, part: Part, earlier: _Prepared) -> Part:
     """Return a part for the active document, which earlier parts of its change have made of the document `earlier`."""
     active = await secret_pins.active_document(ctx)
     if active.digest == earlier.digest:
         return part
     if part.document.digest == earlier.digest:
         return msgspec.structs.replace(part, document=active)
-    texts = await composition.spliced(active.texts, part.document.texts, part.change.sections)
-    return msgspec.structs.replace(part, document=await composition.compiled(ctx, texts))
+    texts = await composition.splice_sections(active.texts, part.document.texts, part.change.sections)
+    return msgspec.structs.replace(part, document=await composition.compile_source(ctx, texts))
 
 
 def _system_wide(
@@ -156,7 +158,7 @@ def _replaced(ctx: context.RequestContext, part: Part, active: _Prepared) -> Ite
     if part.change.options.replace:
         for name, record in concurrent_rollouts(part.ctx, part.change.applications).items():
             if not record.is_replaceable:
-                yield Part(tracks.view(ctx, name), request.ending_rollout(part.change, name), active)
+                yield Part(tracks.view(ctx, name), request.replacement_request(part.change, name), active)
 
 
 async def _without_staged(
@@ -175,21 +177,25 @@ async def _without_staged(
     prepared = await kept_source.of_revision(ctx, staged[0].version.revision)
     if not kept_source.is_source(prepared):
         return requested, []
-    of_rollouts = await composition.differing(active.texts, prepared)
-    of_request, texts, repeated = await composition.differing(prepared, requested.texts), requested.texts, []
+    of_rollouts = await composition.differing_sections(active.texts, prepared)
+    of_request, texts, repeated = (
+        await composition.differing_sections(prepared, requested.texts),
+        requested.texts,
+        [],
+    )
     for record in staged:
         own = of_rollouts.intersection(composition.members(ctx, record)) - {_SHARED}
         if record is kept or not own.isdisjoint(of_request):
             continue
         before = texts
-        texts = await composition.spliced(texts, active.texts, own) if own else texts
+        texts = await composition.splice_sections(texts, active.texts, own) if own else texts
         if record.changes_shared_part and _SHARED in of_rollouts:
             texts = await composition.with_shared_edits(prepared, active.texts, texts) or before
-        if texts is not before and await composition.differing(before, texts):
+        if texts is not before and await composition.differing_sections(before, texts):
             repeated.append(record)
     if repeated:
         with contextlib.suppress(document_source.InvalidError):  # the change depends on a staged release
-            return await composition.compiled(ctx, texts), repeated
+            return await composition.compile_source(ctx, texts), repeated
     return requested, []
 
 
@@ -206,7 +212,7 @@ async def _unchanged(
     if change.application:
         views = [tracks.view(ctx, change.application)]
     elif change.options.at_once or change.options.replace:
-        views = [one for one in tracks.busy(ctx) if one.track or one.state.latest_rollout.unfinished]
+        views = [one for one in tracks.busy_views(ctx) if one.track or one.state.latest_rollout.unfinished]
     else:
         views = []
     taken = {part.ctx.track for part in result}
@@ -224,8 +230,8 @@ async def _group(
 ) -> _Group | None:
     """Return the release of some sections of the document `new`, or None if they are invalid without the others."""
     try:
-        document = await composition.compiled(
-            ctx, await composition.spliced(active.texts, new.texts, sections)
+        document = await composition.compile_source(
+            ctx, await composition.splice_sections(active.texts, new.texts, sections)
         )
     except (document_source.InvalidError, errors.UsageError):
         return None
@@ -306,7 +312,7 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
             hint="apply the whole document without --app",
         )
     given = await document_source.files_of(ctx, source)
-    declared = await composition.declared(given)
+    declared = await composition.declared_applications(given)
     if application != _SHARED and application not in declared:
         where = f"revision {source.revision}" if source.revision else "the document"
         raise errors.UsageError(
@@ -321,7 +327,7 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
     )
     ignored = declared | ({_SHARED} if await composition.has_shared_part(given) else set())
     for known in () if source.revision else (current, staged or current):
-        ignored &= await composition.differing(known, given)
+        ignored &= await composition.differing_sections(known, given)
     if source.revision or not (ignored := ignored - {application}):
         return result
     names = ", ".join("the part outside `applications`" if one == _SHARED else one for one in sorted(ignored))
@@ -336,13 +342,13 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     """Return the revision whose section a rollback of one application restores by default. Raises `NotFoundError` if
     there is none, and `RefusedError` if the application's last change lies outside its section.
     """
-    own, active = tracks.named(ctx, application), await secret_pins.active_document(ctx)
+    own, active = tracks.view_by_name(ctx, application), await secret_pins.active_document(ctx)
     last = own.state.last_change.revision
     for revision in history.earlier_revisions(own):
-        earlier = await document_source.kept_revision(ctx, revision)
+        earlier = await document_source.load_stored_revision(ctx, revision)
         if not earlier.document.applications or not composition.are_sources(active, earlier):
             continue
-        if application in await composition.differing(active.texts, earlier.texts):
+        if application in await composition.differing_sections(active.texts, earlier.texts):
             return revision
         scope = await scopes.of_revision(own, last)
         is_altered = scope is not None and any(one.old and one.new for one in scope.difference.roles)

@@ -107,7 +107,7 @@ def _has_value(active: expansion.Expanded, change: diff.RoleChange, value: _Valu
         return change.placed is None and (placed is None or not placed.running)
     if not path:
         return _placement(placed) == _placement(change.placed)
-    wanted, actual = (_at({"params": one.params}, path) for one in (change.placed, placed))
+    wanted, actual = (_value_at({"params": one.params}, path) for one in (change.placed, placed))
     if index != _WHOLE and isinstance(wanted, list | tuple) and isinstance(actual, list | tuple):
         return wanted[index] == actual[index] if len(wanted) == len(actual) else wanted[index] in actual
     return wanted == actual
@@ -117,13 +117,13 @@ def _placement(placed: expansion.PlacedRole) -> tuple[object, ...]:
     return placed.server, placed.address, placed.references
 
 
-def _at(value: object, path: str) -> object:
+def _value_at(value: object, path: str) -> object:
     """Return the value at a dotted path, whose keys may contain dots themselves."""
     if not isinstance(value, Mapping):
         return None
     if path in value:
         return value[path]
-    inner = (_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
+    inner = (_value_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
     return next((found for found in inner if found is not None), None)
 
 
@@ -163,7 +163,9 @@ def remember(ctx: context.RequestContext, differences: Mapping[int, diff.Differe
     for revision, difference in differences.items():
         known[_key(state, revision)] = Scope(difference)
     needed = {state.version.revision, *(one.own_revision for one in state.unfinished_releases)}
-    needed.update(tracks.view(ctx, name).state.last_change.revision for name in tracks.listed(state))
+    needed.update(
+        tracks.view(ctx, name).state.last_change.revision for name in tracks.application_names(state)
+    )
     for key in known.keys() - {_key(state, revision) for revision in needed & state.records.keys()}:
         del known[key]
 

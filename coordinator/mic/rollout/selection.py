@@ -21,7 +21,7 @@ def of_application(ctx: context.RequestContext, application: str) -> context.Req
     """Return the track on which an application's unfinished release runs. That is its own, unless it only takes part
     in a joint release. Raises `NotFoundError` if there is no such application.
     """
-    own = tracks.named(ctx, application)
+    own = tracks.view_by_name(ctx, application)
     joint = ctx.state.latest_rollout.in_progress
     if joint is None or own.state.latest_rollout.in_progress is not None:
         return own
@@ -46,9 +46,11 @@ def of_revision(ctx: context.RequestContext, revision: int) -> context.RequestCo
     if entry is not None and not any(
         revision in {one.first_version.revision, one.own_revision} for _, one in found
     ):
-        return tracks.of_entry(ctx, entry) if entry.applications else tracks.joint(ctx)
+        return tracks.of_entry(ctx, entry) if entry.applications else tracks.joint_view(ctx)
     if len({name for name, _ in found}) > 1:
-        raise ambiguous([record for _, record in found], f"revision {revision} carries several releases")
+        raise ambiguity_error(
+            [record for _, record in found], f"revision {revision} carries several releases"
+        )
     return tracks.view(ctx, found[0][0], found[0][1].applications) if found else current(ctx)
 
 
@@ -80,14 +82,14 @@ def current(ctx: context.RequestContext) -> context.RequestContext:
 
 def of_request(ctx: context.RequestContext, application: str, revision: int) -> context.RequestContext:
     """Return the track that a request names through a revision or an application, or else the `current` one."""
-    if not tracks.listed(ctx.state):
-        return tracks.named(ctx, application)
+    if not tracks.application_names(ctx.state):
+        return tracks.view_by_name(ctx, application)
     if application:
-        return tracks.named(ctx, application) if revision else of_application(ctx, application)
+        return tracks.view_by_name(ctx, application) if revision else of_application(ctx, application)
     return of_revision(ctx, revision) if revision else current(ctx)
 
 
-def ambiguous(records: list[Record], cause: str) -> errors.ConflictError:
+def ambiguity_error(records: list[Record], cause: str) -> errors.ConflictError:
     """Return the error for a request that must name one of several releases."""
     choices = (f"--revision {one.first_version.revision} for {guards.describe(one)}" for one in records)
     return errors.ConflictError(

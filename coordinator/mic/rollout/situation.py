@@ -22,7 +22,7 @@ async def of_change(
     restored = change.source.revision if change.is_rollback else 0
     return policy.Situation(
         undone=undone_keep(ctx, restored) if change.is_rollback else policy.Keep(),
-        awaited_window=windows.awaited(ctx) if change.rotations else "",
+        awaited_window=windows.awaited_window(ctx) if change.rotations else "",
         site_windows=site_windows(ctx, document, plan.difference, change.applications),
         affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
         needs_migration=bool(plan.refusals),
@@ -57,8 +57,8 @@ def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
     of those revisions, or else from the changes that servers still owe, or else from the active document.
     """
     later = (entry for entry in ctx.state.rollouts.values() if entry.version.revision > since)
-    undone = (entry for entry in later if tracks.concerns(entry, ctx.applications))
-    owed = (one.change.conditions for one in pending.outstanding(ctx, pending.of(ctx, ctx.state)))
+    undone = (entry for entry in later if tracks.affects_applications(entry, ctx.applications))
+    owed = (one.change.conditions for one in pending.drop_started(ctx, pending.changes_of(ctx, ctx.state)))
     for changes in (undone, owed):
         keeps = (policy.Keep(change.keep, change.keep_per) for change in changes if change.keep)
         if strictest := max(keeps, key=lambda keep: keep.replicas, default=None):

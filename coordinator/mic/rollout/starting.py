@@ -38,7 +38,7 @@ WARNINGS = 40  # listed in one response; the rest are counted
 SOURCE_ONLY = "unchanged: the new source compiles to the active document"
 
 
-class Built(msgspec.Struct, frozen=True):
+class BuiltChange(msgspec.Struct, frozen=True):
     """A change whose transaction is ready to commit."""
 
     txn: transaction.Transaction
@@ -80,7 +80,7 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
     return msgspec.structs.replace(record, id=migration_id, migration=migration)
 
 
-async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Built:
+async def build(ctx: context.RequestContext, proposal: request.Proposal) -> BuiltChange:
     """Build the transaction that starts a change, without committing it. A plan, a dry run and an apply all use this
     function, so they describe the same state.
     """
@@ -91,29 +91,31 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
     if change.options.replace:
         engine.end_halts(txn)
     if running is not None and (proposal.merged is not None or proposal.repeats_running):
-        return Built(txn, await _join(txn, running, proposal))
+        return BuiltChange(txn, await _join(txn, running, proposal))
     if proposal.is_unchanged:
         if running is not None and change.options.replace:
             engine.supersede(txn, running, None)
         if _opens_window(ctx, proposal):
             engine.open_window(txn)
-        return Built(txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True))
+        return BuiltChange(
+            txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
+        )
     if proposal.passes:
         if running is None:
             await engine.activate_alone(txn, revision, proposal.policy)
         else:
-            txn.save(await engine.pass_rollout(txn, running, revision, proposal.policy, proposal.staged))
+            txn.save(await engine.overtake_rollout(txn, running, revision, proposal.policy, proposal.staged))
         state = txn.state
         traceparent = trace_context.of_rollout(proposal.caller.trace, state.rollout)
         response = base.Applied(state.version, document.digest, state.rollout, False, traceparent=traceparent)
-        return Built(txn, response)
+        return BuiltChange(txn, response)
     if running is not None:
         engine.supersede(txn, running, document)
     if change.prepare_only:
-        return Built(txn, await _prepare(txn, revision))
+        return BuiltChange(txn, await _prepare(txn, revision))
     record = await _begin(txn, proposal, revision)
-    await planning.pause(document)
-    return Built(txn, response_for(proposal.caller, record, txn.state.rollout))
+    await planning.yield_if_large(document)
+    return BuiltChange(txn, response_for(proposal.caller, record, txn.state.rollout))
 
 
 async def forecast_of(
@@ -127,7 +129,9 @@ async def forecast_of(
     return predicted
 
 
-async def with_plan(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> base.Applied:
+async def with_plan(
+    ctx: context.RequestContext, proposal: request.Proposal, built: BuiltChange
+) -> base.Applied:
     """Return the response to a change, with the text of its plan and its warnings."""
     txn, response, document = built.txn, built.response, proposal.document
     predicted = None if proposal.request.prepare_only else await forecast_of(ctx, txn, proposal)
@@ -135,7 +139,7 @@ async def with_plan(ctx: context.RequestContext, proposal: request.Proposal, bui
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
         page = await planning.run_in_thread_if_large(
-            planning.larger(ctx, document), rendering.plan_page, proposal.plan
+            planning.larger_document(ctx, document), rendering.plan_page, proposal.plan
         )
     return msgspec.structs.replace(
         response,
@@ -153,7 +157,7 @@ async def _begin(
     txn: transaction.Transaction, proposal: request.Proposal, revision: transaction.Revision
 ) -> rollout_record.Record:
     ctx, record = txn.ctx, _record(txn.ctx, proposal)
-    await planning.pause(revision.document)
+    await planning.yield_if_large(revision.document)
     if record.is_staged and ctx.applications:
         record = await _with_shared_part(ctx, record, revision.document)
     if record.migration is None:
@@ -168,7 +172,7 @@ async def _begin(
     elif conditions.opens_all_windows(
         record.policy
     ):  # the first step may wait for the servers that wait for a window
-        opened = conditions.opened(pending.of(ctx, txn.state), forced=record.policy.forced)
+        opened = conditions.without_windows(pending.changes_of(ctx, txn.state), forced=record.policy.forced)
         txn.set_window(conditions.with_changes(txn.state, opened))
     txn.save(record, documents)
     return record
@@ -276,10 +280,10 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
     if (
         proposal.is_unchanged
         and proposal.request.options.urgent
-        and (proposal.running or pending.owing(txn.ctx))
+        and (proposal.running or pending.restarts_by_server(txn.ctx))
     ):
         hint = "to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
-        yield f"--urgent found nothing to change; {guards.naming_application(hint, txn.ctx.track)}"
+        yield f"--urgent found nothing to change; {guards.scope_hint_to_application(hint, txn.ctx.track)}"
     enrolled = membership.by_name(txn.ctx.state.content)
     if missing := sorted(topology.site_by_server(proposal.document.document).keys() - enrolled.keys()):
         yield f"not installed yet: {wording.listing(missing)}; each server receives the revision when it joins"

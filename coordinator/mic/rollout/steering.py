@@ -50,13 +50,13 @@ async def steer(
     if request.dry_run and (request.action != "abort" or request.now):
         raise errors.UsageError("only the action abort has a dry run")
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         chosen = await _tracks_to_steer(ctx, request)
         forecasts = []
         for own in chosen:
-            with guards.hints_for(own):
+            with guards.scoped_hints(own):
                 forecasts.append(await _steer_track(own, caller, request))
-        predicted = combined_responses.forecasts(forecasts)
+        predicted = combined_responses.combine_forecasts(forecasts)
         view = await views.current(chosen[0], any_kind=request.any_kind, application=request.application)
         return msgspec.structs.replace(view, forecast=predicted or msgspec.UNSET)
 
@@ -77,8 +77,8 @@ async def _tracks_to_steer(
     if request.application or request.revision or not default.applications:
         return [default]
     found, allowed = [], _TRANSITIONS[request.action][0]
-    for own in tracks.busy(ctx):
-        listed = {one.id for one in await release_views.unfinished(own)}
+    for own in tracks.busy_views(ctx):
+        listed = {one.id for one in await release_views.unfinished_releases(own)}
         latest = own.state.latest_rollout
         records = [one for one in latest.unfinished if one.id in listed or one is latest.in_progress]
         if request.action == "skip" and request.server:
@@ -91,14 +91,14 @@ async def _tracks_to_steer(
             found.append((own, records))
     if len(found) > 1 and request.action in {"abort", "skip"} and not request.server:
         records = [one for _, own_records in found for one in own_records]
-        raise selection.ambiguous(records, "several applications have unfinished releases")
+        raise selection.ambiguity_error(records, "several applications have unfinished releases")
     return [own for own, _ in found] or [default]
 
 
 async def _steer_track(
     ctx: context.RequestContext, caller: context.Caller, request: stages.Steer
 ) -> forecast_types.Forecast | None:
-    record = views.selected(ctx, any_kind=request.any_kind)
+    record = views.select_rollout(ctx, any_kind=request.any_kind)
     owed = await _owed_to_steer(ctx, record, request)
     is_current = (
         selection.has_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
@@ -156,7 +156,7 @@ async def _owed_to_steer(ctx: context.RequestContext, current: Record, request: 
     """
     if not request.any_kind or request.action == "skip":
         return []
-    listed = {one.id for one in await release_views.unfinished(ctx)}
+    listed = {one.id for one in await release_views.unfinished_releases(ctx)}
     owed = [one for one in ctx.state.latest_rollout.owed if one.id in listed or one.id == current.id]
     allowed, result = _TRANSITIONS[request.action]
     if result is not None and (request.revision or ctx.state.latest_rollout.in_progress is None):
@@ -221,7 +221,7 @@ async def _steer_owed(
     for record in changing:
         if result is State.RUNNING:
             txn.save_owed(
-                owed_releases.continued(tracks.of_record(ctx, record).master.convergence, record, reason)
+                owed_releases.resume_release(tracks.of_record(ctx, record).master.convergence, record, reason)
             )
         else:
             txn.save_owed(rollout_record.with_state(record, result, reason))
@@ -246,7 +246,7 @@ async def steer_migration(
 ) -> migration.MigrationView:
     """Apply an action to the migration in progress. Raises the same errors as `steer`."""
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         record = ctx.state.latest_rollout.in_progress
         if record is None or record.migration is None:
             raise errors.NotFoundError("no migration is in progress", hint=views.SHOW_HISTORY)
@@ -257,7 +257,7 @@ async def steer_migration(
         action = "abort" if request.act == "cancel" else request.act
         if action in {"resume", "retry"}:  # this operation has always treated the two alike
             action = "retry" if record.state is State.STOPPED else "resume"
-        await _act(tracks.joint(ctx), caller, record, action)
+        await _act(tracks.joint_view(ctx), caller, record, action)
     return await views.migration_view(ctx)
 
 
@@ -319,7 +319,7 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
         raise errors.ConflictError(
             f"the rollout cannot skip what it is waiting for: {decision.text}", hint=decision.hint
         )
-    await controller.carry_out(ctx, record, decision.override, observed, caller)
+    await controller.commit_decision(ctx, record, decision.override, observed, caller)
 
 
 def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:
@@ -337,7 +337,7 @@ def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.Server
         }
     view = ctx.master.convergence
     for release in _stopped(ctx):  # the failure that has stopped it may be that of the other replica
-        held = owed_releases.unstarted(view, release, release.owing)
+        held = owed_releases.unstarted_servers(view, release, release.owing)
         blocked |= {view.targets[server].name: server for server in held if view.facts[server].links}
     return blocked
 
@@ -378,7 +378,7 @@ async def confirm(
     revision needs a confirmation, and `ConflictError` if the deadline has passed.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         record = ctx.state.latest_rollout.record
         if record is None or record.confirmation is None:
             record = rollout_summaries.from_unconfirmed(ctx.state.latest_rollout.summaries, names.Digest(""))
@@ -423,9 +423,9 @@ async def withdraw(
     """
     digest = idempotency.digest(caller, request)
     async with ctx.write_lock:
-        ctx.may_change()
-        idempotency.activation(ctx, caller, digest)  # raises if an apply has used the same key
-        if earlier := idempotency.preparation(ctx, caller, digest):
+        ctx.require_writable()
+        idempotency.earlier_activation(ctx, caller, digest)  # raises if an apply has used the same key
+        if earlier := idempotency.earlier_preparation(ctx, caller, digest):
             return prepare.Withdrawn(earlier.version.revision)
         if ctx.state.prepared is None:
             raise errors.NotFoundError("no revision is prepared")

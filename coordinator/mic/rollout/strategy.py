@@ -68,7 +68,7 @@ def with_steps(
     is_upgrade = record.migration is None and _is_upgrade(ctx, document.document)
     if policy.is_plain and not needs_download and not is_upgrade:
         return msgspec.structs.replace(record, steps=(last,))
-    members = _without_frozen(ctx, policy, affected(ctx, document.document, difference, policy))
+    members = _without_frozen(ctx, policy, affected_servers(ctx, document.document, difference, policy))
     active, is_migration, obstacle = ctx.state.document, bool(record.migration), "it affects no server"
     if members:
         obstacle = _obstacle_to_stages(active, document.document, difference, is_migration=is_migration)
@@ -93,7 +93,7 @@ def with_steps(
     is_final = rollout_record.has_arrived(record, document.digest)
     if not (policy.auto_revert or (is_gradual and not is_final)):
         last = msgspec.structs.replace(last, healthy_s=0.0)  # the servers only need to become ready
-    left_over = windows.left_over(ctx) if policy.window else {}
+    left_over = windows.servers_still_waiting(ctx) if policy.window else {}
     if is_final and not (policy.auto_revert or left_over or Precondition.WINDOW in preconditions):
         last = msgspec.structs.replace(last, on_failure=OnFailure.REPORT)
     unlisted = sorted({*left_over, *(one.id for one in members)} - {one.id for one in staged})
@@ -101,7 +101,7 @@ def with_steps(
         record,
         steps=(*steps, msgspec.structs.replace(last, servers=(*last.servers, *unlisted))),
         released_offline=(),
-        promoted=windows.promoted(ctx) if policy.window else (),
+        promoted=windows.promoted_servers(ctx) if policy.window else (),
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
     )
 
@@ -181,7 +181,7 @@ def check_stages(
     A single migration step may affect fewer servers, so some stages may be empty in that step. Such stages are
     dropped later, without an error.
     """
-    if policy.stages and (members := affected(ctx, goal.document, difference)):
+    if policy.stages and (members := affected_servers(ctx, goal.document, difference)):
         cohorts.divide(
             cohorts.Layout(policy.stages, policy.lenient, policy.by_site), members, ctx.state.version
         )
@@ -194,7 +194,11 @@ def warnings(
     plan: transition.Plan,
 ) -> Iterator[transition.RuleWarning]:
     """Yield a warning if default stages cannot protect a change, or if a new site has to wait for the stages."""
-    if not policy.stages or plan.refusals or not (members := affected(ctx, document, plan.difference)):
+    if (
+        not policy.stages
+        or plan.refusals
+        or not (members := affected_servers(ctx, document, plan.difference))
+    ):
         return
     if obstacle := _obstacle_to_stages(ctx.state.document, document, plan.difference, is_migration=False):
         if policy.lenient:
@@ -218,7 +222,7 @@ def migration_warnings(
                 before, step.document, step.plan.difference, is_migration=True
             ):
                 yield f"in step {number}, {_all_omitted(obstacle)}"
-            elif members := affected(ctx, step.document, step.plan.difference):
+            elif members := affected_servers(ctx, step.document, step.plan.difference):
                 yield from (f"in step {number}, {message}" for message in _unreachable(ctx, lenient, members))
         before = step.document
 
@@ -262,7 +266,7 @@ def _obstacle_to_stages(
     return ""
 
 
-def affected(
+def affected_servers(
     ctx: context.RequestContext,
     document: model.Document,
     difference: diff.Difference,
@@ -273,11 +277,11 @@ def affected(
 
     Unless the `policy` waits for the document's windows, the servers that must follow a waiting rotation count too.
     """
-    changed, bound = conditions.changed_servers(difference), rotations.sharing(ctx, difference)
+    changed, bound = conditions.changed_servers(difference), rotations.servers_sharing_secret(ctx, difference)
     if policy is not None and not policy.from_document:
         bound |= rotations.started_by(ctx, changed)
     changed |= bound
-    changed -= set(known_versions.lacking(ctx, features.STAGES, changed))
+    changed -= set(known_versions.servers_lacking(ctx, features.STAGES, changed))
     convergence = ctx.master.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
     active = _with_active_instance(ctx, difference)
@@ -295,7 +299,7 @@ def affected(
             is_bound=entry.name in bound,
         )
         for server, entry in convergence.targets.items()
-        if entry.name in changed and not entry.leaving and membership.enrolled(server)
+        if entry.name in changed and not entry.leaving and membership.is_enrolled(server)
     ]
 
 

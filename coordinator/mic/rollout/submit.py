@@ -64,7 +64,7 @@ async def prepare(
     """Distribute a document without running it. Raises the same errors as `apply`."""
     change = _change_request(caller, arguments, source=arguments.source, kind=Kind.PREPARE, steps=0)
     applied = await submit(ctx, caller, change)
-    earlier = idempotency.preparation(ctx, caller, change.digest)
+    earlier = idempotency.earlier_preparation(ctx, caller, change.digest)
     active = ctx.state.version if earlier is None else earlier.base
     return prepare_types.Prepared(
         applied.version, applied.digest, active, applied.unchanged, applied.plan_text, applied.left_out
@@ -92,9 +92,11 @@ async def submit(
     try:
         return await _submit(ctx, caller, change)
     except errors.TiercastError as error:
-        cause = error if isinstance(error, request.RuledOutError) else error.__cause__
-        is_about_absence = isinstance(cause, request.RuledOutError) and returning.concerns(cause.refusals)
-        if not is_about_absence or not await returning.waited(ctx):
+        cause = error if isinstance(error, request.RuleViolationError) else error.__cause__
+        is_about_absence = isinstance(cause, request.RuleViolationError) and returning.may_resolve(
+            cause.refusals
+        )
+        if not is_about_absence or not await returning.wait_for_reconnect(ctx):
             raise
     return await _submit(ctx, caller, change)
 
@@ -103,16 +105,16 @@ async def _submit(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied:
     if earlier := earlier_response(ctx, caller, change):
-        return idempotency.kept_response(ctx, caller) or earlier
+        return idempotency.cached_response(ctx, caller) or earlier
     document = change.adopted
     if not (document or change.is_rollback or change.rotations or change.application):
         document = await _resolve(ctx, change.source)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         if earlier := earlier_response(
             ctx, caller, change
         ):  # the first attempt may have finished in the meantime
-            return idempotency.kept_response(ctx, caller) or earlier
+            return idempotency.cached_response(ctx, caller) or earlier
         record = ctx.state.latest_rollout.in_progress
         if change.rotations:
             document = await secret_pins.active_document(ctx)
@@ -131,7 +133,7 @@ async def _submit(
             change = await _without_expectations(ctx, caller, change, document)
             response = await _start_all(ctx, caller, await routing.parts(ctx, caller, change, document))
         if not change.dry_run:
-            idempotency.keep_response(ctx, caller, response)
+            idempotency.cache_response(ctx, caller, response)
         return response
 
 
@@ -149,26 +151,26 @@ async def _start_all(
     )
     responses = [await _start(caller, one) for one in trials]
     if parts[0].change.dry_run:
-        return combined_responses.applied(responses)
+        return combined_responses.combine_applied(responses)
     active, responses = await secret_pins.active_document(ctx), []
     for part in parts:
         author = caller if part is parts[-1] else msgspec.structs.replace(caller, request="")
         try:
-            responses.append(await _start(author, await routing.rebased(ctx, part, active)))
+            responses.append(await _start(author, await routing.rebase_part(ctx, part, active)))
         except errors.TiercastError as error:
             if started := [name for one in responses if not one.unchanged for name in one.applications]:
                 error.message += f"; the release of {wording.listing(started)} has started nevertheless"
             raise
-    return combined_responses.applied(responses)
+    return combined_responses.combine_applied(responses)
 
 
 async def _start(caller: context.Caller, part: routing.Part) -> base.Applied:
     ctx = part.ctx
     proposal = await proposing.propose(ctx, caller, part.change, part.document)
-    await planning.pause(proposal.document)
-    with guards.hints_for(ctx):
+    await planning.yield_if_large(proposal.document)
+    with guards.scoped_hints(ctx):
         guards.check(ctx, proposal)
-    await planning.pause(proposal.document)
+    await planning.yield_if_large(proposal.document)
     built = await starting.build(ctx, proposal)
     return await _finish(built.txn, part.change, await starting.with_plan(ctx, proposal, built))
 
@@ -177,7 +179,7 @@ async def _finish(
     txn: transaction.Transaction, change: request.ChangeRequest, response: base.Applied
 ) -> base.Applied:
     if not change.dry_run:
-        await planning.pause(txn.state)
+        await planning.yield_if_large(txn.state)
         await (_commit_apply(txn, change.application) if change.kind is Kind.APPLY else txn.commit())
     elif not response.unchanged:  # nothing was started
         return msgspec.structs.replace(
@@ -195,11 +197,11 @@ async def _without_expectations(
     """In a system with applications, check the base that a request expects, and return the request without it. A request
     for one application is not disturbed by the revisions of others.
     """
-    if not tracks.listed(ctx.state):
+    if not tracks.application_names(ctx.state):
         return change
     expected, planned = change, ctx.state.records.get(change.if_revision)
     if change.application and planned is not None and change.if_revision < ctx.state.version.revision:
-        basis = await document_source.kept_revision(ctx, change.if_revision)
+        basis = await document_source.load_stored_revision(ctx, change.if_revision)
         is_same_base = change.if_base_digest in {"", planned.digest} and composition.are_sources(basis)
         if (
             is_same_base
@@ -207,8 +209,8 @@ async def _without_expectations(
         ):
             expected = msgspec.structs.replace(change, if_revision=0, if_base_digest="")
             if change.if_digest:
-                texts = await composition.spliced(basis.texts, document.texts, (change.application,))
-                document = await composition.compiled(ctx, texts)
+                texts = await composition.splice_sections(basis.texts, document.texts, (change.application,))
+                document = await composition.compile_source(ctx, texts)
     guards.check_base(ctx, expected, await _digest(ctx, caller, change, document) if change.if_digest else "")
     return msgspec.structs.replace(change, if_revision=0, if_generation=0, if_digest="", if_base_digest="")
 
@@ -219,12 +221,14 @@ async def _digest(
     change: request.ChangeRequest,
     document: document_source.Prepared,
 ) -> names.Digest:
-    return (change.adopted or await secret_pins.pinned(ctx, document, change.rotations, caller.name)).digest
+    return (
+        change.adopted or await secret_pins.pin_secrets(ctx, document, change.rotations, caller.name)
+    ).digest
 
 
 async def _commit_apply(txn: transaction.Transaction, application: str) -> None:
     """Commit an apply. It settles the automatic reverts, even if the corrected document is the active one."""
-    settling = await reverts.settling(txn.ctx, application)
+    settling = await reverts.settle_operations(txn.ctx, application)
     txn.operations += settling
     if settling and txn.state is txn.ctx.state:  # a transaction that keeps the state would not be committed
         txn.state, txn.detail = msgspec.structs.replace(txn.state), "settled the automatic revert"
@@ -252,7 +256,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         document = await _resolve(ctx, change.source)
     parts = await routing.parts(ctx, caller, change, document)
     plans = [await _plan(caller, part, arguments) for part in parts]
-    if not tracks.listed(ctx.state):
+    if not tracks.application_names(ctx.state):
         return plans[0]
     planned = plans[0]
     if len(plans) > 1:
@@ -260,9 +264,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
             ctx, await routing.without_staged(ctx, caller, change, document), caller.entry
         )
         content = await planning.run_in_thread_if_large(
-            planning.larger(ctx, document), excerpt.plan, whole, full=arguments.full
+            planning.larger_document(ctx, document), excerpt.plan, whole, full=arguments.full
         )
-        planned = combined_responses.planned(
+        planned = combined_responses.combine_plans(
             plans, msgspec.structs.replace(plans[-1], verdict=whole.verdict, plan=content.data)
         )
     return msgspec.structs.replace(planned, digest=await _digest(ctx, caller, change, document))
@@ -271,11 +275,14 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
 async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan) -> base.Planned:
     ctx, change, document = part.ctx, part.change, part.document
     proposal = await proposing.propose(ctx, caller, change, document)
-    if _depends_on_returning(ctx, proposal) and await returning.waited(ctx):
+    if _depends_on_returning(ctx, proposal) and await returning.wait_for_reconnect(ctx):
         proposal = await proposing.propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
     exposures = await planning.run_in_thread_if_large(
-        planning.larger(ctx, document), secret_pins.root_warnings, state.expanded, proposal.document.document
+        planning.larger_document(ctx, document),
+        secret_pins.root_warnings,
+        state.expanded,
+        proposal.document.document,
     )
     rejections = guards.warnings(ctx, proposal)
     warnings = (*change_plan.warnings, *rejections, *exposures)
@@ -291,7 +298,7 @@ async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan
         else None
     )
     content = await planning.run_in_thread_if_large(
-        planning.larger(ctx, document), excerpt.plan, change_plan, full=arguments.full
+        planning.larger_document(ctx, document), excerpt.plan, change_plan, full=arguments.full
     )
     planned = base.Planned(
         verdict=change_plan.verdict,
@@ -321,9 +328,9 @@ def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposa
     """Return whether servers that are currently reconnecting would block or delay the change."""
     if proposal.way is None:
         return False
-    servers = returning.present(ctx)
+    servers = returning.reconnecting_servers(ctx)
     gates = (gate for step in proposal.way.steps for gate in step.gates)
-    return returning.concerns(proposal.way.refusals) or any(
+    return returning.may_resolve(proposal.way.refusals) or any(
         not servers.isdisjoint(gate.servers) for gate in gates
     )
 
@@ -338,11 +345,11 @@ def earlier_response(
     for record in filter(None, (latest.record for latest in ctx.state.tracks.values())):
         if caller.request and (record.request, record.author) == (caller.request, caller.name):
             if record.request_digest != change.digest:
-                raise idempotency.reused(f"the earlier request started {guards.describe(record)}")
+                raise idempotency.reused_key_error(f"the earlier request started {guards.describe(record)}")
             return starting.response_for(caller, record, ctx.state.rollout)
-    if preparation := idempotency.preparation(ctx, caller, change.digest):
+    if preparation := idempotency.earlier_preparation(ctx, caller, change.digest):
         return base.Applied(preparation.version, preparation.digest, "", unchanged=False)
-    if entry := idempotency.activation(ctx, caller, change.digest):
+    if entry := idempotency.earlier_activation(ctx, caller, change.digest):
         traceparent = trace_context.of_rollout(caller.trace, entry.id)
         return base.Applied(
             entry.version,
@@ -356,7 +363,7 @@ def earlier_response(
 
 
 async def _resolve(ctx: context.RequestContext, source: base.Source) -> document_source.Prepared:
-    return await pinning.resolve(ctx, await document_source.prepared(ctx, source))
+    return await pinning.resolve(ctx, await document_source.prepare_document(ctx, source))
 
 
 async def _resolve_stored(
@@ -369,10 +376,10 @@ async def _resolve_stored(
             message = change.message or f"rollback of {change.application} to revision {revision}"
             change = msgspec.structs.replace(change, message=message, source=base.Source(revision=revision))
         return change, await routing.with_section(ctx, change.application, change.source)
-    revision = change.source.revision or history.back(ctx)
+    revision = change.source.revision or history.default_rollback_revision(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
     message, source = change.message or f"rollback to revision {revision}", base.Source(revision=revision)
-    return msgspec.structs.replace(change, message=message, source=source), await document_source.prepared(
-        ctx, source
-    )
+    return msgspec.structs.replace(
+        change, message=message, source=source
+    ), await document_source.prepare_document(ctx, source)

@@ -101,7 +101,7 @@ class Transaction:
     def remember(self, version: names.Version, digest: names.Digest) -> None:
         """Record the result of a request that prepares or withdraws a revision, so that a retry is recognised."""
         assert self.caller is not None
-        puts, self.state = idempotency.remembered(
+        puts, self.state = idempotency.record_request(
             self.state, self.caller, self.request_digest, version, digest
         )
         self.operations += puts
@@ -189,14 +189,14 @@ class Transaction:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
         is_joint = self.ctx.applications and self.ctx.track == tracks.JOINT  # see `_delay_applications`
         if (window := self.target.window) is not None and window.pending and not is_joint:
-            self.set_window(await turns.updated(self.ctx, self.state, window))
+            self.set_window(await turns.update_window(self.ctx, self.state, window))
 
     def store_secrets(self, rotations: tuple[versions.Rotation, ...]) -> None:
         """Store new versions of secrets."""
         self.secrets += rotations
         self.operations += (operation for rotation in rotations for operation in rotation.operations)
 
-    def _concerned(self, revision: Revision) -> tuple[str, ...]:
+    def _changed_applications(self, revision: Revision) -> tuple[str, ...]:
         """Return the applications that an activation changes, or nothing if the system has none. Raises `RefusedError`
         if it would alter the roles of an application that does not take part in the track's release.
         """
@@ -261,7 +261,7 @@ class Transaction:
         confirmed in time. `window` holds the conditions under which the servers restart (see `conditions`).
         """
         ctx, before, document = self.ctx, self.state, revision.document
-        concerned = self._concerned(revision)
+        concerned = self._changed_applications(revision)
         signed, _ = await self._store(revision)
         record, expanded = signed.content, expansion.expand(document.document)
         rollout = rollout or strategy.rollout_id(ctx, record.revision)
@@ -274,7 +274,7 @@ class Transaction:
             unconfirmed=unconfirmed,
             window=window,
         )
-        assigned_admissions = admissions.signed(
+        assigned_admissions = admissions.sign_all(
             ctx, membership.updates_on_activation(before.content, expanded)
         )
         content = before.content.take_all((signed, target, *assigned_admissions))
@@ -296,11 +296,13 @@ class Transaction:
         self._hold_for_owed()
         pruned, self.state = state.prune(
             self.state,
-            frozenset((*await plan.held(ctx), *pending.still_running(ctx), *self._needed_revisions())),
+            frozenset(
+                (*await plan.servers_by_revision(ctx), *pending.still_running(ctx), *self._needed_revisions())
+            ),
         )
-        member_changes = await store_members.decision(ctx, expanded)
+        member_changes = await store_members.commit_operations(ctx, expanded)
         self.operations += (*admissions.puts(tuple(assigned_admissions)), *pruned, *member_changes)
-        self._moves_store = store_members.leaves(member_changes)
+        self._moves_store = store_members.must_step_down(member_changes)
         self._removes_entry = self.caller is not None and _removes_entry(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
 
@@ -312,7 +314,7 @@ class Transaction:
         others = (latest for name, latest in whole.tracks.items() if name != self.ctx.track)
         unfinished = [one for latest in (self.state.latest_rollout, *others) for one in latest.unfinished]
         needed = {number for one in unfinished for number in (one.previous.revision, one.own_revision)}
-        for name in tracks.listed(whole):
+        for name in tracks.application_names(whole):
             needed.update(
                 entry.version.revision for entry in tracks.changes(whole, (name,))[:APPLICATION_REVISIONS]
             )
@@ -326,7 +328,9 @@ class Transaction:
         for record in self.state.latest_rollout.unfinished:
             if await owed_releases.is_overwritten_untried(self.ctx, record, self.state.expanded):
                 for entry in self.state.rollouts.values():
-                    if record.is_in(entry.version) and tracks.concerns(entry, record.applications):
+                    if record.is_contained_in(entry.version) and tracks.affects_applications(
+                        entry, record.applications
+                    ):
                         self.add_to_history(msgspec.structs.replace(entry, was_scheduled=False))
 
     def _rename_holds(self, sites: Mapping[names.SiteName, names.SiteName]) -> None:
@@ -337,7 +341,7 @@ class Transaction:
             entry.site
             for entry in membership.target_servers(self.state.content, self.state.expanded).values()
         }
-        moved = holds.renamed(self.state.holds, sites, in_use)
+        moved = holds.rename_sites(self.state.holds, sites, in_use)
         self._update(holds=moved)
         self.retarget(freezes=holds.for_target(moved, self.ctx.clock.wall()))
 
@@ -383,12 +387,12 @@ class Transaction:
             self.state, self.state.version.revision, record.revision, staged
         )
         summary = await plan.run_in_thread_if_large(
-            plan.larger(ctx, document), change_summary.summary, revision.difference
+            plan.larger_document(ctx, document), change_summary.summary, revision.difference
         )
         self.operations += (
             *forgotten,
             commands.put(keys.record(record.revision), signed.raw),
-            revision_traces.begun(record.revision, caller, ctx.clock.monotonic()),
+            revision_traces.start_operation(record.revision, caller, ctx.clock.monotonic()),
             *revision_changes.puts(record.revision, summary),
         )
         if not (await ctx.store.scan(keys.body(document.digest), limit=1)).items:
@@ -444,7 +448,7 @@ class Transaction:
         ):  # the history shows the revision that the user has applied
             earlier = [item for item in self.state.rollouts.values() if item.version == record.first_version]
         for item in (*earlier, entry):
-            if tracks.concerns(item, record.applications):
+            if tracks.affects_applications(item, record.applications):
                 self.add_to_history(msgspec.structs.replace(item, overtaken=outcome))
 
     def _supersede_active(self, applications: tuple[str, ...]) -> None:
@@ -464,7 +468,7 @@ class Transaction:
             }
             has_ended_badly = record is not None and is_own and record.state in _ENDED_BADLY
             is_scheduled = not has_ended_badly and windows.is_scheduled(ctx)
-            self.add_to_history(history.superseded(ctx, entry, is_scheduled=is_scheduled))
+            self.add_to_history(history.with_final_outcome(ctx, entry, is_scheduled=is_scheduled))
 
     def _mark_step(self, record: rollout_record.Record) -> None:
         """Note in the history if the active revision is an intermediate document of the record's migration."""
@@ -477,7 +481,7 @@ class Transaction:
     def save(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> None:
         """Store the rollout record, and end the rollout if nothing is left to do."""
         if documents is not None:
-            record = documents.named_in(record)
+            record = documents.update_record(record)
         if record.in_progress:
             self._mark_step(record)
         record = rollout_record.finished_if_complete(record, self.state.content.digest)
@@ -499,7 +503,7 @@ class Transaction:
         """
         latest = self.state.latest_rollout
         latest = msgspec.structs.replace(
-            latest, summaries=rollout_summaries.updated(latest.summaries, record)
+            latest, summaries=rollout_summaries.update_from_record(latest.summaries, record)
         )
         self._update(latest_rollout=latest)
 
@@ -527,12 +531,12 @@ class Transaction:
         if not folding.is_needed(self.ctx, self.state):
             return self
         whole = copy.copy(self)
-        await whole._fold()  # noqa: SLF001 the same class
+        await whole._merge_back()  # noqa: SLF001 the same class
         return whole
 
-    async def _fold(self) -> None:
+    async def _merge_back(self) -> None:
         view, after = self.ctx, self.state
-        self.ctx, self.state = view.root, await folding.folded(view, after)
+        self.ctx, self.state = view.root, await folding.merge_back_track(view, after)
         self.operations, self._second_schema = list(self.operations), dict(self._second_schema)
         self._documents, self._differences = dict(self._documents), dict(self._differences)
         if folding.moves_documents(view, after) and folding.staged_elsewhere(view):
@@ -571,9 +575,9 @@ class Transaction:
     async def _delay_applications(self, applications: Collection[str]) -> None:
         """Do what `delay_restarts` does for each application of a joint change."""
         for name in applications:
-            own = tracks.projected(self.state, name, frozenset((name,)))
+            own = tracks.project_state(self.state, name, frozenset((name,)))
             if (window := folding.target_of(own).window) is not None and window.pending:
-                window = await turns.updated(tracks.view(self.ctx, name), own, window)
+                window = await turns.update_window(tracks.view(self.ctx, name), own, window)
                 self.state = folding.with_window(self.state, name, window)
 
     def _sign(self) -> None:
@@ -598,7 +602,7 @@ class Transaction:
             return
         if folding.is_needed(self.ctx, self.state):
             joint = self.ctx.applications if self.ctx.track == tracks.JOINT else ()
-            await self._fold()
+            await self._merge_back()
             await self._delay_applications(joint)
             self._sign()
         await self._write()
@@ -627,13 +631,13 @@ class Transaction:
         unchanged_target = (commands.compare_mod(keys.TARGET, before.target_mod),)
         change = context.Change(tuple(operations), after, unchanged_target, self.caller, self.detail, publish)
         await change_events.commit(ctx, change, tuple(self._events))
-        plan.forget(ctx)
+        plan.clear_cache(ctx)
         scopes.remember(ctx, self._differences)
         for name, latest in after.tracks.items():
             if not after.application_rollouts or latest != before.tracks.get(name):
                 tracks.progress(ctx, name).follow(latest.in_progress, ctx.clock)
         if self._moves_store:
-            ctx.moves()
+            ctx.mark_store_moved()
         elif self._removes_entry:
             ctx.publish_after_response()
 

@@ -44,11 +44,11 @@ def replica_note(ctx: context.RequestContext, server: names.ServerId) -> str:
     return text if text and ctx.master.convergence.defers(server) else ""
 
 
-async def updated(
+async def update_window(
     ctx: context.RequestContext, state: mic_state.State, window: objects.Window
 ) -> objects.Window:
     """Return the window settings of `state` with the current freezes, and with the queued and the cleared servers."""
-    owing, view = pending.owing(ctx, state), ctx.master.convergence
+    owing, view = pending.restarts_by_server(ctx, state), ctx.master.convergence
     sites = {view.targets[server].site for server in owing}
     if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
         sites.update(state.document.sites)
@@ -287,7 +287,7 @@ async def _changing(
 ) -> tuple[tuple[names.RoleName, str], ...]:
     """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""
     name = ctx.master.convergence.targets[server].name
-    current = await expanded_revision(ctx, state, pending.runs(ctx, server))
+    current = await expanded_revision(ctx, state, pending.running_revision(ctx, server))
     wanted = await expanded_revision(ctx, state, restart.revision)
     stops = replica_sets.changing_roles(current, wanted, name)
     if ctx.applications:

@@ -21,7 +21,7 @@ def of_abort(
     """Add the note for an abort that leads to the state `after`."""
     if record.migration is not None:
         return predicted
-    text = f"undoes {_described(record.first_version.revision, record.author, record.message)}"
+    text = f"undoes {_describe(record.first_version.revision, record.author, record.message)}"
     later = _active_since(ctx, record.own_revision if record.activated else record.first_version.revision)
     previous = ctx.state.records.get(record.previous.revision)
     is_plain_return = record.activated and previous is not None and previous.digest == after.content.digest
@@ -55,10 +55,10 @@ def _active_since(ctx: context.RequestContext, revision: int) -> list[int]:
 
 def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:
     records = (ctx.state.records[number] for number in revisions)
-    return wording.listing(_described(one.revision, one.author, one.message) for one in records)
+    return wording.listing(_describe(one.revision, one.author, one.message) for one in records)
 
 
-def _described(revision: int, author: str, message: str) -> str:
+def _describe(revision: int, author: str, message: str) -> str:
     return f"revision {revision} by {author}" + (f" ({message[:MESSAGE_CHARACTERS]})" if message else "")
 
 

@@ -34,7 +34,7 @@ from coordinator.support import wording
 _Prepared = document_source.Prepared
 
 
-def passes(record: Record | None, change: request.ChangeRequest) -> bool:
+def overtakes(record: Record | None, change: request.ChangeRequest) -> bool:
     """Return whether an urgent change leaves the rollout in progress running."""
     options = change.options
     if record is None or not options.urgent or options.replace or options.confirm_s or options.auto_revert:
@@ -58,7 +58,7 @@ async def as_addition(
     now, later = requested, None
     if not record.activated:
         try:
-            now, later = await separated(ctx, record, requested, requested.generated)
+            now, later = await separate_from_rollout(ctx, record, requested, requested.generated)
         except merging.OverlapError:
             return None
     change_plan = await plan.plan(ctx, now, caller.entry)
@@ -67,7 +67,7 @@ async def as_addition(
     return (now, later) if _only_adds(ctx, record, requested.document, change_plan.difference) else None
 
 
-def passes_applications(
+def overtakes_applications(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
     document: _Prepared,
@@ -82,7 +82,7 @@ def passes_applications(
     is_addition = _may_be_addition(staged[0], change) and _only_adds(
         ctx, staged[0], document.document, difference
     )
-    return is_addition or passes(staged[0], change)
+    return is_addition or overtakes(staged[0], change)
 
 
 def _may_be_addition(record: Record, change: request.ChangeRequest) -> bool:
@@ -122,7 +122,7 @@ def in_one_step(ctx: context.RequestContext, requested: _Prepared) -> _Prepared:
     return msgspec.structs.replace(requested, document=document, body=body, digest=model.digest(body))
 
 
-async def separated(
+async def separate_from_rollout(
     ctx: context.RequestContext,
     record: Record,
     requested: _Prepared,
@@ -173,7 +173,9 @@ async def separated(
                 "this change moves values that the rollout modifies into an application"
             )
     await merging.check_groups(ctx, now.document, later.document)
-    now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
+    now = msgspec.structs.replace(
+        await secret_pins.pin_secrets(ctx, now, rotations), warnings=requested.warnings
+    )
     later = await plan.run_in_thread_if_large(
         later, document_source.with_release_of, ctx, later, staged.document
     )
@@ -212,7 +214,9 @@ async def _from_sources(
         other, merging.merged_files, common.texts, one.texts, other.texts
     ):
         with contextlib.suppress(errors.TiercastError):
-            return await pinning.resolve(ctx, await document_source.prepared(ctx, base.Source(files=files)))
+            return await pinning.resolve(
+                ctx, await document_source.prepare_document(ctx, base.Source(files=files))
+            )
     return None
 
 
@@ -230,23 +234,23 @@ async def _with_source(
         )
         if not texts and await merging.describes(compared, document):
             texts = candidate.texts
-    return await document_source.generated(ctx, document, texts)
+    return await document_source.prepare_generated(ctx, document, texts)
 
 
 async def without_rollout(ctx: context.RequestContext, record: Record) -> _Prepared:
     """Return the document that undoes an activated rollout. It keeps the changes that have passed the rollout,
     as far as they can be separated from it.
     """
-    previous = await document_source.kept_revision(ctx, record.previous.revision)
+    previous = await document_source.load_stored_revision(ctx, record.previous.revision)
     if not ctx.applications or record.own_revision == ctx.state.version.revision:
         return (record.activated_as and await _separate_undo(ctx, record, previous)) or previous
     # Restoring `previous` would undo the later releases of other applications.
     if (document := await _separate_undo(ctx, record, previous)) is None:
-        raise _inseparable(record, "later changes depend on it")
+        raise _inseparable_error(record, "later changes depend on it")
     return document
 
 
-def _inseparable(record: Record, cause: str) -> errors.RefusedError:
+def _inseparable_error(record: Record, cause: str) -> errors.RefusedError:
     return errors.RefusedError(
         f"revision {record.first_version.revision} cannot be undone on its own, because {cause}",
         hint="apply a document without that change, or hold it back with `tiercast rollout pause`",
@@ -261,18 +265,18 @@ async def without_owed_release(
     `pinning.check` if it needs a removed artifact.
     """
     running, staged = ctx.state.latest_rollout.in_progress, None
-    previous = await document_source.kept_revision(ctx, record.previous.revision)
+    previous = await document_source.load_stored_revision(ctx, record.previous.revision)
     document = await _separate_undo(ctx, record, previous) if record.activated_as else previous
     cause = "later changes depend on it"
     if running is not None and (running.migration or running.awaits_confirmation):
         document, cause = None, "a migration or an unconfirmed change is in progress"
     elif document is not None and running is not None and not running.activated:
         try:
-            document, staged = await separated(ctx, running, document, ())
+            document, staged = await separate_from_rollout(ctx, running, document, ())
         except merging.OverlapError as overlap:
             document, cause = None, overlap.message
     if document is None or document.digest == ctx.state.content.digest:
-        raise _inseparable(record, cause)
+        raise _inseparable_error(record, cause)
     pinning.check(ctx, document)
     await _check_secrets(ctx, record, document)
     return document, staged
@@ -288,7 +292,7 @@ async def _check_secrets(ctx: context.RequestContext, record: Record, document: 
     )
     earlier = {name: one.pin for name, one in wanted.items() if active.get(name) != one}
     if lost := sorted(
-        name for name, pin in earlier.items() if name not in stored or not stored[name].pinned(pin)
+        name for name, pin in earlier.items() if name not in stored or not stored[name].version_by_pin(pin)
     ):
         raise errors.RefusedError(
             f"revision {record.first_version.revision} cannot be undone, because the earlier value of {wording.listing(lost)} is no longer stored",
@@ -302,7 +306,7 @@ async def _separate_undo(
     """Return the active document without the change of a rollout, or None if that document would be invalid."""
     if (own := await ctx.document(record.own_revision)) is None:
         return None
-    released = await document_source.kept_revision(ctx, record.own_revision)
+    released = await document_source.load_stored_revision(ctx, record.own_revision)
     active = await secret_pins.active_document(ctx)
     if record.applications and own.applications and previous.document.applications:
         with contextlib.suppress(merging.OverlapError):

@@ -28,7 +28,7 @@ _UNFINISHED = {"running": State.RUNNING, "failed": State.STOPPED}
 """The state shown for a rollout whose revision is active while the servers have not converged on it."""
 
 
-def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
+def select_rollout(ctx: context.RequestContext, *, any_kind: bool) -> Record:
     """Return the current rollout if `any_kind` is set, and otherwise the most recent staged rollout. Raises
     `NotFoundError` if there is none.
     """
@@ -127,15 +127,15 @@ async def poll_rollout(
     """Handle a long poll for the current rollout: wait until the state has changed since `request.index`, then
     describe the rollout. Raises `NotFoundError` if there is no rollout to report.
     """
-    await long_poll.until_above(ctx, request.index, request.wait_s)
+    await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     own = selection.of_request(ctx, request.application, request.revision)
     return await current(own, any_kind=request.any_kind, application=request.application)
 
 
 async def current(ctx: context.RequestContext, *, any_kind: bool, application: str = "") -> stages.StagesView:
-    """Describe the `selected` rollout, together with the unfinished releases of all applications or of one."""
+    """Describe the `select_rollout` rollout, together with the unfinished releases of all applications or of one."""
     releases = await release_views.of_system(ctx, application)
-    record = selected(ctx, any_kind=any_kind)
+    record = select_rollout(ctx, any_kind=any_kind)
     described = view(ctx, record, any_kind=any_kind, outcome=await _own_outcome(ctx, record))
     return msgspec.structs.replace(described, releases=releases)
 
@@ -181,7 +181,9 @@ def view(
         rollout=record.rollout if record.activated else "",
         outcome=outcome,
         waiting_for=waiting.code,
-        hint=ACTIVATE if is_only_prepared(ctx, record) else guards.naming_release(waiting.hint, record),
+        hint=ACTIVATE
+        if is_only_prepared(ctx, record)
+        else guards.scope_hint_to_release(waiting.hint, record),
         by="site" if record.policy.by_site else "server",
         window="" if record.ignores_window else record.policy.window,
         auto_revert=record.policy.auto_revert,
@@ -265,7 +267,7 @@ def _is_updated(known: convergence.Convergence, record: Record, server: names.Se
     """
     facts = known.facts[server]
     has_started = facts.ack is not None and (
-        facts.ack.version >= record.version or record.is_in(facts.ack.version)
+        facts.ack.version >= record.version or record.is_contained_in(facts.ack.version)
     )
     return has_started or (bool(facts.links) and not known.defers(server))
 
@@ -298,7 +300,7 @@ async def poll_migration(
     """Handle a long poll for the most recent migration: wait until the state has changed since `request.index`,
     then describe the migration. Raises `NotFoundError` if there has been no migration.
     """
-    await long_poll.until_above(ctx, request.index, request.wait_s)
+    await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     return await migration_view(ctx)
 
 
@@ -377,7 +379,7 @@ async def describe_prepared(
         raise errors.NotFoundError(
             "no revision is prepared", hint="to prepare a revision, run `tiercast apply --prepare FILES`"
         )
-    await prepare_status.ask(ctx, prepared)
+    await prepare_status.poll_servers(ctx, prepared)
     if ctx.state.prepared is not prepared:
         raise errors.NotFoundError(
             f"revision {prepared.record.revision} is no longer prepared", hint=SHOW_HISTORY

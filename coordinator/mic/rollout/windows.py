@@ -41,7 +41,7 @@ def of_application(ctx: context.RequestContext, document: model.Document) -> str
     return "" if own is None else own.window
 
 
-def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
+def promoted_servers(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the servers on which a standby has taken over as the active instance of its program."""
     states = ctx.component(failover.FailoverState).instances
     servers = {
@@ -53,7 +53,7 @@ def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     return tuple(sorted(servers)[: limits.EARLY_SERVERS])
 
 
-def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
+def servers_still_waiting(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
     """Return the servers that have not started an earlier change yet, because they are waiting for a maintenance
     window. The result maps each server to the replica sets of its pending restarts.
     """
@@ -61,7 +61,7 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
     restarts = {} if earlier is None else earlier.restarts
     return {
         server: restarts.get(server, ())
-        for server, restart in pending.owing(ctx).items()
+        for server, restart in pending.restarts_by_server(ctx).items()
         if view.defers(server)
         and not restart_status.frozen_until(ctx, restart.conditions, view.targets[server].site)
     }
@@ -74,7 +74,7 @@ def is_scheduled(ctx: context.RequestContext) -> bool:
     view, active = ctx.master.convergence, ctx.state.last_change.revision
     immediate = {
         server
-        for owed in pending.of(ctx, ctx.state)
+        for owed in pending.changes_of(ctx, ctx.state)
         if owed.change.revision == active and not owed.change.conditions.period
         for server in owed.servers
     }
@@ -86,7 +86,7 @@ def is_scheduled(ctx: context.RequestContext) -> bool:
     return any(
         restart.conditions.period
         or restart_status.frozen_until(ctx, restart.conditions, view.targets[server].site)
-        for server, restart in pending.owing(ctx).items()
+        for server, restart in pending.restarts_by_server(ctx).items()
     )
 
 
@@ -106,10 +106,12 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
     )
 
 
-def awaited(ctx: context.RequestContext) -> str:
+def awaited_window(ctx: context.RequestContext) -> str:
     """Return the window for which connected servers are waiting, or an empty string if none is waiting for one."""
     view = ctx.master.convergence
-    waiting = (restart for server, restart in pending.owing(ctx).items() if view.facts[server].links)
+    waiting = (
+        restart for server, restart in pending.restarts_by_server(ctx).items() if view.facts[server].links
+    )
     return next((restart.conditions.period for restart in waiting if restart.conditions.period), "")
 
 
@@ -169,7 +171,7 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
     }
     bound = sorted(
         view.targets[server].name
-        for server, restart in pending.owing(ctx).items()
+        for server, restart in pending.restarts_by_server(ctx).items()
         if restart.conditions.together and restart.conditions.period and view.targets[server].name in changed
     )
     if bound:

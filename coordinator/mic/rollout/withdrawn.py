@@ -18,12 +18,14 @@ from coordinator.propagation.protocol import objects, restarts
 Conditions = Mapping[names.ServerName, objects.Conditions]
 
 
-async def by(ctx: context.RequestContext, revision: int, servers: frozenset[names.ServerName]) -> Conditions:
+async def undone_conditions(
+    ctx: context.RequestContext, revision: int, servers: frozenset[names.ServerName]
+) -> Conditions:
     """Return the `servers` that no longer wait for a window because `revision` has undone their changes, each with
     the conditions of those changes.
     """
     owed: dict[names.ServerName, list[objects.Pending]] = {}
-    for entry in pending.of(ctx, ctx.state):
+    for entry in pending.changes_of(ctx, ctx.state):
         if entry.change.revision < revision and not entry.change.withdrawn:
             for server in entry.servers & servers:
                 owed.setdefault(server, []).append(entry.change)
@@ -53,15 +55,15 @@ def _own_nodes(
     return [node for node in nodes if not ctx.applications or any(map(is_own, node.roles))]
 
 
-def restored(
+def restore_conditions(
     ctx: context.RequestContext, state: mic_state.State, servers: Conditions
-) -> tuple[pending.Owed, ...]:
+) -> tuple[pending.OwedChange, ...]:
     """Return the pending changes of `state`, in which these servers have their earlier conditions for the active revision."""
     revision = state.version.revision
     others = (
-        pending.Owed(entry.change, entry.servers.difference(servers))
+        pending.OwedChange(entry.change, entry.servers.difference(servers))
         if entry.change.revision == revision
         else entry
-        for entry in pending.of(ctx, state)
+        for entry in pending.changes_of(ctx, state)
     )
-    return (*others, *pending.grouped(revision, servers))
+    return (*others, *pending.group_by_conditions(revision, servers))

@@ -36,7 +36,7 @@ async def rotate(
     policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
-            ctx.may_change()
+            ctx.require_writable()
             active = revisions.active_pins(ctx)
             rotations = await _new_versions(ctx, caller, arguments, active)
             rows = tuple(

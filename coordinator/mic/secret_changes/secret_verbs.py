@@ -31,7 +31,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
-            ctx.may_change()
+            ctx.require_writable()
             if (
                 caller.person.rank < accounts.Rank.ADMINISTRATOR
                 and name in await revisions.receivers_by_secret(ctx)
@@ -107,7 +107,7 @@ async def _restore_lost(
     secret = await records.get(ctx, name) or secret_index.Secret(name, 0, ())
     for key in () if secret.version(number) else ctx.deps.authority.secret_keys():
         payload = secret_values.derived_payload(key, name, number, arguments.value)
-        if (version := versions.described(ctx, caller.name, number, payload)).pin != active.pin:
+        if (version := versions.index_entry(ctx, caller.name, number, payload)).pin != active.pin:
             continue
         ordered = sorted((*secret.versions, version), key=lambda one: one.number)
         secret = secret_index.Secret(name, number, tuple(ordered))
@@ -158,7 +158,7 @@ async def remove(
     name = arguments.name
     access.check(caller, name)
     async with ctx.component(records.Lock).writing, ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         if roles := sorted(await _users(ctx, name)):
             raise errors.RefusedError(
                 f"the secret {name} is used by {wording.listing(roles)}",
@@ -196,10 +196,14 @@ async def reveal(
     name = arguments.name
     access.check(caller, name)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         secret, active = await _existing(ctx, name), revisions.active_pins(ctx).get(name)
         number = arguments.version or (secret.current if active is None else active.version)
-        version = secret.version(number) if arguments.version or active is None else secret.pinned(active.pin)
+        version = (
+            secret.version(number)
+            if arguments.version or active is None
+            else secret.version_by_pin(active.pin)
+        )
         payload = None if version is None else await records.payload(ctx, version.pin)
         if payload is None:
             stored_versions = ", ".join(str(one.number) for one in secret.versions)

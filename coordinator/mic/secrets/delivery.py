@@ -74,7 +74,7 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
     server = authenticate(ctx, wanted.server_id, signer)
     copies.check(ctx, caller, wanted.server_id)
     reference = secret_references.Reference(wanted.name, wanted.pin)
-    documents = await revisions.distributed(ctx)
+    documents = await revisions.distributed_documents(ctx)
     if server.state is not objects.AdmissionState.PLACED or not (
         any(reference in secret_references.of_server(document, server.name) for document in documents)
         or reference in await revisions.used_at_site(ctx, server)
@@ -82,7 +82,7 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
         return secret_transfer.Piece(
             problem="no role of this server uses this version of the secret in the current revision"
         )
-    payload = await release(ctx, server.server_id, reference)
+    payload = await payload_for_server(ctx, server.server_id, reference)
     if payload is None:
         return secret_transfer.Piece(
             problem="the coordinator has lost the value of the secret; set it with `tiercast secret put`"
@@ -91,7 +91,7 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
     return secret_transfer.respond(wanted, payload)
 
 
-async def release(
+async def payload_for_server(
     ctx: context.RequestContext, server_id: names.ServerId, reference: secret_references.Reference
 ) -> bytes | None:
     """Return a secret's payload for sending to a server, after recording the delivery in the store. Return None if

@@ -38,7 +38,7 @@ async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expa
     return None if document is None else expansion.expand(document)
 
 
-async def distributed(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
+async def distributed_documents(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
     """Return the expanded documents of the revisions that have been sent to the servers:
 
     - The active revision.
@@ -89,7 +89,7 @@ async def _by_server(ctx: context.RequestContext, revision: int) -> _ByServer:
     body = await ctx.body(revision)
     if body is None or not secret_references.may_be_in(body):
         return {}
-    document = await anyio.to_thread.run_sync(expansion.expand, await ctx.decoded(body))
+    document = await anyio.to_thread.run_sync(expansion.expand, await ctx.decode_document(body))
     return {
         server: used
         for server in document.by_server
@@ -123,11 +123,11 @@ async def pins_to_keep(ctx: context.RequestContext) -> set[str]:
     return {reference.pin for reference in (*await live_references(ctx), *await waiting_references(ctx))}
 
 
-async def live(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
+async def live_documents(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
     """Return the expanded documents whose secrets must be kept. A document is included if it has been sent to the
     servers, or if the rollout in progress may still activate it.
     """
-    latest, result = ctx.state.latest_rollout, list(await distributed(ctx))
+    latest, result = ctx.state.latest_rollout, list(await distributed_documents(ctx))
     if latest.documents is not None:
         result += [await anyio.to_thread.run_sync(expansion.expand, latest.documents.goal)]
     for revision in {record.base.revision for record in ctx.root.state.rollouts_in_progress}:
@@ -137,20 +137,22 @@ async def live(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
 
 
 async def live_references(ctx: context.RequestContext) -> dict[secret_references.Reference, set[str]]:
-    """Return the secret versions that the `live` documents use, each with the names of the roles that use it."""
+    """Return the secret versions that the `live_documents` documents use, each with the names of the roles that use it."""
     roles: dict[secret_references.Reference, set[str]] = {}
-    for document in await live(ctx):
+    for document in await live_documents(ctx):
         for reference, placed in secret_references.users(document):
             roles.setdefault(reference, set()).add(placed.name)
     return roles
 
 
 async def receivers_by_secret(ctx: context.RequestContext) -> dict[str, str]:
-    """Return the secrets that the `live` documents use as URLs for notifications, each with one of its receivers.
+    """Return the secrets that the `live_documents` documents use as URLs for notifications, each with one of its receivers.
     A removed receiver counts until its alerts are resolved.
     """
     listed = [
-        item for expanded in await live(ctx) for item in receivers.of_document(expanded.document).items()
+        item
+        for expanded in await live_documents(ctx)
+        for item in receivers.of_document(expanded.document).items()
     ]
     in_documents = {receiver.secret: name for name, receiver in listed if receiver.secret}
     return await alert_destinations.load_secret_users(ctx.store) | in_documents

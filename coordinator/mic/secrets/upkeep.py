@@ -18,7 +18,7 @@ CHECK_KEY_S = 5.0
 _LOG = logs.Log("mic")
 
 
-class _Encrypted:
+class _EncryptionStatus:
     """Remembers the id of an encryption key once all stored secrets are known to be encrypted with that key."""
 
     key_id = ""
@@ -36,15 +36,15 @@ async def on_activation(ctx: context.RequestContext, after: state.State) -> list
         for name in sorted(unused)
         if name in stored
         and stored[name].current != before[name].version
-        and stored[name].pinned(before[name].pin)
+        and stored[name].version_by_pin(before[name].pin)
     ]
 
 
-async def encrypt_again(ctx: context.RequestContext) -> float:
+async def reencrypt(ctx: context.RequestContext) -> float:
     """Re-encrypt all stored secrets with the newest key after a key rotation, and return the seconds until the next
     check. Raises the error of the store if the commit fails.
     """
-    encrypted, key_id = ctx.component(_Encrypted), records.newest_key_id(ctx)
+    encrypted, key_id = ctx.component(_EncryptionStatus), records.newest_key_id(ctx)
     if encrypted.key_id != key_id:
         for name, secret in (await records.load(ctx)).items():
             if any(version.key_id != key_id for version in secret.versions):

@@ -22,7 +22,7 @@ Pins = dict[tuple[str, names.RoleName], secret_references.Reference]
 """The secret versions on one server, keyed by secret and role."""
 
 
-async def listed(
+async def list_secrets(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
 ) -> secrets.Listing:
     """List the secrets, including those that the active revision uses but the store has lost."""
@@ -38,7 +38,7 @@ async def listed(
         if not name.startswith(arguments.prefix) or not access.may_see(caller, name):
             continue
         secret = stored.get(name) or secret_index.Secret(name, 0, ())
-        version = secret.pinned(pins[name].pin) if name in pins else secret.version(secret.current)
+        version = secret.version_by_pin(pins[name].pin) if name in pins else secret.version(secret.current)
         number = pins[name].version if name in pins else secret.current
         stored_versions = tuple(one.number for one in secret.versions)
         if version is None:
@@ -121,7 +121,7 @@ def _listed_version(
     if ack is None or secret is None:
         return 0
     pins = (pin for role in ack.roles if role.role == role_name for pin in role.secrets)
-    return next((version.number for pin in pins if (version := secret.pinned(pin))), 0)
+    return next((version.number for pin in pins if (version := secret.version_by_pin(pin))), 0)
 
 
 def _is_ahead(version: int, current: int) -> bool:

@@ -48,20 +48,20 @@ async def with_value(
     kept = secret_index.Secret(
         secret.name, number, tuple(one for one in secret.versions if one not in dropped)
     )
-    return _added(ctx, author, kept, value, records.delete_versions(dropped))
+    return _add_version(ctx, author, kept, value, records.delete_versions(dropped))
 
 
-def generated(ctx: context.RequestContext, author: str, name: str) -> Rotation:
+def generate_first(ctx: context.RequestContext, author: str, name: str) -> Rotation:
     """Return the first version of a secret that a role wants to have generated.
 
     The value depends on the latest revision, so a plan and the apply that follows it get the same document.
     """
     occasion = f"revision {ctx.state.version.generation}.{max(ctx.state.records, default=0)}"
     value = secret_values.password(ctx.deps.authority.secret_keys()[0], name, occasion)
-    return _added(ctx, author, secret_index.Secret(name, 1, ()), value, ())
+    return _add_version(ctx, author, secret_index.Secret(name, 1, ()), value, ())
 
 
-def _added(
+def _add_version(
     ctx: context.RequestContext,
     author: str,
     secret: secret_index.Secret,
@@ -71,7 +71,7 @@ def _added(
     """Add a value to a secret as the version `secret.current`."""
     key = ctx.deps.authority.secret_keys()[0]
     payload = secret_values.derived_payload(key, secret.name, secret.current, value)
-    version = described(ctx, author, secret.current, payload)
+    version = index_entry(ctx, author, secret.current, payload)
     secret = msgspec.structs.replace(secret, versions=(*secret.versions, version))
     return Rotation(
         secret, version, (*records.put_payload(ctx, version.pin, payload), *deletions, records.put(secret))
@@ -82,10 +82,12 @@ def current_of(
     secret: secret_index.Secret, active: secret_references.Reference | None
 ) -> secret_index.Version | None:
     """Return the version that the active revision uses or, for an unused secret, the version that a role would get."""
-    return secret.version(secret.current) if active is None else secret.pinned(active.pin)
+    return secret.version(secret.current) if active is None else secret.version_by_pin(active.pin)
 
 
-def described(ctx: context.RequestContext, author: str, number: int, payload: bytes) -> secret_index.Version:
+def index_entry(
+    ctx: context.RequestContext, author: str, number: int, payload: bytes
+) -> secret_index.Version:
     """Return the index entry of a version."""
     value, pin = secret_values.value_of(payload), secret_values.pin_of(number, payload)
     fits_environment = b"\0" not in value and len(value) <= limits.SECRET_ENVIRONMENT_BYTES

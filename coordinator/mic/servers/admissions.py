@@ -12,14 +12,14 @@ from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 
 
-def name_is_taken(name: names.ServerName) -> errors.ConflictError:
+def name_taken_error(name: names.ServerName) -> errors.ConflictError:
     return errors.ConflictError(
         f"a server named {name} already exists",
         hint=f"choose another name, or remove the existing server first with `tiercast server expel {name}`",
     )
 
 
-def signed(
+def sign_all(
     ctx: context.RequestContext, admissions: tuple[objects.Admission, ...]
 ) -> tuple[mirror.SignedAdmission, ...]:
     return tuple(
@@ -43,6 +43,6 @@ def change(
     """Build a change that stores only these membership records. Hold `ctx.write_lock` until the change is
     committed.
     """
-    signed_admissions = signed(ctx, admissions)
+    signed_admissions = sign_all(ctx, admissions)
     new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(signed_admissions))
     return context.Change(puts(signed_admissions), new_state, caller=caller, detail=detail, publish=True)

@@ -24,7 +24,7 @@ async def collect(
     receive. Return the responses, and warnings about the secrets that cannot be included in the bundle.
     """
     responses, warnings = dict[str, bytes](), list[str]()
-    documents = await revisions.distributed(ctx)
+    documents = await revisions.distributed_documents(ctx)
     for server_id, name in servers.items():
         earlier = await revisions.used_at_site(ctx, ctx.state.content.admissions[server_id].content)
         needed = sorted(
@@ -37,7 +37,7 @@ async def collect(
                 f" import this bundle on {name}, submit the receipt of that import, and create another bundle"
             )
         for reference in needed if public_pem else ():
-            payload = await delivery.release(ctx, server_id, reference)
+            payload = await delivery.payload_for_server(ctx, server_id, reference)
             if payload is None:
                 warnings.append(
                     f"the value of the secret {reference.name} is lost; set it with `tiercast secret put`"

@@ -32,7 +32,7 @@ async def create(
     """Create the signed bundle that a site needs to run the active revision. Raises `NotFoundError` for an
     unknown site, and `RefusedError` if the revision is unconfirmed or the bundle is too large.
     """
-    ctx.may_change()
+    ctx.require_writable()
     state, site = ctx.state, names.SiteName(request.site)
     content, members = state.content, _members(ctx, site)
     if not members:
@@ -142,7 +142,7 @@ def _chunk(body: bytes) -> messages.Chunk:
     return messages.Chunk(encoding.digest_of(body), "", 0, len(data), len(body), data)
 
 
-async def take_acks(
+async def record_acks(
     ctx: context.RequestContext, caller: context.Caller, request: api.SubmitReceipt
 ) -> tuple[api.ReceiptView, dict[names.ServerName, job_messages.Report]]:
     """Record the acks that an offline site reports in the receipt of a bundle import. Return the result, and

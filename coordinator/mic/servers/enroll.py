@@ -31,12 +31,12 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
     """
     name = names.ServerName(request.name)
     check_name(name)
-    public, key_digest = requested(request.request_pem)
+    public, key_digest = parse_csr(request.request_pem)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         member = membership.by_name(ctx.state.content).get(name)
         if member is not None and member.key_digest != key_digest:
-            raise admissions.name_is_taken(name)
+            raise admissions.name_taken_error(name)
         if member is None:
             new = admission(ctx, name, key_digest)
             change = admissions.change(ctx, (new,), caller, f"server {name} enrolled")
@@ -45,12 +45,12 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
         return _build_response(ctx, name, public)
 
 
-def requested(pem: str) -> tuple[bytes, str]:
+def parse_csr(pem: str) -> tuple[bytes, str]:
     """Return the public key of a certificate signing request as PEM, and the key's digest. Raises `UsageError` if
     the request cannot be parsed.
     """
     try:
-        key = proven_key(x509.load_pem_x509_csr(pem.encode(errors="replace")))
+        key = verified_key(x509.load_pem_x509_csr(pem.encode(errors="replace")))
     except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as error:
         raise errors.UsageError(
             "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
@@ -58,7 +58,7 @@ def requested(pem: str) -> tuple[bytes, str]:
     return public_pem(key), join_lines.key_digest(join_lines.public_der(key))
 
 
-def proven_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
+def verified_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
     """Return the public key of a certificate signing request. Raises `UsageError` if the key is not P-256 or the
     signature is invalid. Exceptions from the `cryptography` package are not caught.
     """
@@ -98,9 +98,9 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
     state = objects.AdmissionState.PARKED if place is None else objects.AdmissionState.PLACED
     site = names.SiteName("") if place is None else place.site
     parents = bootstrap.coordinator_addresses(current.expanded, site)
-    server_name = name or membership.unnamed(server_id)
+    server_name = name or membership.provisional_name(server_id)
     new = objects.Admission(0, 0, server_id, key_digest, state, server_name, site, parents)
-    return membership.numbered(current.content, (new,))[0]
+    return membership.assign_serials(current.content, (new,))[0]
 
 
 async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
@@ -113,7 +113,7 @@ async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
         if target is None or not target.leaving or member is None:
             return
         if member.content.state is objects.AdmissionState.PLACED:
-            await ctx.commit(admissions.change(ctx, membership.parked(ctx.state.content, server)))
+            await ctx.commit(admissions.change(ctx, membership.mark_parked(ctx.state.content, server)))
 
 
 async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None:
@@ -139,7 +139,7 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
                 return
             detail = f"server {shown.name} ({name_owner.server_id}) had been replaced by {server}"
             await ctx.commit(revoke.change(ctx, name_owner.server_id, revoke.RECOVERY, detail))
-        new = membership.readmitted(ctx.state.content, current.expanded, shown)
+        new = membership.restore_record(ctx.state.content, current.expanded, shown)
         await ctx.commit(admissions.change(ctx, (new,)))
 
 

@@ -28,7 +28,7 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
     does not exist, and `RefusedError` if a coordinator runs on it.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         admission = _find_admission(ctx, request.server)
         undelivered = backlogs.warning(ctx, admission.server_id, admission.name)
         warning = "; ".join(filter(None, (_still_running(ctx, admission), undelivered)))
@@ -118,7 +118,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
         left = join_messages.Left(member.name, placed, ctx.state.version)
         if member.state is objects.AdmissionState.EXPELLED:
             return left
-        ctx.may_change()
+        ctx.require_writable()
         if not request.rehearse:
             server_caller = context.Caller(member.name, caller.source, caller.verb, caller.request)
             detail = f"server {member.name} ({member.server_id}) leaves"

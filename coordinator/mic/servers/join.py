@@ -40,7 +40,7 @@ async def create(
 ) -> servers.LineMade:
     """Create a join token. Raises `UsageError` for an invalid server name or lifetime, `NoSpaceError` if there are
     too many usable join tokens, and `ConflictError` if the server name is taken. `release` and `converts` are
-    the fields of `join_tokens.Join`.
+    the fields of `join_tokens.JoinToken`.
     """
     if request.server:
         enroll.check_name(request.server)
@@ -51,12 +51,12 @@ async def create(
         )
     name, wall = names.ServerName(request.server), ctx.clock.wall()
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         if not converts:
             _check_name_is_free(ctx, name)
-        deletes = join_tokens.pruned(await join_tokens.scan(ctx.store), wall)
+        deletes = join_tokens.prune_operations(await join_tokens.scan(ctx.store), wall)
         line_id = ctx.deps.random.token(join_lines.ID_BYTES)
-        token = join_tokens.Join(
+        token = join_tokens.JoinToken(
             line_id, name, caller.name, wall, wall + request.ttl_s, release=release, converts=converts
         )
         detail = f"created join token {line_id} for {name or 'any server'}"
@@ -71,10 +71,10 @@ async def create(
 def _coordinator_addresses(ctx: context.RequestContext, server: str) -> tuple[str, ...]:
     """Return the addresses at which a joining server reaches the coordinator's instances."""
     result = topology.coordinators_of(ctx.state.expanded, names.ServerName(server))
-    return tuple(written(parent.address, parent.port) for parent in result)
+    return tuple(format_address(parent.address, parent.port) for parent in result)
 
 
-def written(address: str, port: int) -> str:
+def format_address(address: str, port: int) -> str:
     """Format an address and a port as `address:port`."""
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
@@ -87,10 +87,10 @@ def _line(ctx: context.RequestContext, line_id: str) -> join_lines.Line:
 def _check_name_is_free(ctx: context.RequestContext, name: names.ServerName) -> None:
     """Raise `ConflictError` if a current server has this name."""
     if name and name in membership.by_name(ctx.state.content):
-        raise admissions.name_is_taken(name)
+        raise admissions.name_taken_error(name)
 
 
-async def lines(
+async def list_tokens(
     ctx: context.RequestContext, _caller: context.Caller, request: servers.ListLines
 ) -> servers.Lines:
     wall = ctx.clock.wall()
@@ -98,7 +98,7 @@ async def lines(
     return servers.Lines(tuple(line for line in token_views if request.every or line.state == "open"))
 
 
-def _view(ctx: context.RequestContext, join: join_tokens.Join, wall: float) -> servers.LineView:
+def _view(ctx: context.RequestContext, join: join_tokens.JoinToken, wall: float) -> servers.LineView:
     admission = ctx.state.content.admissions.get(join.server_id)
     name = join.server if admission is None else admission.content.name
     return servers.LineView(
@@ -113,7 +113,7 @@ async def revoke(
     `ConflictError` if it was already used.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         token = await join_tokens.read(ctx.store, request.id[: 2 * join_lines.ID_BYTES])
         if token is None or token.id != request.id:
             raise errors.NotFoundError(
@@ -154,7 +154,7 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
         )
     _check_clock(request.wall, ctx.clock.wall())
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         token = _check_usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
         server_id = token.server_id if token.key_digest else await _admit(ctx, caller, token, key_digest)
         grant = _grant(ctx, server_id, public)
@@ -166,7 +166,7 @@ def _parse_signing_request(csr: bytes) -> tuple[bytes, bytes]:
     parsed.
     """
     try:
-        key = enroll.proven_key(x509.load_der_x509_csr(csr))
+        key = enroll.verified_key(x509.load_der_x509_csr(csr))
     except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as error:
         raise errors.UsageError("the certificate signing request cannot be parsed") from error
     return enroll.public_pem(key), join_lines.public_der(key)
@@ -190,7 +190,7 @@ def _format_time(wall_s: float) -> str:
         return f"{wall_s:g}"
 
 
-def _check_usable(token: join_tokens.Join | None, key_digest: str, wall: float) -> join_tokens.Join:
+def _check_usable(token: join_tokens.JoinToken | None, key_digest: str, wall: float) -> join_tokens.JoinToken:
     """Return the join token if the machine with this public key may use it. Otherwise raise `NotAllowedError`
     with the reason.
     """
@@ -217,7 +217,7 @@ def _check_usable(token: join_tokens.Join | None, key_digest: str, wall: float) 
 
 
 async def _admit(
-    ctx: context.RequestContext, caller: context.Caller, token: join_tokens.Join, key_digest: str
+    ctx: context.RequestContext, caller: context.Caller, token: join_tokens.JoinToken, key_digest: str
 ) -> names.ServerId:
     """Commit the first use of a join token. The caller must hold the write lock. Raises `ConflictError` if the
     server's name is taken.
@@ -268,7 +268,7 @@ async def accept(
     enroll.check_name(request.name)
     name = names.ServerName(request.name)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         admission = _by_id(ctx, request.server)
         if admission.name == name:
             return _membership_view(admission)
@@ -285,7 +285,7 @@ async def accept(
             state=parked if place is None else placed,
             site=names.SiteName("") if place is None else place.site,
         )
-        new = membership.numbered(ctx.state.content, (renamed,))
+        new = membership.assign_serials(ctx.state.content, (renamed,))
         await ctx.commit(admissions.change(ctx, new, caller, f"server {admission.server_id} is named {name}"))
         return _membership_view(new[0])
 

@@ -29,8 +29,8 @@ async def renew(
         copies.check(ctx, caller, wanted.server_id)
         after = _updated_admission(admission, wanted)
         if after != admission:
-            ctx.may_change()
-            numbered = membership.numbered(ctx.state.content, (after,))
+            ctx.require_writable()
+            numbered = membership.assign_serials(ctx.state.content, (after,))
             server_caller = context.Caller(admission.name, caller.source, caller.verb, caller.request)
             detail = f"server {admission.name} ({admission.server_id}): {_change_text(admission, after)}"
             await ctx.commit(admissions.change(ctx, numbered, server_caller, detail))

@@ -28,7 +28,7 @@ async def revoke(
     Raises the error of the store if the commit fails.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         if server not in ctx.state.content.trust.content.revoked:
             await ctx.commit(change(ctx, server, caller, detail or f"server {server} revoked"))
 
@@ -48,11 +48,11 @@ def change(
     if admission is not None:
         last_ran = pending.last_version(ctx, server)
         expelled = msgspec.structs.replace(
-            membership.expelled(admission.content),
+            membership.mark_expelled(admission.content),
             last_ran=last_ran,
             applications_ran=_applications_ran(ctx, server, last_ran),
         )
-        signed += admissions.signed(ctx, membership.numbered(content, (expelled,)))
+        signed += admissions.sign_all(ctx, membership.assign_serials(content, (expelled,)))
     new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
     return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)
 
@@ -63,7 +63,9 @@ def _applications_ran(
     """Return the applications for which a server has last reported another revision than its oldest."""
     if oldest is None or server not in ctx.master.convergence.facts:
         return {}
-    revisions = {name: pending.runs(ctx, server, name) for name in tracks.listed(ctx.state)}
+    revisions = {
+        name: pending.running_revision(ctx, server, name) for name in tracks.application_names(ctx.state)
+    }
     return {
         name: names.Version(oldest.generation, revision)
         for name, revision in revisions.items()

@@ -32,7 +32,7 @@ NAMED = 20  # missing servers that are listed by name
 _LOG = logs.Log("mic")
 
 
-class Waited(msgspec.Struct, frozen=True):
+class LaggingServer(msgspec.Struct, frozen=True):
     """A server that has not adopted the newest keys yet."""
 
     name: str
@@ -51,7 +51,7 @@ class Progress(msgspec.Struct, frozen=True):
     """The number of CAs that are currently trusted."""
     keys: int
     """The number of signing keys that are currently trusted."""
-    waits_for: tuple[Waited, ...]
+    waits_for: tuple[LaggingServer, ...]
     """The first `NAMED` servers, sorted by name, that have not adopted the newest keys."""
     waiting: int
     """The total number of servers that have not adopted the newest keys."""
@@ -63,7 +63,9 @@ Publics = Mapping[names.ServerId, bytes]
 """The public key (PEM) of each coordinator server. New CA and signing keys are encrypted with these keys."""
 
 
-async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes) -> Publics:
+async def fetch_public_keys(
+    ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes
+) -> Publics:
     """Request the public keys of all coordinator servers, and verify each key against the server's membership
     record. `own_pem` is this server's public key.
 
@@ -104,7 +106,7 @@ async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: conte
     or the error of a failed commit.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         body = ctx.state.content.trust.content
         if len(body.roots) >= AT_A_TIME:
             raise errors.RefusedError(_too_many("CAs", len(body.roots)), hint=_EXPEL)
@@ -118,7 +120,7 @@ async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: con
     signed. Raises the same errors as `rotate_ca`.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         body = ctx.state.content.trust.content
         active = len(body.keys) - len(body.retired)
         if active >= AT_A_TIME or len(body.keys) >= signing.KEYS:
@@ -127,7 +129,7 @@ async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: con
         endorsed = ctx.signer.endorse(after.signer().public)
         announced = msgspec.structs.replace(body, keys=(*body.keys, endorsed))
         await _announce(ctx, announced, after, publics, caller, "rotated the signing key")
-    await sign_anew(ctx)
+    await sign_with_current_key(ctx)
 
 
 _EXPEL = "wait until all servers have adopted the previous rotation, or expel the servers that are lost; run `tiercast server rotation` to see which servers are behind"
@@ -162,21 +164,21 @@ async def _announce(
 # --- everything under the newest key ------------------------------------------------------------------------------------
 
 
-async def sign_anew(ctx: context.RequestContext) -> None:
+async def sign_with_current_key(ctx: context.RequestContext) -> None:
     """Re-sign with the current signing key every stored object that an older key signed. The call is idempotent.
     Raises the error of the store if the commit fails.
     """
     await _sign_records_again(ctx)
     while True:
         async with ctx.write_lock:
-            ctx.may_change()
+            ctx.require_writable()
             content = ctx.state.content
             stale = [a.content for a in content.admissions.values() if _has_old_signature(ctx, a.raw)][
                 :AT_ONCE
             ]
             signed: list[mirror.AnySigned] = [
                 mirror.SignedAdmission(ctx.sign(objects.Kind.ADMISSION, admission), admission)
-                for admission in membership.numbered(content, tuple(stale))
+                for admission in membership.assign_serials(content, tuple(stale))
             ]
             if not stale and content.target is not None and _has_old_signature(ctx, content.target.raw):
                 signed += _sign_target_again(ctx, content.target.content)
@@ -202,7 +204,7 @@ async def _sign_records_again(ctx: context.RequestContext) -> None:
     after the old key is retired.
     """
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         raws = [item.value for item in (await ctx.store.scan(state_keys.RECORDS)).items]
         stale = [ctx.state.records.get(_revision(raw)) for raw in raws if _has_old_signature(ctx, raw)]
         puts = tuple(
@@ -243,11 +245,11 @@ def progress(ctx: context.RequestContext) -> Progress:
     return Progress(len(body.roots), active, listed, len(missing), newest)
 
 
-def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> Waited:
+def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> LaggingServer:
     parked = admission.state is objects.AdmissionState.PARKED
     view, server = ctx.master.convergence, admission.server_id
     is_held = _has_old_signing_key(ctx) and server in view.facts and view.defers(server)
-    return Waited(admission.name, server, parked, unplaced.describe_connection(ctx, server), is_held)
+    return LaggingServer(admission.name, server, parked, unplaced.describe_connection(ctx, server), is_held)
 
 
 def _has_old_signing_key(ctx: context.RequestContext) -> bool:
@@ -282,7 +284,7 @@ async def retire(ctx: context.RequestContext) -> bool:
     retired = tuple(key.id for key in body.keys if key.id != newest)
     if body.roots == (ctx.deps.authority.ca_pem,) and set(retired) == set(body.retired):
         return False
-    await sign_anew(ctx)  # in case an earlier run was interrupted
+    await sign_with_current_key(ctx)  # in case an earlier run was interrupted
     async with ctx.write_lock:
         if progress(ctx).waiting:
             return False
@@ -307,7 +309,7 @@ async def restore_retirements(ctx: context.RequestContext, raw: bytes) -> None:
         return
     if ctx.signer.key_id in known.retired or signing.with_retirements(body, known) == body:
         return
-    await sign_anew(ctx)
+    await sign_with_current_key(ctx)
     async with ctx.write_lock:
         signed = revoke.trust(ctx, signing.with_retirements(ctx.state.content.trust.content, known))
         new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))

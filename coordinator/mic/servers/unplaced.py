@@ -47,7 +47,7 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
         revision="",
         linked=bool(link),
         reason="; ".join(part for part in parts if part),
-        since_s=None if link else away_s(ctx, server),
+        since_s=None if link else offline_s(ctx, server),
         id=server,
         presence=conditions.ONLINE if link else conditions.OFFLINE,
     )
@@ -69,7 +69,7 @@ def describe_connection(ctx: context.RequestContext, server: names.ServerId) -> 
     return f"connected through {child.hello.name} at {site}"
 
 
-def away_s(ctx: context.RequestContext, server: names.ServerId) -> float | None:
+def offline_s(ctx: context.RequestContext, server: names.ServerId) -> float | None:
     """Return for how many seconds the server has been offline, or None if this coordinator has never seen it
     connected.
     """

@@ -48,7 +48,7 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
         raise errors.NotAllowedError(f"the document does not place the calling role on {child.admit.server}")
     try:
         wanted = msgspec.json.decode(data, type=CertificateRequest)
-        key = enroll.proven_key(x509.load_pem_x509_csr(wanted.request_pem.encode(errors="replace")))
+        key = enroll.verified_key(x509.load_pem_x509_csr(wanted.request_pem.encode(errors="replace")))
     except (
         msgspec.DecodeError,
         ValueError,

@@ -58,7 +58,7 @@ async def provider(
         with anyio.move_on_after(limits.SSO_PROVIDER_S) as deadline:
             yield await client.discover(settings)
         if deadline.cancelled_caught:
-            raise client.transport.unavailable(
+            raise client.transport.unavailable_error(
                 settings.issuer, f"the provider sent no response within {limits.SSO_PROVIDER_S:g} s"
             )
     finally:
@@ -77,7 +77,7 @@ async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> 
     payload = None
     if secret is not None:
         version = (
-            secret.pinned(pinned[secret.name].pin)
+            secret.version_by_pin(pinned[secret.name].pin)
             if secret.name in pinned
             else secret.version(secret.current)
         )

@@ -53,7 +53,7 @@ def verify(text: str, keys: jwk.KeySet, settings: sso.Settings, nonce: str, wall
     """Return the claims of a valid ID token. Raises `UnauthenticatedError` if the token is invalid."""
     claims = _signed_claims(text, keys)
     if missing := next((name for name in _REQUIRED if claims.get(name) is None), None):
-        raise _rejected(f"lacks the claim {missing}", _SETTINGS)
+        raise _rejection_error(f"lacks the claim {missing}", _SETTINGS)
     expected = jwt.JWTClaimsRegistry(
         now=int(wall),
         leeway=CLOCK_SKEW_S,
@@ -66,7 +66,7 @@ def verify(text: str, keys: jwk.KeySet, settings: sso.Settings, nonce: str, wall
     try:
         expected.validate(claims)
     except jose_errors.ClaimError as fault:
-        raise _rejected(*_CLAIM_FAULTS.get(fault.claim, ("has an invalid claim", _SETTINGS))) from None
+        raise _rejection_error(*_CLAIM_FAULTS.get(fault.claim, ("has an invalid claim", _SETTINGS))) from None
     return claims
 
 
@@ -76,13 +76,15 @@ def _signed_claims(text: str, keys: jwk.KeySet) -> dict[str, Any]:
     try:
         return jwt.decode(text, keys, registry=registry).claims
     except (jose_errors.BadSignatureError, jose_errors.InvalidKeyIdError):
-        raise _rejected("is not signed with a key that the provider publishes", "log in again") from None
+        raise _rejection_error(
+            "is not signed with a key that the provider publishes", "log in again"
+        ) from None
     except _MALFORMED:
-        raise _rejected(
+        raise _rejection_error(
             "is malformed, encrypted or not signed with a public-key algorithm",
             "configure the provider to sign ID tokens with RS256 or ES256, and not to encrypt them",
         ) from None
 
 
-def _rejected(fault: str, hint: str) -> errors.UnauthenticatedError:
+def _rejection_error(fault: str, hint: str) -> errors.UnauthenticatedError:
     return errors.UnauthenticatedError(f"the identity provider's ID token {fault}", hint=hint)

@@ -35,7 +35,7 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: ap
     single sign-on is off, `UsageError` if the web UI's address is malformed, `RefusedError` if that address is not
     configured, or any error of `access.provider`.
     """
-    current, origin = await settings.required(ctx), urls.origin(request.origin)
+    current, origin = await settings.require_settings(ctx), urls.origin(request.origin)
     if origin not in current.web_urls and not _COMMAND_LINE.fullmatch(origin):
         raise errors.RefusedError(
             f"single sign-on is not enabled for the address {origin}",
@@ -64,7 +64,7 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: a
     groups is mapped to a role, and `NoSpaceError` if there are too many sessions. Errors of `access.provider` and
     of the commit are passed on.
     """
-    ctx.may_change()  # before the code is used up, so that the client can retry with the next coordinator
+    ctx.require_writable()  # before the code is used up, so that the client can retry with the next coordinator
     ttl_s = tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     pending = tickets.decrypt(ctx.deps.authority.secret_keys(), request.ticket)
     if pending is None or ctx.clock.wall() >= pending.expires:
@@ -81,7 +81,7 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: a
 
 
 async def _unchanged_settings(ctx: context.RequestContext, pending: tickets.Pending) -> sso.Settings:
-    current = await settings.required(ctx)
+    current = await settings.require_settings(ctx)
     if current.identity_source != pending.identity_source:
         raise errors.UnauthenticatedError(
             "the settings of single sign-on were changed during this login", hint="log in again"
@@ -136,7 +136,7 @@ async def _issue(
         f"(subject {identity.subject[:_SUBJECT_CHARACTERS]!r}, groups: {wording.listing(groups)})"
     )
     await keeping.commit(ctx, caller, operations, detail)
-    return tokens.issued(record, token)
+    return tokens.issued_response(record, token)
 
 
 def _no_role(identity: identities.Identity, current: sso.Settings) -> authentication.DeniedError:

@@ -27,7 +27,7 @@ LISTED = 32  # addresses of the web UI, and scopes to request
 _OIDC_SCOPE = re.compile(r"[\x21\x23-\x5b\x5d-\x7e]{1,255}", re.ASCII)  # RFC 6749, section 3.3
 
 
-async def required(ctx: context.RequestContext) -> sso.Settings:
+async def require_settings(ctx: context.RequestContext) -> sso.Settings:
     """Return the single sign-on settings. Raises `NotFoundError` if single sign-on is off."""
     current = await sso.load(ctx.store)
     if current is None:
@@ -42,7 +42,7 @@ async def show(
     ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
 ) -> api.SettingsView:
     """Return the single sign-on settings and the group mappings. Raises `NotFoundError` if single sign-on is off."""
-    current, wall = await required(ctx), ctx.clock.wall()
+    current, wall = await require_settings(ctx), ctx.clock.wall()
     groups = tuple(
         api.GroupView(group, grant.rank.label, site_limits.view(grant.sites), tuple(map(str, grant.scopes)))
         for group, grant in sorted(current.groups.items())
@@ -60,8 +60,8 @@ async def configure(
     `NotFoundError` if the client secret is not stored, `ConflictError` after a concurrent change, or any error of
     `access.provider`.
     """
-    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
-    ctx.may_change()
+    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
+    ctx.require_writable()
     before = await sso.load(ctx.store)
     changes = {name: value for name, value in msgspec.structs.asdict(request).items() if value is not None}
     after = _validate(msgspec.structs.replace(before or sso.Settings(), **changes))
@@ -126,9 +126,9 @@ async def disable(ctx: context.RequestContext, caller: context.Caller, _request:
     """Turn single sign-on off by removing its settings and ending all of its sessions. Raises `NotAllowedError`
     unless the caller's token may manage administrators.
     """
-    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
+    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         if await sso.load(ctx.store) is None:
             return people.Done("single sign-on is already off", unchanged=True)
         ended = await accounts.sso_sessions(ctx.store)
@@ -144,11 +144,11 @@ async def map_group(
     administrators, `NotFoundError` if single sign-on is off or a site is unknown, and `NoSpaceError` if too many
     groups are mapped.
     """
-    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
+    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     _check_text("the name of a group", request.group)
     grant = sso.Grant(
         accounts.rank(request.role),
-        site_limits.requested(ctx, request.sites),
+        site_limits.parse_requested(ctx, request.sites),
         tokens.parse_scopes(request.scopes),
     )
     if grant.sites is not None and grant.rank is accounts.Rank.ADMINISTRATOR:
@@ -160,8 +160,8 @@ async def map_group(
     if grant.scopes:
         detail += f", with the scopes {', '.join(map(str, grant.scopes))}"
     async with ctx.write_lock:
-        ctx.may_change()
-        current = await required(ctx)
+        ctx.require_writable()
+        current = await require_settings(ctx)
         if current.groups.get(request.group) == grant:
             return people.Done(detail, unchanged=True)
         groups = {**current.groups, request.group: grant}
@@ -179,10 +179,10 @@ async def unmap_group(
     """Remove the mapping of an identity provider's group to a role. Raises `NotAllowedError` unless the caller's
     token may manage administrators, and `NotFoundError` if the group is not mapped.
     """
-    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
+    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     async with ctx.write_lock:
-        ctx.may_change()
-        current, unknown = await required(ctx), request.group[:80]
+        ctx.require_writable()
+        current, unknown = await require_settings(ctx), request.group[:80]
         if request.group not in current.groups:
             hint = findings.suggest(
                 unknown, current.groups, "run `tiercast sso show` to see the mapped groups"
@@ -222,7 +222,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: a
         raise errors.UsageError("specify either a user's name or --all")
     names = {request.name, sso.NAME_PREFIX + request.name}
     async with ctx.write_lock:
-        ctx.may_change()
+        ctx.require_writable()
         sessions = await accounts.sso_sessions(ctx.store)
         ended = tuple(session for session in sessions if request.everyone or session.name in names)
         if not ended and request.everyone:
@@ -232,7 +232,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: a
                 f"{request.name[:130]!r} has no single sign-on session",
                 hint="run `tiercast admin token list` to see the sessions",
             )
-        keeping.check_reach(caller, *(session.rank for session in ended))
+        keeping.check_token_scopes(caller, *(session.rank for session in ended))
         user = "all single sign-on users" if request.everyone else ended[0].name
         return await _commit(ctx, caller, [], ended, f"logged out {user}")
 
@@ -252,5 +252,5 @@ async def _commit(
     wall = ctx.clock.wall()
     if active := sum(not session.is_expired(wall) for session in ended):
         detail += f"; ended {wording.count(active, 'session')}"
-    await keeping.commit(ctx, caller, operations + keeping.drops(ended), detail)
+    await keeping.commit(ctx, caller, operations + keeping.deletes(ended), detail)
     return people.Done(detail)

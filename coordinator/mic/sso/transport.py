@@ -42,7 +42,7 @@ async def request(
     except connections.FailedError as failure:
         raise _error(origin, failure) from None
     if response.status >= 500 or response.status == 429:
-        raise unavailable(url, f"the provider responded with HTTP status {response.status}")
+        raise unavailable_error(url, f"the provider responded with HTTP status {response.status}")
     if len(response.body) > RESPONSE_BYTES:
         raise errors.ProtocolError(f"the identity provider's response from {url} is too large (limit 1 MiB)")
     return Response(origin, response.status, response.body)
@@ -61,10 +61,10 @@ def _error(url: str, failure: connections.FailedError) -> errors.TiercastError:
                 hint="if the provider uses a private CA, give it to `tiercast sso configure` with --ca FILE",
             )
         case _:
-            return unavailable(url, failure.cause)
+            return unavailable_error(url, failure.cause)
 
 
-def unavailable(url: str, cause: str) -> errors.UnreachableError:
+def unavailable_error(url: str, cause: str) -> errors.UnreachableError:
     """Return the error that says that the identity provider cannot be reached."""
     return errors.UnreachableError(
         f"the coordinator cannot reach the identity provider at {url}: {cause}",

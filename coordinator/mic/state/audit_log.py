@@ -68,7 +68,9 @@ class Index:
                 if not items:
                     self._next = max(self._next, audit_next)
 
-    async def displaced(self, store: port.Store, number: int, entry: records.AuditEntry) -> tuple[int, ...]:
+    async def displaced_by(
+        self, store: port.Store, number: int, entry: records.AuditEntry
+    ) -> tuple[int, ...]:
         """Return the numbers of the entries to delete when this entry is written."""
         if number < limits.AUDIT_ENTRIES:
             return ()
@@ -77,7 +79,7 @@ class Index:
         excess = len(kept) + 1 - limits.AUDIT_ENTRIES
         return tuple(itertools.islice(kept, max(0, min(excess, EXPIRED_AT_ONCE))))
 
-    def written(self, number: int, entry: records.AuditEntry, displaced: Sequence[int]) -> None:
+    def record_write(self, number: int, entry: records.AuditEntry, displaced: Sequence[int]) -> None:
         """Note that the entry and the deletions have been committed."""
         if number == self._next:
             self._add(number, entry)

@@ -40,7 +40,7 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
     seed: Seed
 
 
-class First(msgspec.Struct, frozen=True):
+class FirstServer(msgspec.Struct, frozen=True):
     """Describes the first server, with values taken from that server's identity."""
 
     server_id: names.ServerId
@@ -53,7 +53,7 @@ class First(msgspec.Struct, frozen=True):
 
 def first_objects(
     authority: authority.Authority,
-    server: First,
+    server: FirstServer,
     document: model.Document,
     token: tokens.Token,
     wall: float,

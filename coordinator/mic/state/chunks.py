@@ -1,6 +1,6 @@
 """Stores data that exceeds the store's value size limit as compressed chunks under one prefix.
 
-Invariant: `joined(split(prefix, data)) == data`. Missing, unrelated or oversized chunks raise `DamagedError`.
+Invariant: `join(split(prefix, data)) == data`. Missing, unrelated or oversized chunks raise `DamagedError`.
 """
 
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
     )
 
 
-def joined(items: Iterable[port.KeyValue]) -> bytes | None:
+def join(items: Iterable[port.KeyValue]) -> bytes | None:
     """Join and decompress the chunks of one stored value, which must be in key order. Return None if there are no
     chunks. Raises `DamagedError` if the chunks are incomplete or corrupt.
     """
@@ -46,4 +46,4 @@ def joined(items: Iterable[port.KeyValue]) -> bytes | None:
 
 async def read(store: port.Store, prefix: bytes) -> bytes | None:
     """Return the data that is stored under the prefix, or None if there is none."""
-    return joined((await store.scan(prefix)).items)
+    return join((await store.scan(prefix)).items)

@@ -48,7 +48,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
 )
 
 
-class Inspected(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """The result of a consistency check of the store. The store is consistent if `findings` is empty."""
 
     keys: int
@@ -59,7 +59,7 @@ class Inspected(msgspec.Struct, frozen=True):
     findings: tuple[str, ...] = ()
 
 
-def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> Inspected:
+def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> CheckResult:
     """Check a store for consistency. `items` must contain all of the store's keys, in sorted order."""
     by_key = {item.key: item for item in items}
     problems: list[str] = []
@@ -72,9 +72,9 @@ def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> Inspect
     version = _check_target(signed, problems) if by_key else names.NO_VERSION
     for start in _TEXTS:
         for prefix, group in _groups(items, start):
-            _call_or_report(prefix, problems, lambda group=group: chunks.joined(group))  # type: ignore[misc]
+            _call_or_report(prefix, problems, lambda group=group: chunks.join(group))  # type: ignore[misc]
     _check_values(items, problems)
-    return Inspected(len(items), len(signed), len(digests), version, tuple(problems))
+    return CheckResult(len(items), len(signed), len(digests), version, tuple(problems))
 
 
 def _check_signatures(
@@ -156,7 +156,7 @@ def _check_documents(items: Sequence[port.KeyValue], problems: list[str]) -> fro
     good = []
     for prefix, group in _groups(items, BODIES):
         digest = prefix.removeprefix(BODIES).rstrip(b"/").decode(errors="replace")
-        body = _call_or_report(prefix, problems, lambda group=group: chunks.joined(group))  # type: ignore[misc]
+        body = _call_or_report(prefix, problems, lambda group=group: chunks.join(group))  # type: ignore[misc]
         if body is None:
             continue
         if hashlib.sha256(body).hexdigest() != digest:

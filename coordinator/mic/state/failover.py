@@ -12,7 +12,7 @@ from coordinator.propagation.failover import records, succession
 from coordinator.support import group_states
 
 
-class Pending(msgspec.Struct, frozen=True):
+class PendingSwitchover(msgspec.Struct, frozen=True):
     """A switchover that has not been carried out yet."""
 
     request: succession.Request
@@ -34,7 +34,7 @@ class FailoverState(msgspec.Struct):
     """For each standby group, why no other instance is active yet."""
     instances: dict[tuple[names.ServerName, names.RoleName], str] = {}
     """The state of each instance, by server and role: `active`, `synced`, `standby`, `stopped` or `unknown`."""
-    requests: dict[str, Pending] = {}
+    requests: dict[str, PendingSwitchover] = {}
     retries: set[str] = set()
     """The standby groups whose failed handover to another instance is to be retried."""
     groups: dict[str, group_states.Group] = {}

@@ -140,7 +140,7 @@ def mark_of(content: mirror.Content) -> Mark:
     return Mark(content.version, content.numbers.target)
 
 
-def outdated(content: mirror.Content, version: names.Version, reason: str) -> Mark:
+def outdated_mark(content: mirror.Content, version: names.Version, reason: str) -> Mark:
     """Return a high-water mark that makes the store count as outdated. The mark is higher than the store's
     configuration, `content`. Once the mark is saved, the store needs recovery.
     """
@@ -154,7 +154,7 @@ class TakeSeed(msgspec.Struct, frozen=True):
     """
 
 
-class Sound(msgspec.Struct, frozen=True):
+class UpToDate(msgspec.Struct, frozen=True):
     """The verdict that the store is up to date, so the coordinator may issue revisions."""
 
 
@@ -171,7 +171,7 @@ def evaluate_store(
     mark: HighWater,
     ledger: mirror.Content | None,
     seed: mirror.Content | None,
-) -> TakeSeed | Sound | Recover:
+) -> TakeSeed | UpToDate | Recover:
     """Decide whether the coordinator can use its store, must initialise the store from the seed, or must wait for a
     recovery.
 
@@ -192,7 +192,7 @@ def evaluate_store(
         return Recover(
             f"the store is outdated: it has {stored.version}, but this server already has {ledger.version}"
         )
-    return Sound()
+    return UpToDate()
 
 
 def _evaluate_empty_store(
@@ -210,7 +210,7 @@ def _evaluate_empty_store(
     return TakeSeed()
 
 
-def refuse(reason: str) -> errors.NeedsRecoveryError:
+def recovery_error(reason: str) -> errors.NeedsRecoveryError:
     """Return the error that every change receives until the store is recovered."""
     return errors.NeedsRecoveryError(
         f"nothing can be changed: {reason}",

@@ -32,7 +32,7 @@ def for_target(held: Iterable[records.Hold], wall: float) -> tuple[objects.Freez
     )
 
 
-def renamed(
+def rename_sites(
     held: Iterable[records.Hold], sites: Mapping[names.SiteName, names.SiteName], in_use: Container[str]
 ) -> tuple[records.Hold, ...]:
     """Return the holds after a rename of sites. A hold also stays on an old name that is `in_use`, because a removed
@@ -47,7 +47,7 @@ def renamed(
     return tuple(result.values())
 
 
-def maintained(
+def servers_in_maintenance(
     held: Iterable[records.Hold], asked: Mapping[names.ServerId, convergence.TargetServer], wall: float
 ) -> frozenset[names.ServerId]:
     """Return the servers that are in maintenance, either individually or through their site."""
@@ -58,7 +58,9 @@ def maintained(
     return frozenset(server for server, item in asked.items() if item.name in servers or item.site in sites)
 
 
-def over(held: Iterable[records.Hold], item: convergence.TargetServer, wall: float) -> records.Hold | None:
+def maintenance_of(
+    held: Iterable[records.Hold], item: convergence.TargetServer, wall: float
+) -> records.Hold | None:
     """Return the maintenance period that covers a server. If both the server and its site are in maintenance,
     return the server's period.
     """

@@ -17,7 +17,7 @@ Runs = tuple[jobs.PastRun, ...]
 """The runs of one job, oldest first."""
 
 
-def past(server: str, run: job_messages.Run, last_lines: str = "") -> jobs.PastRun:
+def to_past_run(server: str, run: job_messages.Run, last_lines: str = "") -> jobs.PastRun:
     """Return the history's record of a run. The sizes are limited, whatever the server has reported."""
     parameters = {name[:64]: value for name, value in list(run.parameters.items())[: limits.JOB_PARAMETERS]}
     fields = msgspec.structs.asdict(run) | {"parameters": job_messages.shortened(parameters)}
@@ -27,10 +27,10 @@ def past(server: str, run: job_messages.Run, last_lines: str = "") -> jobs.PastR
 def from_report(server: str, status: job_messages.Status, last_lines: Mapping[str, str]) -> Runs:
     """Return the finished runs in a server's report about one job."""
     finished = (run for run in status.runs if run.result != job_messages.RUNNING)
-    return tuple(past(server, run, last_lines.get(run.id, "")) for run in finished)
+    return tuple(to_past_run(server, run, last_lines.get(run.id, "")) for run in finished)
 
 
-def merged(stored: Runs, reported: Iterable[jobs.PastRun]) -> Runs:
+def merge_runs(stored: Runs, reported: Iterable[jobs.PastRun]) -> Runs:
     """Add runs to a history, and drop the oldest runs and outputs that exceed the limits."""
     by_id = {run.id: run for run in stored}
     for run in reported:

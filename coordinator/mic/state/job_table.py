@@ -26,7 +26,7 @@ REPEATED_FAILURE_S = (
 )
 
 
-class Queued(msgspec.Struct, frozen=True):
+class QueuedRequest(msgspec.Struct, frozen=True):
     """A request to run jobs that is queued until their offline servers reconnect."""
 
     run: str
@@ -53,7 +53,7 @@ class Table:
         self.unsaved: set[names.ServerName] = set()
         self.pending_events: list[tuple[names.ServerName, str, job_messages.Run]] = []
         """The job runs for which an event still has to be stored, each with its server and role."""
-        self.queue: dict[str, Queued] = {}
+        self.queue: dict[str, QueuedRequest] = {}
         """The number of instructions to run a job that this leader has sent."""
         self.new_runs: dict[str, tuple[api.PastRun, ...]] = {}
         """The finished runs that still have to be added to the stored history of each job."""
@@ -69,7 +69,7 @@ class Table:
             self.reports[names.ServerName(key.removeprefix(REPORTS).decode())] = msgspec.msgpack.decode(
                 value, type=Jobs
             )
-        requests = (msgspec.msgpack.decode(value, type=Queued) for value in queue)
+        requests = (msgspec.msgpack.decode(value, type=QueuedRequest) for value in queue)
         self.queue, self.loaded = {queued.run: queued for queued in requests}, True
 
     def status(self, server: names.ServerName | None, role: str) -> job_messages.Status | None:
@@ -81,7 +81,7 @@ class Table:
         status = self.status(names.ServerName(server), role)
         return (status is not None and status.has_failed and status.last_finished) or msgspec.UNSET
 
-    def failed(self, expanded: expansion.Expanded, sites: Collection[str]) -> list[str]:
+    def failed_jobs(self, expanded: expansion.Expanded, sites: Collection[str]) -> list[str]:
         """Return the names of the enabled jobs at these sites whose last run did not succeed."""
         jobs = (
             job for kind in references.JOBS for job in expanded.by_type.get(kind, ()) if job.site in sites
@@ -99,13 +99,13 @@ class Table:
         due, polled_connection = self._due.get(server, (now, None))
         return now >= due or polled_connection != connection
 
-    def asking(self, server: names.ServerName, connection: object, now: float) -> None:
+    def record_poll(self, server: names.ServerName, connection: object, now: float) -> None:
         """Record that the server is being polled. If its report does not arrive, the server is polled again
         later.
         """
         self._due[server] = (now + 2 * RETRY_S, connection)
 
-    def expect(self, server: names.ServerName, now: float) -> None:
+    def schedule_early_poll(self, server: names.ServerName, now: float) -> None:
         """Schedule an early poll of a server, because the server has just been asked to run a job."""
         if server in self._due:
             self._due[server] = (now + RUNNING_POLL_S[0], self._due[server][1])
@@ -117,7 +117,7 @@ class Table:
             {role: run.id for role, status in jobs.items() if (run := status.last_finished)}
         )
 
-    def take(self, server: names.ServerName, report: job_messages.Report, now: float) -> None:
+    def record_report(self, server: names.ServerName, report: job_messages.Report, now: float) -> None:
         """Record a server's job report, queue the events that it causes, and schedule the server's next poll."""
         before, known = self.reports.get(server, {}), self.request_for(server).known
         self._complete.add(server)
@@ -127,7 +127,7 @@ class Table:
             )
             if status.last_finished is not None and status.last_finished.id != known.get(role):
                 runs = job_history.from_report(server, status, report.last_lines.get(role, {}))
-                self.new_runs[role] = job_history.merged(self.new_runs.get(role, ()), runs)
+                self.new_runs[role] = job_history.merge_runs(self.new_runs.get(role, ()), runs)
         jobs = {role: _brief(status, before.get(role)) for role, status in report.jobs.items()}
         if jobs != before:
             self.reports[server] = jobs

@@ -18,7 +18,7 @@ KEPT = 1000  # lines in any state; the oldest unusable ones are removed first
 KEPT_S = 30 * 86400.0  # how long the state of an unusable line can be reported
 
 
-class Join(msgspec.Struct, frozen=True, array_like=True):
+class JoinToken(msgspec.Struct, frozen=True, array_like=True):
     """One join token. New fields must be added last and have a default."""
 
     id: str
@@ -50,25 +50,25 @@ class Join(msgspec.Struct, frozen=True, array_like=True):
         return "expired" if wall >= self.expires else "open"
 
 
-ENTRY = msgspec.msgpack.Decoder(Join)
+ENTRY = msgspec.msgpack.Decoder(JoinToken)
 
 
-def put(join: Join) -> commands.Put:
+def put(join: JoinToken) -> commands.Put:
     return commands.put(join.key, msgspec.msgpack.encode(join))
 
 
-async def read(store: port.Store, line_id: str) -> Join | None:
+async def read(store: port.Store, line_id: str) -> JoinToken | None:
     item = await store.get(PREFIX + line_id.encode())
     return None if item is None else ENTRY.decode(item.value)
 
 
-async def scan(store: port.Store) -> list[Join]:
+async def scan(store: port.Store) -> list[JoinToken]:
     """Return all join tokens, newest first."""
     result = [ENTRY.decode(item.value) for item in (await store.scan(PREFIX)).items]
     return sorted(result, key=lambda join: (-join.made, join.id))
 
 
-def pruned(every: list[Join], wall: float) -> tuple[commands.Operation, ...]:
+def prune_operations(every: list[JoinToken], wall: float) -> tuple[commands.Operation, ...]:
     """Return the operations that remove old join tokens to make space for a new one. Raises `NoSpaceError` if the
     limit is reached and all tokens are still usable.
     """

@@ -45,7 +45,7 @@ class Log:
         self._revision = names.NO_VERSION
         self._rollout = (names.NO_VERSION, "")
         for batch in kept:
-            self.take(batch)
+            self.add_batch(batch)
 
     @property
     def next(self) -> int:
@@ -60,7 +60,7 @@ class Log:
         for first, events in reversed(self.batches):
             yield from ((first + index, events[index]) for index in reversed(range(len(events))))
 
-    def take(self, batch: Batch) -> None:
+    def add_batch(self, batch: Batch) -> None:
         """Add a batch of events to the in-memory log after the batch has been committed, and drop the expired
         batches that the same commit deleted.
         """
@@ -74,12 +74,12 @@ class Log:
                     self._rollout = (event.version, event.now)
                 case _:
                     pass
-        for _ in self.expired(len(batch[1])):
+        for _ in self.expired_batches(len(batch[1])):
             self._count -= len(self.batches.popleft()[1])
         self.batches.append(batch)
         self._count += len(batch[1])
 
-    def expired(self, coming: int) -> tuple[int, ...]:
+    def expired_batches(self, coming: int) -> tuple[int, ...]:
         """Return the event batches that must be deleted to make space for `coming` new events. Each batch is
         identified by the number of its first event.
         """
@@ -96,7 +96,7 @@ class Log:
         (self._unwell.discard if state == _WELL else self._unwell.add)(server)
 
     @property
-    def unwell(self) -> AbstractSet[str]:
+    def unconverged_servers(self) -> AbstractSet[str]:
         """The names of the servers that have not converged according to the event log.
 
         Callers of `events_for_snapshot` must pass the current state of these servers, so that the log can record their recovery.
@@ -123,7 +123,7 @@ class Log:
                 )
             )
         new_events += self._of_servers(now, reasons)
-        if now.state and now.state != _RUNNING and not self._ended(now):
+        if now.state and now.state != _RUNNING and not self._has_recorded_end(now):
             summary = wording.servers_ready(*now.numbers)
             before = self._rollout[1] if self._rollout[0] == now.version else ""
             new_events.append(
@@ -131,7 +131,7 @@ class Log:
             )
         return tuple(new_events)
 
-    def _ended(self, now: event_log.Snapshot) -> bool:
+    def _has_recorded_end(self, now: event_log.Snapshot) -> bool:
         """Return whether the event log already records the end of the rollout. Once a rollout has converged,
         later changes are logged only as events of individual servers.
         """
@@ -172,12 +172,12 @@ class Log:
 
 def writes(log: Log, happened: tuple[records.Event, ...]) -> tuple[commands.Operation, ...]:
     """Return the operations that store a batch of events and delete the expired batches. After the commit, pass the
-    batch to `Log.take`.
+    batch to `Log.add_batch`.
     """
     if not happened:
         return ()
     written = commands.put(keys.events(log.next), msgspec.msgpack.encode(happened))
-    return (written, *(commands.delete(keys.events(first)) for first in log.expired(len(happened))))
+    return (written, *(commands.delete(keys.events(first)) for first in log.expired_batches(len(happened))))
 
 
 class Cache:

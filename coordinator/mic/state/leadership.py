@@ -76,7 +76,7 @@ async def name_of(store: port.Store, server: names.ServerId) -> str:
         return server  # the coordinator that becomes the leader reports the damage
 
 
-class Means(msgspec.Struct, frozen=True):
+class LeadershipEnv(msgspec.Struct, frozen=True):
     """The dependencies of the leadership code: this server's id, a clock and a source of randomness."""
 
     server: names.ServerId
@@ -85,7 +85,7 @@ class Means(msgspec.Struct, frozen=True):
 
 
 class Leadership:
-    """One leadership term of one coordinator, created by `take`."""
+    """One leadership term of one coordinator, created by `acquire`."""
 
     def __init__(self, store: port.Store, clock: effects.Clock, entry: records.Term, session: int) -> None:
         self.term = entry.term
@@ -106,7 +106,7 @@ class Leadership:
         """The cancel scope of the current wait for the store."""
 
     @classmethod
-    async def take(cls, store: port.Store, means: Means) -> "Leadership":
+    async def acquire(cls, store: port.Store, means: LeadershipEnv) -> "Leadership":
         """Become the leader by incrementing the leadership term and acquiring the leadership lease.
 
         Raises `HeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing the
@@ -151,7 +151,7 @@ class Leadership:
         """
         item = None if self._replica is None else self._replica.local(keys.TERM)
         if item is not None and item.value != self._value:
-            raise replaced()
+            raise deposed_error()
 
     # --- the lease ------------------------------------------------------------------------------------------------
 
@@ -261,14 +261,14 @@ class Leadership:
         item = await self._store.get(keys.TERM)
         if item is None or item.value != self._value:
             self.over = True
-            raise replaced()
+            raise deposed_error()
         raise errors.ConflictError(
             "the active revision changed while this change was being planned",
             hint="run `tiercast plan` again, and apply the new plan",
         )
 
 
-def replaced() -> DeposedError:
+def deposed_error() -> DeposedError:
     """Return the error that says that another coordinator has become the leader."""
     return DeposedError(
         "another coordinator has become the leader",

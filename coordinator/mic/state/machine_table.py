@@ -47,7 +47,7 @@ class Table:
                 self._keep(server, msgspec.msgpack.decode(value, type=machine_facts.Reading))
         self.is_loaded = True
 
-    def of(self, server: names.ServerId, wall: float) -> machine_facts.Reading | None:
+    def reading_of(self, server: names.ServerId, wall: float) -> machine_facts.Reading | None:
         """Return the last known facts about a server's machine, with their current age."""
         reading = self.readings.get(server)
         return reading and msgspec.structs.replace(reading, age_s=round(max(0.0, wall - reading.received), 1))
@@ -62,7 +62,9 @@ class Table:
     def record_poll(self, server: names.ServerId, connection: object, now: float, pause_s: float) -> None:
         self._last_polls[server] = now, pause_s, connection
 
-    def take(self, server: names.ServerId, facts: machine_facts.Facts, sent: float, received: float) -> None:
+    def record_response(
+        self, server: names.ServerId, facts: machine_facts.Facts, sent: float, received: float
+    ) -> None:
         """Record a response. `sent` and `received` are the times of the exchange by the coordinator's clock.
 
         A read-only file system that was writable before counts as a fault, even if the server cannot tell.

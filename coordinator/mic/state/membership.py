@@ -29,7 +29,7 @@ def placeholder(server: names.ServerName) -> names.ServerId:
     return names.ServerId(_PLACEHOLDER + server)
 
 
-def unnamed(server: names.ServerId) -> names.ServerName:
+def provisional_name(server: names.ServerId) -> names.ServerName:
     """Return a name for a server that joined without one. No document can contain such a name."""
     return names.ServerName(_UNNAMED + server)
 
@@ -38,7 +38,7 @@ def is_unnamed(server: names.ServerName) -> bool:
     return server.startswith(_UNNAMED)
 
 
-def enrolled(server: names.ServerId) -> bool:
+def is_enrolled(server: names.ServerId) -> bool:
     return not server.startswith(_PLACEHOLDER)
 
 
@@ -81,7 +81,7 @@ class TargetsCache:
         self._server_sites: Mapping[names.ServerName, names.SiteName] = {}
         self._targets: dict[names.ServerId, convergence.TargetServer] = {}
 
-    def of(
+    def get(
         self, content: mirror.Content, expanded: expansion.Expanded
     ) -> Mapping[names.ServerId, convergence.TargetServer]:
         places = topology.site_by_server(expanded.document)
@@ -112,19 +112,19 @@ def updates_on_activation(
             wanted = msgspec.structs.replace(wanted, parents=parents(wanted.site))
         if wanted != admission:
             changed.append(wanted)
-    return numbered(content, tuple(changed))
+    return assign_serials(content, tuple(changed))
 
 
-def parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Admission, ...]:
+def mark_parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Admission, ...]:
     """Return a server's membership record, changed to the unassigned state (parked). Use this function once nothing
     runs on the server.
     """
     admission = content.admissions[server].content
     state, nowhere = objects.AdmissionState.PARKED, names.SiteName("")
-    return numbered(content, (msgspec.structs.replace(admission, state=state, site=nowhere),))
+    return assign_serials(content, (msgspec.structs.replace(admission, state=state, site=nowhere),))
 
 
-def readmitted(
+def restore_record(
     content: mirror.Content, expanded: expansion.Expanded, shown: objects.Admission
 ) -> objects.Admission:
     """Return a replacement for a membership record that the store has lost. `shown` is the copy that the server
@@ -134,7 +134,7 @@ def readmitted(
     if place is not None:
         shown = msgspec.structs.replace(shown, state=objects.AdmissionState.PLACED, site=place.site)
     new = msgspec.structs.replace(shown, parents=bootstrap.coordinator_addresses(expanded, shown.site))
-    (new,) = numbered(content, (new,))
+    (new,) = assign_serials(content, (new,))
     if new.serial > shown.serial:
         return new
     return msgspec.structs.replace(new, generation=shown.generation, seq=shown.seq + 1)
@@ -152,7 +152,7 @@ def is_successor(admission: objects.Admission, other: objects.Admission) -> bool
     return own_serial > other_serial
 
 
-def replaced(admissions: Iterable[objects.Admission]) -> set[names.ServerId]:
+def replaced_servers(admissions: Iterable[objects.Admission]) -> set[names.ServerId]:
     """Return the servers whose name belongs to another server according to a newer membership record."""
     owners: dict[names.ServerName, objects.Admission] = {}
     live = [admission for admission in admissions if admission.state is not objects.AdmissionState.EXPELLED]
@@ -162,13 +162,13 @@ def replaced(admissions: Iterable[objects.Admission]) -> set[names.ServerId]:
     return {admission.server_id for admission in live if owners[admission.name] is not admission}
 
 
-def expelled(admission: objects.Admission) -> objects.Admission:
+def mark_expelled(admission: objects.Admission) -> objects.Admission:
     """Return a server's membership record as it is after a revocation, without a new serial number."""
     state, nowhere = objects.AdmissionState.EXPELLED, names.SiteName("")
     return msgspec.structs.replace(admission, state=state, site=nowhere, parents=())
 
 
-def numbered(
+def assign_serials(
     content: mirror.Content, admissions: tuple[objects.Admission, ...]
 ) -> tuple[objects.Admission, ...]:
     """Give these membership records the next serial numbers. All membership records share one counter."""

@@ -41,7 +41,7 @@ class Documents(msgspec.Struct, frozen=True):
         """Return the migration's origin and destination documents."""
         return (self.goal, self.base) if migration.back else (self.base, self.goal)
 
-    def named_in(self, record: rollout_record.Record) -> rollout_record.Record:
+    def update_record(self, record: rollout_record.Record) -> rollout_record.Record:
         """Return a copy of a migration's rollout record, updated with the digests of the start and goal documents."""
         goal, before = (model.digest(model.canonical(document)) for document in (self.goal, self.base))
         return rollout_record.with_migration(record, goal=goal, before=before)

@@ -32,7 +32,7 @@ class Move(msgspec.Struct, frozen=True, array_like=True):
     def new_members(self) -> tuple[membership.MemberId, ...]:
         return membership.parse_members(self.members)
 
-    def begun(self, members: tuple[str, ...]) -> bool:
+    def has_begun(self, members: tuple[str, ...]) -> bool:
         """Return whether the store is already running with the new members of this move. `members` lists the ids of
         the store's current members.
         """
@@ -64,7 +64,7 @@ class Progress(Protocol):
 class Copies(Protocol):
     """The interface through which this coordinator sends copies of the store to the store's future members."""
 
-    def taking(self, server: names.ServerId) -> Progress | None:
+    def progress_of(self, server: names.ServerId) -> Progress | None:
         """Return a server's progress in copying the store, or None if the server has not reported recently."""
         ...
 

@@ -21,7 +21,7 @@ class PrepareResponses:
         """The monotonic time of the last request, in seconds."""
         self.turn = anyio.Lock()
 
-    def of(self, digest: str) -> None:
+    def select_revision(self, digest: str) -> None:
         """Start collecting responses about the prepared revision with this digest. Any responses about another
         revision are discarded.
         """

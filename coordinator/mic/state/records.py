@@ -213,7 +213,7 @@ class Migration(msgspec.Struct, frozen=True, array_like=True):
     request_digest: str = ""
 
 
-class Tried(msgspec.Struct, frozen=True, array_like=True):
+class LoginAttempts(msgspec.Struct, frozen=True, array_like=True):
     """The saved counts of login attempts, in the form of `domains.login_limits.SavedLimits`."""
 
     wall: float
@@ -323,7 +323,7 @@ HOLDS = msgspec.msgpack.Decoder(tuple[Hold, ...])
 STAGED = msgspec.msgpack.Decoder(Staged)
 UNCONFIRMED = msgspec.msgpack.Decoder(UnconfirmedRevision)
 MIGRATION = msgspec.msgpack.Decoder(Migration)
-TRIED = msgspec.msgpack.Decoder(Tried)
+TRIED = msgspec.msgpack.Decoder(LoginAttempts)
 HOLDER = msgspec.msgpack.Decoder(Holder)
 SITE_SEEN = msgspec.msgpack.Decoder(SiteSeen)
 AUDIT_ENTRY = msgspec.msgpack.Decoder(AuditEntry)

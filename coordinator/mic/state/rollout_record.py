@@ -244,7 +244,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         """The revision that differs from the one before it only by the rollout's change."""
         return self.activated_as or self.version.revision
 
-    def is_in(self, version: names.Version) -> bool:
+    def is_contained_in(self, version: names.Version) -> bool:
         """Return whether a revision contains the rollout's change."""
         own = names.Version(self.version.generation, self.own_revision)
         if version.generation == own.generation and version.revision in self.earlier_revisions:
@@ -286,7 +286,7 @@ def with_state(record: Record, state: State, reason: str = "") -> Record:
     return msgspec.structs.replace(record, state=state, reason=reason, retried=False)
 
 
-def aborted(record: Record, reason: str) -> Record:
+def mark_aborted(record: Record, reason: str) -> Record:
     """Return a copy of the rollout record that is marked as aborted. If the rollout was awaiting confirmation, the
     confirmation is marked as reverted.
     """
@@ -302,7 +302,7 @@ def with_migration(record: Record, **changes: object) -> Record:
     return msgspec.structs.replace(record, migration=msgspec.structs.replace(record.migration, **changes))
 
 
-def advanced(record: Record) -> Record:
+def advance_step(record: Record) -> Record:
     """Return a copy of the rollout record that has moved on to its next step. The rollout is paused if that step
     needs an operator's approval.
     """

@@ -63,7 +63,9 @@ class Latest(msgspec.Struct, frozen=True):
         """
         is_migrating = record.in_progress and record.migration is not None
         documents = (documents or self.documents) if is_migrating else None
-        return Latest(record, documents, rollout_summaries.updated(self.summaries, record), self.owed)
+        return Latest(
+            record, documents, rollout_summaries.update_from_record(self.summaries, record), self.owed
+        )
 
 
 STORED = msgspec.msgpack.Decoder(Stored)
@@ -84,12 +86,12 @@ async def load(store: port.Store, target: objects.Target) -> Latest:
     if stored is not None and stored.fingerprint == summaries.fingerprint:
         record: rollout_record.Record | None = stored.record
     else:
-        record = rollout_summaries.imported(summaries, target.active.digest)
+        record = rollout_summaries.rebuild_record(summaries, target.active.digest)
     owed = await _owed(store, target)
     if record is None or not record.in_progress:
         return Latest(record, None, summaries, owed)
     documents = None if record.migration is None else await migrations.load(store, record.migration)
-    return Latest(record, documents, summaries, owed).with_record(_reconciled(record, target))
+    return Latest(record, documents, summaries, owed).with_record(_reconcile_record(record, target))
 
 
 async def _owed(store: port.Store, target: objects.Target) -> tuple[rollout_record.Record, ...]:
@@ -104,7 +106,7 @@ async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[
     return None if item is None else decoder.decode(item.value)
 
 
-def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
+def _reconcile_record(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
     """Correct a stored rollout record, using `target`, which says which revisions are really active and prepared.
 
     The record can be wrong because a coordinator of an older release does not know about the rollout. Such a
@@ -114,7 +116,7 @@ def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollou
     if is_prepared or not record.steps or (record.current is None and not record.awaits_confirmation):
         return rollout_record.finished_if_complete(record, target.active.digest)
     if target.version != record.version:
-        return rollout_record.aborted(record, ENDED_BY_OLDER)
+        return rollout_record.mark_aborted(record, ENDED_BY_OLDER)
     if not record.activated:
         record = msgspec.structs.replace(record, activated=True, step=len(record.steps))
     return rollout_record.finished_if_complete(record, target.active.digest)

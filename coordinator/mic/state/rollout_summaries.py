@@ -33,7 +33,7 @@ class Summaries(msgspec.Struct, frozen=True, array_like=True):
         return hashlib.sha256(msgspec.msgpack.encode(self)).digest()
 
 
-def updated(summaries: Summaries, record: Record) -> Summaries:
+def update_from_record(summaries: Summaries, record: Record) -> Summaries:
     """Update the summaries that 0.2.0 coordinators read, so that they match a rollout record.
 
     There are three summaries: one for stages, one for confirmations and one for migrations. If the rollout does not
@@ -110,7 +110,7 @@ def _migration(record: Record) -> records.Migration | None:
     )
 
 
-def imported(summaries: Summaries, active: names.Digest) -> Record | None:
+def rebuild_record(summaries: Summaries, active: names.Digest) -> Record | None:
     """Rebuild a rollout record from the summaries that a 0.2.0 coordinator has written. Choose the rollout in
     progress, or the most recent rollout if none is in progress. `active` is the digest of the active document.
     """

@@ -33,7 +33,7 @@ class Secret(msgspec.Struct, frozen=True, array_like=True):
     def version(self, number: int) -> Version | None:
         return next((version for version in self.versions if version.number == number), None)
 
-    def pinned(self, pin: str) -> Version | None:
+    def version_by_pin(self, pin: str) -> Version | None:
         return next((version for version in self.versions if version.pin == pin), None)
 
 

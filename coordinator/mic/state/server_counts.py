@@ -35,7 +35,9 @@ class Totals:
         self.restarts: Counter[str] = Counter(dict.fromkeys((*measurements.RESTARTS, OTHER), 0))
         self._known: dict[names.ServerId, _Known] = {}
 
-    def due(self, facts: Mapping[names.ServerId, convergence.Facts], now: float) -> list[names.ServerId]:
+    def due_servers(
+        self, facts: Mapping[names.ServerId, convergence.Facts], now: float
+    ) -> list[names.ServerId]:
         """Return the connected servers to poll now, starting with the one that has waited longest."""
         candidates = []
         for server, one in facts.items():
@@ -46,12 +48,12 @@ class Totals:
                     candidates.append((0.0 if known is None else known.tried, server))
         return [server for _, server in sorted(candidates)]
 
-    def missed(self, server: names.ServerId, now: float) -> None:
+    def record_miss(self, server: names.ServerId, now: float) -> None:
         """Record that a server did not respond to the request for its metrics."""
         known = self._known.get(server, _Known(None, now, None))
         self._known[server] = _Known(None, now, known.counts)
 
-    def take(
+    def record_counts(
         self, server: names.ServerId, epoch: names.Epoch, counts: measurements.Counts, now: float
     ) -> None:
         """Update the totals with the restarts that a server has counted since its previous report. `epoch`

@@ -128,7 +128,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         content=content,
         target_mod=target.mod_revision,
         body=data,
-        expanded=await expanded(data),
+        expanded=await expand_document(data),
         records=records,
         rollouts=await _rollouts(store),
         drafts=await _drafts(store),
@@ -142,7 +142,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     )
 
 
-async def expanded(data: bytes) -> expansion.Expanded:
+async def expand_document(data: bytes) -> expansion.Expanded:
     """Decode and expand a stored document without blocking the event loop."""
     return await anyio.to_thread.run_sync(lambda: expansion.expand(model.from_canonical(data)))
 
@@ -162,7 +162,7 @@ async def _prepared(store: port.Store, content: mirror.Content, keyring: signing
     return Prepared(signed.content, data)
 
 
-def unloaded(content: mirror.Content, data: bytes | None) -> State:
+def from_content(content: mirror.Content, data: bytes | None) -> State:
     """Build the coordinator's state from a configuration that does not come from the store, such as this server's
     local configuration cache. That state is served while the store needs recovery, and is never stored.
     """

@@ -101,7 +101,7 @@ async def _documents(ctx: context.RequestContext, protocol: int) -> AsyncIterato
         )
     behind: set[names.ServerName] = set()
     newest = ctx.state.version.revision
-    for oldest, servers in () if active else plan.ranges(ctx).items():
+    for oldest, servers in () if active else plan.servers_by_oldest_revision(ctx).items():
         for revision in (number for number in ctx.state.records if oldest <= number < newest):
             if (document := await ctx.document(revision)) is None:
                 continue

@@ -35,7 +35,7 @@ async def create_token(
     installer = hashlib.sha256(await _script(ctx, reference, converts=converts)).hexdigest()
     made = await join.create(ctx, caller, request, str(reference), converts)
     relays = [one for one in topology.ics(ctx.state.expanded, name) if converts or one.server != name]
-    places = (*(join.written(one.address, one.port) for one in relays), *made.at)
+    places = (*(join.format_address(one.address, one.port) for one in relays), *made.at)
     return msgspec.structs.replace(made, at=places, installer=installer)
 
 
@@ -53,7 +53,7 @@ async def _script(
     release, and the index pins every file. Raises `NotFoundError` if the release is no longer stored.
     """
     index, _ = await releases.index(ctx, reference)
-    path = catalogue.of(ctx).artifact_cache.store.files(reference.digest) / SCRIPT
+    path = catalogue.from_context(ctx).artifact_cache.store.files(reference.digest) / SCRIPT
     pinned = {"size": len(index), "digest": hashlib.sha256(index).hexdigest(), "joins": not converts}
     return await anyio.to_thread.run_sync(path.read_bytes) + f"\nmain(t, A, {pinned!r})\n".encode()
 

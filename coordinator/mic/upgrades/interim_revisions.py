@@ -103,7 +103,7 @@ def _may_proceed(ctx: context.RequestContext, server: names.ServerId, progress: 
         progress.state, progress.is_settled = upgrades.FAILED, True
         progress.detail = f"returned from Tiercast {version}, and the log of its server agent has the cause"
     elif not progress.is_settled:
-        awaited = _awaited(ctx, server)
+        awaited = _describe_wait(ctx, server)
         if awaited or progress.state == upgrades.WAITING:
             progress.state = upgrades.WAITING if awaited else upgrades.UPGRADING
             progress.detail = f"gets Tiercast {version} {awaited or 'separately'}"
@@ -116,7 +116,7 @@ def _is_due(ctx: context.RequestContext, server: names.ServerId, progress: _Prog
     return ctx.clock.monotonic() >= progress.due and not is_out_of_reach
 
 
-def _awaited(ctx: context.RequestContext, server: names.ServerId) -> str:
+def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Describe what the server would wait for if it could read the active revision, or return an empty string."""
     restart, site = pending.restart_of(ctx, server), ctx.master.convergence.targets[server].site
     if restart is None:
@@ -180,7 +180,7 @@ async def _send(
     own = content.admissions[server].content
     delivery = interim.delivery(ctx.signer, content.target.content, own, document, ctx.state.records.keys())
     if frames := ctx.master.publisher.deliver(delivery):
-        ctx.act(frames)
+        ctx.dispatch_outputs(frames)
     else:
         await ctx.servers.try_call(operations.INTERIM, link, delivery)
 
@@ -195,7 +195,7 @@ async def _document(
     base = None if record is None else await ctx.body(record.revision)
     if record is None or base is None:
         return None
-    running = await ctx.decoded(base)
+    running = await ctx.decode_document(base)
     labelled = release_labels.with_releases(
         running, release_labels.of_document(running)._replace(current=release)
     )

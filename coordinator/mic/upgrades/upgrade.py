@@ -38,11 +38,11 @@ async def upgrade(
     kind = policy.Kind.UPGRADE_ROLLBACK if arguments.rollback else policy.Kind.UPGRADE
     change = request.ChangeRequest(source=base.Source(), kind=kind, digest=digest, dry_run=arguments.dry_run)
     if earlier := submit.earlier_response(ctx, caller, change):
-        return idempotency.kept_response(ctx, caller) or earlier
+        return idempotency.cached_response(ctx, caller) or earlier
     current = release_labels.version(release_labels.current(ctx.state.document))
     if arguments.refresh and arguments.version in {"", current}:
         return await _refresh(ctx, caller, arguments, change, current or program.VERSION)
-    own = await releases.own(
+    own = await releases.ensure_current_release(
         ctx, caller
     )  # the base of the deltas, and the rollback path from the first upgrade
     base_revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
@@ -138,7 +138,7 @@ async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> 
 
 async def _check(ctx: context.RequestContext, reference: Reference) -> None:
     """Raise `RefusedError` unless the release can read the system's data, and runs on every managed server."""
-    catalogue.of(ctx).find(reference.name)
+    catalogue.from_context(ctx).find(reference.name)
     _, description = await releases.index(ctx, reference)
     known_versions.require(ctx, features.UPGRADE, ctx.state.document.servers, "convert those servers first")
     obstacles = [
@@ -200,7 +200,7 @@ def _server(ctx: context.RequestContext, server: names.ServerId, version: str) -
     entry, facts = view.targets[server], view.facts[server]
     ack, detail = facts.ack and by_application.ack_of(facts.ack, (applications.DEFAULT,)), ""
     if ack is None:
-        state = upgrades.OFFLINE if membership.enrolled(server) else upgrades.NOT_ENROLLED
+        state = upgrades.OFFLINE if membership.is_enrolled(server) else upgrades.NOT_ENROLLED
         return upgrades.ServerRelease(entry.name, entry.site, state)
     if not ack.platform:
         state = upgrades.UNMANAGED

@@ -52,7 +52,7 @@ def observe(
         current.rollouts.get(current.rollout),
         current.records.get(current.version.revision),
     )
-    now = None if rollout_entry is None else rollout.now(ctx, rollout_entry)
+    now = None if rollout_entry is None else rollout.with_current_state(ctx, rollout_entry)
     facts, good, targets = observed.facts, observed.is_good, observed.targets
     if unwell is not None:
         converged = convergence.Sync.CONVERGED
@@ -93,7 +93,9 @@ async def events(
         return views.EventsView(journal.last, bool(request.after), (), state, hidden)
     with anyio.move_on_after(min(max(request.wait_s, 0.0), long_poll.WAIT_S)):
         while not result and ctx.step_down_reason is None:
-            await long_poll.until_above(ctx, ctx.component(event_log.JournalState).seen, long_poll.WAIT_S)
+            await long_poll.wait_until_above(
+                ctx, ctx.component(event_log.JournalState).seen, long_poll.WAIT_S
+            )
             result = (await _refresh_journal(ctx)).after(request.after) or ()
     return views.EventsView(journal.last, False, tuple(result), output_hidden=hidden)
 
@@ -101,7 +103,9 @@ async def events(
 # --- documents --------------------------------------------------------------------------------------------------------
 
 
-async def differ(ctx: context.RequestContext, _caller: context.Caller, request: views.Diff) -> views.Differs:
+async def diff_documents(
+    ctx: context.RequestContext, _caller: context.Caller, request: views.Diff
+) -> views.Differs:
     """Return the differences between two documents. Raises `InvalidError` if a document has errors, `NotFoundError`
     if a draft or revision does not exist, and `UsageError` if the request is malformed.
     """
@@ -114,7 +118,9 @@ async def differ(ctx: context.RequestContext, _caller: context.Caller, request: 
     def render() -> excerpt.Rendered:
         difference = diff.difference(old.document, new.document, ctx.catalogue)
         if source_differs:
-            change = diff.Change("source", kept_source.joined(old.texts), kept_source.joined(new.texts))
+            change = diff.Change(
+                "source", kept_source.concatenate(old.texts), kept_source.concatenate(new.texts)
+            )
             difference = msgspec.structs.replace(difference, settings=(change, *difference.settings))
         return excerpt.difference(difference, full=request.full)
 
@@ -142,6 +148,6 @@ async def _document(
         if not source.revision:
             raise errors.NotFoundError("no revision is active")
     if source.revision and not (source.files or source.draft):
-        return await document_source.kept_revision(ctx, source.revision), f"revision {source.revision}"
-    prepared = await pinning.resolve(ctx, await document_source.prepared(ctx, source))
+        return await document_source.load_stored_revision(ctx, source.revision), f"revision {source.revision}"
+    prepared = await pinning.resolve(ctx, await document_source.prepare_document(ctx, source))
     return prepared, source.draft or ", ".join(file.name for file in source.files)

@@ -12,7 +12,7 @@ from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
 
 
-async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.RoleView, ...]:
+async def for_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.RoleView, ...]:
     """Return the roles of a server, according to the last revision that the server reported. The result is empty if
     that revision is unknown.
     """

@@ -29,14 +29,14 @@ _FRAME_BYTES = 64  # of msgpack around all rows of a site
 _KEY_BYTES = 5  # of msgpack around the id of a server
 
 
-def rest_s(took_s: float) -> float:
+def save_delay_s(took_s: float) -> float:
     """Return the seconds to wait before the servers' state is saved again. `took_s` is the duration of the last
     save; a slow save leads to a longer wait.
     """
     return min(max(limits.SEEN_COMMIT_S, took_s * _REST), limits.SEEN_COMMIT_MAX_S)
 
 
-def remembered(ctx: context.RequestContext) -> dict[names.ServerId, convergence.Seen]:
+def load_states(ctx: context.RequestContext) -> dict[names.ServerId, convergence.Seen]:
     """Read the stored state of all servers. If a server has moved between sites, its newer entry is used."""
     result: dict[names.ServerId, convergence.Seen] = {}
     for site in ctx.state.seen.values():
@@ -179,11 +179,11 @@ class Watcher:
             return None
         now = anyio.current_time()
         self._due = now + self._rest_s if self._due is None else self._due
-        if now < self._due and not request_rollout.ended(ctx):
+        if now < self._due and not request_rollout.has_unrecorded_end(ctx):
             return self._due - now
         self._due = None
         await self.commit()
-        self._rest_s = rest_s(anyio.current_time() - now)
+        self._rest_s = save_delay_s(anyio.current_time() - now)
         await ctx.expect_revision()
         return 0.0
 
@@ -205,7 +205,7 @@ class Watcher:
         changes, trace = None, ""
         if log.revision != ctx.state.version:
             changes = await revision_changes.of_revision(ctx, ctx.state.version.revision)
-            trace = await revision_traces.cause(ctx, ctx.state.version.revision)
+            trace = await revision_traces.trace_id_of(ctx, ctx.state.version.revision)
         async with ctx.write_lock:
             links = frozenset(s for s, facts in ctx.master.convergence.facts.items() if facts.links)
             happened = self._new_events(log, "" if changes is None else changes.line)
@@ -214,7 +214,7 @@ class Watcher:
             if change is not None:
                 await ctx.commit(change)
             if happened:
-                log.take((log.next, happened))
+                log.add_batch((log.next, happened))
         self._index, self._settled, self._links = index, settled, links
         return change is not None
 
@@ -224,7 +224,7 @@ class Watcher:
         """
         if not self._ctx.settled:
             return ()
-        now, reasons = events.observe(self._ctx, log.unwell)
+        now, reasons = events.observe(self._ctx, log.unconverged_servers)
         return log.events_for_snapshot(now, reasons, changed)
 
     def _change(
@@ -247,7 +247,7 @@ class Watcher:
         operations += happened
         new_state = msgspec.structs.replace(ctx.state, seen={**ctx.state.seen, **changed})
         rollout = new_state.rollouts.get(new_state.rollout)
-        current = None if rollout is None else request_rollout.now(ctx, rollout)
+        current = None if rollout is None else request_rollout.with_current_state(ctx, rollout)
         if current is not None and rollout is not None and _differs(rollout, current):
             operations.append(commands.put(keys.rollout(current.id), records.encode(current)))
             new_state = msgspec.structs.replace(

@@ -47,7 +47,7 @@ class _ServerEntry(msgspec.Struct, frozen=True, gc=False):
     condition: conditions.Condition = conditions.PLANNED
 
     @property
-    def waits(self) -> bool:
+    def is_waiting(self) -> bool:
         """Whether the server is connected and has stored a revision that it may not start yet."""
         return not self.speaks and self.condition[1:] == (conditions.SCHEDULED, conditions.ONLINE)
 
@@ -88,7 +88,7 @@ async def servers(
         for server, item in observed.targets.items()
         if selection.matches(item.site, request.site) and selection.matches(item.name, request.server)
         if (selected is None or item.name in selected)
-        and not (request.not_converged and status.good(ctx, server))
+        and not (request.not_converged and status.is_good(ctx, server))
         if visible_sites is None or item.site in visible_sites
     ]
     if unfiltered and not request.not_converged and visible_sites is None:
@@ -105,7 +105,7 @@ async def servers(
         if (site := sites.get(names.SiteName(view.site))) and site.labels
     }
     version, unmatched = ctx.state.version, _unmatched(ctx, caller, request)
-    details = await site_details.of(ctx, {view.site for view in server_views})
+    details = await site_details.for_sites(ctx, {view.site for view in server_views})
     return views.ServersView(version, server_views, next_cursor, labels, unmatched, details)
 
 
@@ -142,7 +142,7 @@ def _server_entries(
     selected = selection.select(ctx.state.expanded, _selector(request), visible_sites)
     ids = {item.name: server_id for server_id, item in observed.targets.items()}
     result = []
-    for laid in placement_index.of(ctx):
+    for laid in placement_index.all_servers(ctx):
         if laid.server in selected.servers:
             if (server := ids.get(laid.server)) is None:
                 result.append(_ServerEntry(laid.site, laid.server, None, only=selected.roles))
@@ -176,7 +176,7 @@ def _state(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, 
         ).value, f"{problem.code}: {problem.detail}" if problem.detail else problem.code
     if place.sync is convergence.Sync.CONVERGED or (place.speaks and _lists_all_problems(place)):
         return READY, ""
-    if place.waits and place.sync is convergence.Sync.FAILED and _lists_all_problems(place):
+    if place.is_waiting and place.sync is convergence.Sync.FAILED and _lists_all_problems(place):
         return str(convergence.Sync.HELD), ""  # another role has failed
     return str(place.sync), ""
 
@@ -201,14 +201,16 @@ def _condition(
 
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
     """Return one page of the matching roles, and the number of matching roles by type and state."""
-    uses: dict[tuple[str, ...], usage.Use] = {(use.server, use.role): use for use in await usage.uses(ctx)}
+    uses: dict[tuple[str, ...], usage.RoleUsage] = {
+        (use.server, use.role): use for use in await usage.uses(ctx)
+    }
     await health.load_revisions(ctx)
     await placement_index.update(ctx)
     places = _server_entries(ctx, caller, request)
     counts: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     for place in places:
         if place.only is None:
-            _count_roles(placement_index.on(ctx, place.server), place, request.type, counts)
+            _count_roles(placement_index.for_server(ctx, place.server), place, request.type, counts)
         else:
             for row in _roles(ctx, place, request.type):
                 counts[row.type][row.state] += 1
@@ -254,12 +256,15 @@ def _with_failed_run(ctx: context.RequestContext, row: views.RoleRow) -> views.R
     )
 
 
-def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:
+def _with_artifacts(row: views.RoleRow, use: usage.RoleUsage | None) -> views.RoleRow:
     return row if use is None else msgspec.structs.replace(row, artifacts=tuple(one.name for one in use.runs))
 
 
 def _count_roles(
-    laid: placement_index.Laid, place: _ServerEntry, wanted: str, counts: dict[str, collections.Counter[str]]
+    laid: placement_index.ServerLayout,
+    place: _ServerEntry,
+    wanted: str,
+    counts: dict[str, collections.Counter[str]],
 ) -> None:
     """Add a server's roles to `counts`, by type and state. Only the roles that the server's ack lists are
     examined individually.
@@ -285,7 +290,7 @@ def _roles(ctx: context.RequestContext, place: _ServerEntry, wanted: str) -> Ite
     ack = None if place.facts is None else place.facts.ack
     is_scheduled = place.condition.progress == conditions.SCHEDULED
     scheduled = health.scheduled_roles(ctx, place.server, ack) if ack and is_scheduled else None
-    for role, kind, node in placement_index.on(ctx, place.server).roles:
+    for role, kind, node in placement_index.for_server(ctx, place.server).roles:
         if name_lists.admits(wanted, kind) and (place.only is None or role in place.only):
             state, reason = _state(place, problems.get(role))
             template = documented[role].like or ""
@@ -316,7 +321,7 @@ async def nodes(ctx: context.RequestContext, caller: context.Caller, request: vi
         if _reported_problems(place) or place.only is not None:
             counts.update(row.state for row in _nodes(ctx, place))
         else:
-            counts[_state(place, None)[0]] += len(placement_index.on(ctx, place.server).nodes)
+            counts[_state(place, None)[0]] += len(placement_index.for_server(ctx, place.server).nodes)
     rows = (row for place in _from_cursor(places, request.after) for row in _nodes(ctx, place))
     page, next_cursor = _paged(rows, _node_key, request.after, request.limit)
     counted = {state: number for state, number in counts.items() if number}
@@ -331,7 +336,7 @@ def _node_key(row: views.NodeRow) -> _Key:
 
 def _nodes(ctx: context.RequestContext, place: _ServerEntry) -> Iterator[views.NodeRow]:
     problems = _reported_problems(place)
-    for node in placement_index.on(ctx, place.server).nodes:
+    for node in placement_index.for_server(ctx, place.server).nodes:
         states = [_state(place, problems.get(role.name))[0] for role in node.roles]
         worst = next((state for state in states if state != READY), READY)
         placed = tuple(role.name for role in node.roles)
@@ -379,7 +384,7 @@ async def state(
     deviating = sorted(
         (f"{item.site}/{item.name}", server)
         for server, item in observed.targets.items()
-        if not status.good(ctx, server) or _reports_problems(observed.facts[server])
+        if not status.is_good(ctx, server) or _reports_problems(observed.facts[server])
     )
     page, next_cursor = _page(deviating, _first, request.after, request.limit)
     result = tuple(row for _, server in page for row in _deviations(ctx, server))
@@ -397,7 +402,7 @@ def _is_deviation(reported: messages.RoleAck) -> bool:
 def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator[views.Deviation]:
     item, facts = ctx.master.convergence.targets[server], ctx.master.convergence.facts[server]
     ago = status.since_s(ctx, server)
-    if not status.good(ctx, server):
+    if not status.is_good(ctx, server):
         reason = status.reason(ctx, server)
         yield views.Deviation(item.site, item.name, "", str(facts.sync), reason, ago)
     place = _ServerEntry(item.site, item.name, facts)

@@ -85,7 +85,7 @@ async def refresh(
     table = ctx.component(machine_table.Table)
     low_before, to_wall = set(table.low), ctx.clock.wall() - ctx.clock.monotonic()
     for server, facts in received.items():
-        table.take(server, facts, *(to_wall + time for time in times[server]))
+        table.record_response(server, facts, *(to_wall + time for time in times[server]))
     if table.low != low_before:
         ctx.views_changed()
     return received
@@ -111,7 +111,7 @@ async def _save(ctx: context.RequestContext, servers: Collection[names.ServerId]
 
 def last_known(ctx: context.RequestContext, server: names.ServerId) -> machine_facts.Reading | None:
     """Return the last known facts about a server's machine, with their age."""
-    return ctx.component(machine_table.Table).of(server, ctx.clock.wall())
+    return ctx.component(machine_table.Table).reading_of(server, ctx.clock.wall())
 
 
 def low_disks(ctx: context.RequestContext, sites: Collection[str] | None = None) -> list[base.LowDisk]:

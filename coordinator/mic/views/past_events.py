@@ -24,7 +24,7 @@ async def log(ctx: context.RequestContext) -> kept_events.Log:
     return cache.log
 
 
-async def past(
+async def list_events(
     ctx: context.RequestContext, _caller: context.Caller, request: views.PastEvents
 ) -> views.PastEventsView:
     """Return the newest events that match the request, ordered from oldest to newest."""

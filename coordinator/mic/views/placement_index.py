@@ -15,7 +15,7 @@ from coordinator.mic.config import plan
 from coordinator.mic.request import context
 
 
-class Laid(msgspec.Struct, frozen=True, gc=False):
+class ServerLayout(msgspec.Struct, frozen=True, gc=False):
     """A server with its worker processes and roles."""
 
     site: names.SiteName
@@ -26,16 +26,16 @@ class Laid(msgspec.Struct, frozen=True, gc=False):
     types: Mapping[names.RoleTypeName, int]
 
 
-_Index = tuple[Sequence[Laid], Mapping[names.ServerName, Laid]]
-_NOTHING = Laid(names.SiteName(""), names.ServerName(""), (), (), {})
+_Index = tuple[Sequence[ServerLayout], Mapping[names.ServerName, ServerLayout]]
+_NOTHING = ServerLayout(names.SiteName(""), names.ServerName(""), (), (), {})
 
 
-def of(ctx: context.RequestContext) -> Sequence[Laid]:
+def all_servers(ctx: context.RequestContext) -> Sequence[ServerLayout]:
     """Return every server of the active document, sorted by site and name."""
     return _cached_index(ctx)[0]
 
 
-def on(ctx: context.RequestContext, server: names.ServerName) -> Laid:
+def for_server(ctx: context.RequestContext, server: names.ServerName) -> ServerLayout:
     return _cached_index(ctx)[1].get(server, _NOTHING)
 
 
@@ -47,11 +47,11 @@ class _Cache:
 
 
 async def update(ctx: context.RequestContext) -> None:
-    """Index the active document without blocking the event loop. Call this before `of` and `on`."""
+    """Index the active document without blocking the event loop. Call this before `all_servers` and `for_server`."""
     cache = ctx.component(_Cache)
     while cache.expanded is not (expanded := ctx.state.expanded):
         cache.index = await plan.run_in_thread_if_large(
-            ctx.state, _indexed, expanded, cache.expanded, cache.index[1]
+            ctx.state, _build_index, expanded, cache.expanded, cache.index[1]
         )
         cache.expanded = expanded
 
@@ -62,8 +62,10 @@ def _cached_index(ctx: context.RequestContext) -> _Index:
     return cache.index
 
 
-def _indexed(
-    expanded: expansion.Expanded, earlier: expansion.Expanded | None, known: Mapping[names.ServerName, Laid]
+def _build_index(
+    expanded: expansion.Expanded,
+    earlier: expansion.Expanded | None,
+    known: Mapping[names.ServerName, ServerLayout],
 ) -> _Index:
     def is_unchanged(site: names.SiteName, server: names.ServerName) -> bool:
         return (
@@ -78,7 +80,9 @@ def _indexed(
     return every, {laid.server: laid for laid in every}
 
 
-def _index_server(expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName) -> Laid:
+def _index_server(
+    expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName
+) -> ServerLayout:
     nodes = topology.nodes(expanded, server)
     roles = sorted((role.name, role.type, node.name) for node in nodes for role in node.roles)
-    return Laid(site, server, nodes, tuple(roles), collections.Counter(kind for _, kind, _ in roles))
+    return ServerLayout(site, server, nodes, tuple(roles), collections.Counter(kind for _, kind, _ in roles))

@@ -66,6 +66,6 @@ async def describe(
         )
 
     if described.reason:
-        return replace(described, last_roles=with_failed_runs(await last_known_roles.of(ctx, name)))
+        return replace(described, last_roles=with_failed_runs(await last_known_roles.for_server(ctx, name)))
     nodes = tuple(replace(node, roles=with_failed_runs(node.roles)) for node in described.nodes)
     return replace(described, nodes=nodes)

@@ -12,9 +12,9 @@ from coordinator.mic.restarts import restart_status
 from coordinator.mic.views import status
 
 
-async def of(ctx: context.RequestContext, sites: Collection[str]) -> dict[str, views.SiteDetails]:
+async def for_sites(ctx: context.RequestContext, sites: Collection[str]) -> dict[str, views.SiteDetails]:
     """Return the details of these sites. A site without releases, a window or a pending restart is omitted."""
-    uses = collections.defaultdict[str, list[usage.Use]](list)
+    uses = collections.defaultdict[str, list[usage.RoleUsage]](list)
     for use in await usage.uses(ctx, sites):
         uses[use.site].append(use)
     document, wall = ctx.state.document, ctx.clock.wall()

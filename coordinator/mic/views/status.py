@@ -51,11 +51,11 @@ async def rollout(
     if request_rollout.is_active(
         ctx, request_rollout.find(ctx, request.rollout)
     ):  # other rollouts do not change any more
-        await long_poll.until_above(ctx, request.index, request.wait_s)
+        await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     entry = request_rollout.find(ctx, request.rollout)
     response = view(ctx, entry)
     if convergence.RolloutState.REACHED in {response.state, response.outcome}:
-        reached_ms = await revision_traces.reached_ms(ctx, entry)
+        reached_ms = await revision_traces.time_to_ready_ms(ctx, entry)
         response = msgspec.structs.replace(response, reached_after_ms=reached_ms)
     if not request.by_site or not request_rollout.is_active(ctx, entry):
         return response
@@ -85,7 +85,7 @@ def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.Serv
 
 def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView:
     """Return the current state of a rollout."""
-    now = request_rollout.now(ctx, held)
+    now = request_rollout.with_current_state(ctx, held)
     blocking, absent = _missing(ctx, ahead=False) if request_rollout.is_active(ctx, held) else ((), ())
     return base.RolloutView(
         id=now.id,
@@ -103,10 +103,10 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
         absent=absent,
         index=long_poll.index(ctx),
         outcome=request_rollout.outcome(ctx, now.version.revision),
-        scheduled=restart_status.scheduled(ctx) if blocking else 0,
+        scheduled=restart_status.count_scheduled(ctx) if blocking else 0,
         not_installed=_count_planned(ctx) if absent else 0,
-        interrupted=tuple(restart_status.interrupted(ctx)[:NAMED]) if absent else (),
-        left_waiting=restart_status.left_waiting(ctx) if blocking else 0,
+        interrupted=tuple(restart_status.interrupted_servers(ctx)[:NAMED]) if absent else (),
+        left_waiting=restart_status.count_left_waiting(ctx) if blocking else 0,
         waiting_for_window=_waiting_for_window(ctx)
         if blocking and blocking[0].sync in {"held", "failed"}
         else 0,
@@ -131,7 +131,7 @@ def _waiting_for_window(ctx: context.RequestContext) -> int:
         (facts := known[server]).sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
         and facts.ack is not None
         and facts.ack.code == messages.WINDOW_CLOSED
-        for server, restart in pending.owing(ctx).items()
+        for server, restart in pending.restarts_by_server(ctx).items()
         if restart.conditions.period  # an operator may have ended the wait since the server last reported
         and not ctx.master.convergence.expected.is_ahead(server)
     )
@@ -192,16 +192,16 @@ def blocking(ctx: context.RequestContext, server: names.ServerId) -> base.Blocki
 
 
 def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
-    if not membership.enrolled(server):
+    if not membership.is_enrolled(server):
         return membership.NOT_ENROLLED
     observed = ctx.master.convergence
     if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
-        maintenance = holds.over(ctx.state.holds, observed.targets[server], ctx.clock.wall())
+        maintenance = holds.maintenance_of(ctx.state.holds, observed.targets[server], ctx.clock.wall())
         return "" if maintenance is None else holds.format_hold(maintenance)
     if observed.facts[server].links:
         timers = (
             tracks.progress(ctx, name)
-            for name in ctx.applications or tracks.listed(ctx.state) or (tracks.JOINT,)
+            for name in ctx.applications or tracks.application_names(ctx.state) or (tracks.JOINT,)
         )
         notes = (one.replica_notes.get(server, "") for one in timers) if observed.defers(server) else ()
         owes = "; ".join(filter(None, notes))
@@ -294,8 +294,8 @@ async def status(
     """Return the status of the system, or of the sites in `only`, after waiting up to `wait_s` seconds for the
     coordinator's state to change since the `index` in the request. Raises `NotFoundError` for an unknown site.
     """
-    await long_poll.until_above(ctx, request.index, request.wait_s)
-    ctx = tracks.named(ctx, request.application)
+    await long_poll.wait_until_above(ctx, request.index, request.wait_s)
+    ctx = tracks.view_by_name(ctx, request.application)
     sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
     wanted = sorted(name_lists.split(request.site) or sites)
     _require_sites(wanted, sites)
@@ -303,7 +303,7 @@ async def status(
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
     remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
-    failed_jobs = ctx.component(job_table.Table).failed(ctx.state.expanded, frozenset(wanted))
+    failed_jobs = ctx.component(job_table.Table).failed_jobs(ctx.state.expanded, frozenset(wanted))
     old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
     failover_state, shown = (
         ctx.component(failover.FailoverState),
@@ -411,7 +411,7 @@ class _ListingBudget:
         self._count = count
         self.left_out = 0
 
-    def of(self, servers: list[names.ServerId]) -> list[names.ServerId]:
+    def limit(self, servers: list[names.ServerId]) -> list[names.ServerId]:
         listed = servers[: self._count]
         self._count -= len(listed)
         self.left_out += len(servers) - len(listed)
@@ -431,9 +431,9 @@ def _site(
     counts = {str(sync): number for sync, number in counted.items()}
     listed: list[names.ServerId] = []
     if request.details or request.not_converged:
-        candidates = [s for s in servers if not (request.not_converged and good(ctx, s))]
+        candidates = [s for s in servers if not (request.not_converged and is_good(ctx, s))]
         candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.targets[s].name))
-        listed = budget.of(candidates)
+        listed = budget.limit(candidates)
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
     offline = [server for server in servers if not observed.facts[server].links]
     owes = "; ".join(filter(None, (_interrupted(ctx, offline), restart_status.of_servers(ctx, offline))))
@@ -466,7 +466,7 @@ def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId])
     )
 
 
-def good(ctx: context.RequestContext, server: names.ServerId) -> bool:
+def is_good(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether the server has converged and has no warning about its identity."""
     return ctx.master.convergence.is_good(server)
 
@@ -546,7 +546,7 @@ async def describe(
     in_store = untaken.of_server(ctx, name) or msgspec.UNSET
     if isinstance(status, server_requests.Failure):
         reason = f"the status request to the server failed: {status.code}"
-        outbox = backlogs.unconfirmed(ctx, server) or msgspec.UNSET
+        outbox = backlogs.unconfirmed_backlog(ctx, server) or msgspec.UNSET
         return base.Described(
             summary,
             address,

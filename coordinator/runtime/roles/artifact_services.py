@@ -65,7 +65,7 @@ class AtCoordinator:
         policy = service.Policy(
             self._newest,
             self._terms,
-            serves_unassigned=lambda one: moving.taking(one) is not None,
+            serves_unassigned=lambda one: moving.progress_of(one) is not None,
             serves_site=self._serves_site,
             rank=self._rank,
             uplink_bytes_per_s=self._uplink_bytes_per_s,
@@ -81,7 +81,7 @@ class AtCoordinator:
         during a store move.
         """
         ctx = self._leader()
-        stored = () if ctx is None else catalogue.of(ctx).stored
+        stored = () if ctx is None else catalogue.from_context(ctx).stored_records
         return tuple((one.digest, one.name) for one in stored if self.artifact_cache.store.has(one.digest))
 
     async def _newest(self) -> mirror.Content:
@@ -171,7 +171,9 @@ class AtCoordinator:
                 )
             try:
                 records = (
-                    await catalogue.read(names_store) if ctx is None else dict(catalogue.of(ctx).records)
+                    await catalogue.read(names_store)
+                    if ctx is None
+                    else dict(catalogue.from_context(ctx).records)
                 )
             except errors.TiercastError as error:
                 _LOG.debug("cannot read the list of artifacts", reason=error.message)

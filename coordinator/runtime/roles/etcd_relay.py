@@ -66,7 +66,7 @@ class Active:
 
     async def wait(self, timeout_s: float) -> None:
         """Wait until the active coordinator may have changed, for at most `timeout_s`."""
-        await takeover.until_change(self._store, timeout_s)
+        await takeover.wait_for_change(self._store, timeout_s)
 
 
 def served(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.Endpoint]:

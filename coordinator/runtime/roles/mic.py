@@ -99,7 +99,7 @@ class MicRole:
         self._move: store_move.StoreMove
         self._artifacts: artifact_services.AtCoordinator | None = None
         self._mics = mic_addresses.MicAddresses()
-        self._passing: passing_on.PassingOn | None = None
+        self._passing: passing_on.HandoverServer | None = None
         """The service that serves the old Raft group's last document during a store move, in place of the standby
         listener.
         """
@@ -192,7 +192,7 @@ class MicRole:
             self._campaign_lock
         ):  # a MIC that is becoming active finishes that first, and none becomes active after it
             running, self._running = self._running, None
-        if running is not None and running.mic.fallen is None and not running.driver.failed.done():
+        if running is not None and running.mic.step_down_reason is None and not running.driver.failed.done():
             await running.mic.drain()
             running.driver.act(
                 server_state.farewell(running.mic.ctx.master.publisher, "the coordinator is stopping")
@@ -420,7 +420,7 @@ class MicRole:
             _connections, served.ctx, leader_driver, key_publisher
         )
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
-        await self._listen(leader_driver, served.answered, of_leader)
+        await self._listen(leader_driver, served.handle_request, of_leader)
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
         self._running = _Running(served, leader_driver, key_publisher, outboxes)
         self._move.over()
@@ -535,7 +535,7 @@ class MicRole:
                 if self._move.waits or isinstance(stop_error, leadership.DeposedError):
                     await anyio.sleep(MOVES_S)
                 else:
-                    await takeover.until_change(self._store, POLL_INTERVAL_S)
+                    await takeover.wait_for_change(self._store, POLL_INTERVAL_S)
                 stop_error = None
                 async with self._campaign_lock:
                     if not self._over:
@@ -615,7 +615,7 @@ def _reject_output(output: object) -> None:
     raise AssertionError(f"unexpected output from a standby coordinator: {output}")
 
 
-def _load_local_state(local_state: server_state.ServerState, context: role.Context) -> startup.Memory:
+def _load_local_state(local_state: server_state.ServerState, context: role.Context) -> startup.LocalState:
     """Load the part of the coordinator's state that is kept outside the store: the highest issued version, the
     initial configuration, and the configuration that this server has accepted. Raises `DamagedError` if that state
     is corrupt.
@@ -624,7 +624,7 @@ def _load_local_state(local_state: server_state.ServerState, context: role.Conte
     mark = high_water_mark.HighWater(disk.DirectoryDisk(context.state_directory))
     first = None if data is None else bootstrap.decode(data)
     accepted = None if local_state.content.target is None else local_state.content
-    return startup.Memory(mark, first, accepted, local_state.body)
+    return startup.LocalState(mark, first, accepted, local_state.body)
 
 
 def _connections(

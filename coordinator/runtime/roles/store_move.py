@@ -109,7 +109,7 @@ class StoreMove:
     def _created_by_move(store: raft.RaftStore) -> bool:
         """Return whether the store's Raft group was created by a store move that is still in progress."""
         item = store.local(keys.MOVE)
-        return item is not None and moves.MOVE.decode(item.value).begun(store.group)
+        return item is not None and moves.MOVE.decode(item.value).has_begun(store.group)
 
     @property
     def _me(self) -> names.ServerId:
@@ -146,7 +146,7 @@ class StoreMove:
                 return False  # also while there is no majority that could be queried
             item = await store.get(keys.MOVE)
             move = None if item is None else moves.MOVE.decode(item.value)
-            if move is None or not move.decided or move.begun(store.group):
+            if move is None or not move.decided or move.has_begun(store.group):
                 return False
             try:
                 await store.seal(move.members)
@@ -157,7 +157,7 @@ class StoreMove:
             _LOG.info("sealed the store for a move", following=len(move.members))
         source = store.source()
         item = source.state.keys.get(keys.MOVE)
-        if item is None or not moves.MOVE.decode(item.value).begun(store.sealed):
+        if item is None or not moves.MOVE.decode(item.value).has_begun(store.sealed):
             return False  # it was handed over by a file
         if self._ended is None or self._ended.members != store.sealed:
             self._ended, self._over, self._since = next_group.Ended(source), False, 0.0
@@ -211,7 +211,7 @@ class StoreMove:
         return () if self._ended is None else membership.parse_members(self._ended.members)
 
     def _has_complete_copy(self, server: names.ServerId) -> bool:
-        progress = self.copies.taking(server)
+        progress = self.copies.progress_of(server)
         return progress is not None and progress.whole
 
     def over(self) -> None:
@@ -220,7 +220,7 @@ class StoreMove:
         """
         self._over, self.waits = True, False
 
-    async def last_document(self, now: passing_on.PassingOn | None) -> passing_on.PassingOn | None:
+    async def last_document(self, now: passing_on.HandoverServer | None) -> passing_on.HandoverServer | None:
         """Return the service that distributes the configuration while the store is moving, or None if no such
         service should run now. The service sends the last document of the old Raft group to connecting servers.
 
@@ -237,7 +237,9 @@ class StoreMove:
         reads = typing.cast("port.Store", self._ended)  # `load` only reads
         stored_state = await state.load(reads, self._local_state.identity.cluster)
         assert stored_state is not None, "a store cannot be moved before it has a document"
-        return passing_on.PassingOn(self._local_state.identity.cluster, self._me, stored_state, self._clock)
+        return passing_on.HandoverServer(
+            self._local_state.identity.cluster, self._me, stored_state, self._clock
+        )
 
     def report(self) -> role.Report:
         """Return the health report for a coordinator that can no longer serve because the store is moving, or has

@@ -70,7 +70,7 @@ def initialise(
         keys = authority.create_authority(cluster, wall)
         token = tokens.new_token(random)
         identity = authority.enrolled(keys, server_id, wall)
-        first_server = bootstrap.First(server_id, names.ServerName(wanted.name), identity.key_digest)
+        first_server = bootstrap.FirstServer(server_id, names.ServerName(wanted.name), identity.key_digest)
         seed = bootstrap.first_objects(keys, first_server, document, token, wall)
         keys.save(root)
         root.write(authority.TRUST_FILE, seed.trust)

@@ -101,7 +101,7 @@ def _show(progress: "servers_rotate_keys.Progress") -> None:
     )
 
 
-def _why(waited: "servers_rotate_keys.Waited") -> str:
+def _why(waited: "servers_rotate_keys.LaggingServer") -> str:
     """Return why the rotation is waiting for a server, and what the operator can do."""
     if waited.held:
         return "needs the old signing key until it has started a waiting change; see `tiercast status`"

@@ -221,10 +221,10 @@ def _corrected_admissions(
     for server, signed in content.admissions.items():
         admission = changed.get(server, signed.content)
         if server in revoked and admission.state is not objects.AdmissionState.EXPELLED:
-            changed[server] = servers.expelled(admission)
+            changed[server] = servers.mark_expelled(admission)
         elif server == identity.server_id and not admission.names_key(own_key):
             changed[server] = msgspec.structs.replace(admission, key_digest=own_key, former="")
-    return servers.numbered(content, tuple(changed.values()))
+    return servers.assign_serials(content, tuple(changed.values()))
 
 
 def _signer(root: effects.Disk, identity: authority.Identity, result: recovery.Found) -> signing.Signer:

@@ -135,7 +135,7 @@ class Copies:
         self._clock = clock
         self._taking: dict[names.ServerId, Taking] = {}
 
-    def taking(self, server: names.ServerId) -> CopyProgress | None:
+    def progress_of(self, server: names.ServerId) -> CopyProgress | None:
         """Return the latest progress report of a server that is copying the store, or None if the server has not
         reported recently.
         """

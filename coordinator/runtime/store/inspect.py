@@ -124,7 +124,7 @@ class StoreAt(msgspec.Struct, frozen=True):
 
     def _restorable(
         self, file: pathlib.Path
-    ) -> tuple[_Loaded, tuple[port.KeyValue, ...], consistency_check.Inspected]:
+    ) -> tuple[_Loaded, tuple[port.KeyValue, ...], consistency_check.CheckResult]:
         """Read a snapshot file, check that it can be restored, and raise its revision. Raises `DamagedError` if the
         snapshot is corrupt, `IdentityError` if it belongs to another cluster, and `RefusedError` if its
         configuration publishes keys.
@@ -167,7 +167,7 @@ def _has_published_keys(items: Sequence[port.KeyValue]) -> bool:
     """
     parts = (item for item in items if item.key.startswith(consistency_check.BODIES))
     for _, group in itertools.groupby(parts, lambda item: item.key.rpartition(b"/")[0]):
-        keys = msgspec.json.decode(chunks.joined(group) or b"{}").get("keys")
+        keys = msgspec.json.decode(chunks.join(group) or b"{}").get("keys")
         if keys and keys.get("publish"):
             return True
     return False
@@ -193,7 +193,7 @@ def find(layout: settings.Layout) -> StoreAt:
     return StoreAt(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)))
 
 
-def inspected(inspected: consistency_check.Inspected) -> Iterator[str]:
+def inspected(inspected: consistency_check.CheckResult) -> Iterator[str]:
     """Yield the report lines of a consistency check, and then raise `DamagedError` if it found any fault."""
     yield f"signed    {inspected.signed} objects, {inspected.bodies} documents"
     yield f"active    {inspected.version}"

@@ -234,7 +234,7 @@ def search(
     revoked = {server for source in sources for server in source.content.trust.content.revoked}
     expelled = objects.AdmissionState.EXPELLED
     revoked |= {server for server, signed in admissions.items() if signed.content.state is expelled}
-    revoked |= membership.replaced(
+    revoked |= membership.replaced_servers(
         signed.content for server, signed in admissions.items() if server not in revoked
     )
     if progress.local_state.identity.server_id in revoked:
@@ -508,7 +508,7 @@ def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple
             return ()
         content = content.take(mirror.verify(record.value, keyring))
         prefix = keys.body(content.digest)
-        body = chunks.joined(item for key, item in items.items() if key.startswith(prefix))
+        body = chunks.join(item for key, item in items.items() if key.startswith(prefix))
     except (errors.SignatureError, errors.DamagedError):
         return ()
     if body is None or model.digest(body) != content.digest:

@@ -30,7 +30,7 @@ async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the other coordinator servers that block an upgrade of the store, because they are offline or run an
     older version.
     """
-    offline = plan.absent(ctx, ctx.state.document) | known_versions.older(ctx).keys()
+    offline = plan.offline_servers(ctx, ctx.state.document) | known_versions.outdated_servers(ctx).keys()
     return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & offline))
 
 

@@ -130,7 +130,7 @@ def unsynced_standby_counts_as_protection():
 )
 def rotation_of_the_group_password_stalls():
     """The instances of a group enter a stage together, which would hide the bug."""
-    replace(rotations, "sharing", returning(frozenset()))
+    replace(rotations, "servers_sharing_secret", returning(frozenset()))
     replace(placements, "awaits_secret", returning(False))
 
 
@@ -159,7 +159,9 @@ def offline_branch_loses_its_window():
         view = ctx.master.convergence
         online = {entry.name for server, entry in view.targets.items() if view.facts[server].links}
         return tuple(
-            pending.Owed(owed.change, owed.servers & online) for owed in changes if owed.servers & online
+            pending.OwedChange(owed.change, owed.servers & online)
+            for owed in changes
+            if owed.servers & online
         )
 
     alter(pending, "outstanding", forget_offline)

@@ -39,7 +39,7 @@ def install():
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
     artifact_cache.ArtifactCache.__init__.__defaults__ = (_run_artifact_task,)
-    compiling.checked = _compile_without_process
+    compiling.validate_with_limits = _compile_without_process
     link.Link.__hash__ = lambda self: hash(self.id)
     logs.configure = lambda *_given, **_named: None
     logging.disable()

@@ -116,7 +116,7 @@ async def test_whoever_wants_to_be_alone_waits_for_those_inside_and_goes_before_
             order.append("first")
 
     async def alone() -> None:
-        async with made.alone():
+        async with made.exclusive():
             order.append("alone")
             await anyio.lowlevel.checkpoint()
             order.append("still alone")

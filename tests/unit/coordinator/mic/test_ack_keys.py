@@ -8,7 +8,9 @@ A, B = b"/acks/north/n1", b"/acks/south/s1"
 
 
 def changes(keys, revision, prefix=ack_keys.PREFIX):
-    return [(event.item.key, event.item.value, event.deleted) for event in keys.since(revision, prefix)]
+    return [
+        (event.item.key, event.item.value, event.deleted) for event in keys.events_since(revision, prefix)
+    ]
 
 
 def test_a_watcher_receives_only_what_changed_under_its_prefix():
@@ -26,8 +28,8 @@ def test_a_revision_of_an_earlier_leader_or_beyond_the_history_is_not_guessed(mo
     keys = ack_keys.AckKeys()
     for revision in (10, 11, 12):
         keys.update(revision, {A: b"%d" % revision})
-    assert keys.since(5, A) is None
-    assert keys.since(11, A) is None
+    assert keys.events_since(5, A) is None
+    assert keys.events_since(11, A) is None
     assert changes(keys, 12) == [(A, b"12", False)]
     for revision in (10, 13):
         with pytest.raises(errors.ConflictError):

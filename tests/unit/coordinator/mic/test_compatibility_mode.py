@@ -50,7 +50,7 @@ async def after_0_1(world, served, *, only_0_1, server_mode=True):
     )
     writes = [commands.put(keys.TARGET, signed_revision.sign_target(served.ctx.signer, target, None).raw)]
     writes += [commands.delete_prefix(prefix) for prefix in released_leader.UNKNOWN if only_0_1]
-    await served.ctx.may_change().release()
+    await served.ctx.require_writable().release()
     # The world's store checks that a target names its record, which is not true of 0.1.0.
     await memory.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))
     world.server_mode = server_mode
@@ -184,7 +184,7 @@ async def test_a_system_whose_target_comes_from_0_2_is_in_that_mode_unless_0_3_h
     served = await lead(world)
     fields = msgspec.structs.astuple(served.ctx.state.content.target.content)[:9]
     raw = served.ctx.signer.sign("target", msgspec.msgpack.encode((fields[0], fields[1] + 1, *fields[2:])))
-    await served.ctx.may_change().release()
+    await served.ctx.require_writable().release()
     writes = (commands.put(keys.TARGET, raw), *(commands.put(key, b"") for key in evidence))
     await memory.MemoryStore.commit(world.store, commands.Txn((), writes, ()))
     assert await mode(world, await lead(world)) == expected
@@ -199,7 +199,7 @@ def with_template(template):
 async def after_0_3(world, served):
     fields = msgspec.structs.astuple(served.ctx.state.content.target.content)[:11]
     raw = served.ctx.signer.sign("target", msgspec.msgpack.encode((fields[0], fields[1] + 1, *fields[2:])))
-    await served.ctx.may_change().release()
+    await served.ctx.require_writable().release()
     await memory.MemoryStore.commit(world.store, commands.Txn((), (commands.put(keys.TARGET, raw),), ()))
     return await lead(world)
 
@@ -214,7 +214,7 @@ async def test_a_system_from_0_3_renders_its_templates_as_that_release_did_until
     served = await lead(world)
     assert await applied(served) == ("", "false")
     served = await after_0_3(world, served)
-    await served.ctx.may_change().release()
+    await served.ctx.require_writable().release()
     served = await lead(world)
     assert await applied(served) == ("0.3", "False")
     assert served.ctx.mode() == "", "the earlier modes stay off"
@@ -252,7 +252,7 @@ async def after_release(world, served, signer, last, **history):
     for entry in served.ctx.state.rollouts.values():
         older = msgspec.structs.replace(entry, **{"was_scheduled": None, "implies_keep": None, **history})
         writes.append(commands.put(keys.rollout(entry.id), records.encode(older)))
-    await served.ctx.may_change().release()
+    await served.ctx.require_writable().release()
     await memory.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))
     return await lead(world)
 
@@ -284,7 +284,7 @@ async def test_the_recent_mode_keeps_the_behaviour_of_the_last_release(signer, l
     assert await modes(world, served) == expected
     await world.apply(served, builders.document())
     assert served.ctx.state.rollouts[served.ctx.state.rollout].implies_keep == bool(expected)
-    await served.ctx.may_change().release()
+    await served.ctx.require_writable().release()
     assert await modes(world, await lead(world)) == expected
 
 

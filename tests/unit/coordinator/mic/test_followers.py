@@ -52,7 +52,7 @@ async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_
         deciding.stored_records = {
             "redis1": records.Record("redis1", holder=standby.Instance(server, "redis1"), started=started)
         }
-        await telling.turn()
+        await telling.send_updates()
         assert received == expected
 
 

@@ -34,7 +34,7 @@ def new_events(log: kept_events.Log, now: event_log.Snapshot) -> list[tuple[str,
     """What is new, taken as if it were in the store."""
     events = log.events_for_snapshot(now, {}, "start web1")
     if events:
-        log.take((log.next, events))
+        log.add_batch((log.next, events))
     return [(one.kind, one.server, one.now) for one in events]
 
 
@@ -81,7 +81,7 @@ def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> No
         left = {
             server: one
             for server, one in now.servers.items()
-            if one.sync != "converged" or one.name in partial.unwell
+            if one.sync != "converged" or one.name in partial.unconverged_servers
         }
         assert new_events(partial, msgspec.structs.replace(now, servers=left)) == new_events(whole, now)
     assert len(whole.batches) > 100
@@ -92,9 +92,9 @@ def test_a_recovered_server_costs_no_more_than_a_healthy_one() -> None:
     many = {f"n{number}": "pending" for number in range(1000)}
     new_events(log, snapshot(V2, "running", **many))
     new_events(log, snapshot(V2, "running", n1="lost"))
-    assert len(log.unwell) == 1000
+    assert len(log.unconverged_servers) == 1000
     new_events(log, snapshot(V2, "converged", **dict.fromkeys(many, "converged")))
-    assert not log.unwell
+    assert not log.unconverged_servers
 
 
 def test_the_log_never_grows_beyond_its_bound() -> None:
@@ -103,10 +103,10 @@ def test_the_log_never_grows_beyond_its_bound() -> None:
     for number in range(limits.EVENTS_KEPT):
         state = "failed" if number % 2 else "lost"
         events = log.events_for_snapshot(snapshot(V2, "running", n1=state, n2=state), {}, "")
-        for gone in log.expired(len(events)):
+        for gone in log.expired_batches(len(events)):
             del stored[gone]
         stored[log.next] = len(events)
-        log.take((log.next, events))
+        log.add_batch((log.next, events))
         assert list(stored) == [first for first, _ in log.batches]
     assert limits.EVENTS_KEPT <= sum(stored.values()) < limits.EVENTS_KEPT + 4
 

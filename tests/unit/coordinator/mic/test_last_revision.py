@@ -36,7 +36,9 @@ async def replace(system, server):
 async def package_of(system, identity):
     request = secret_transfer.signed(identity, revision_package.REQUEST, "", 0)
     carried = join_messages.encode(join_messages.Carried("", request))
-    code, response = await system.at.answered(operations.SITE_REVISION.name, messages.ChildKind.IC, carried)
+    code, response = await system.at.handle_request(
+        operations.SITE_REVISION.name, messages.ChildKind.IC, carried
+    )
     return code or msgspec.json.decode(response, type=revision_package.Piece).data
 
 

@@ -113,14 +113,14 @@ def facts(seq: int) -> dict[names.ServerId, convergence.Facts]:
 
 def test_a_server_is_polled_again_after_a_change_an_hour_or_a_timeout() -> None:
     totals, server = server_counts.Totals(), names.ServerId("a")
-    assert totals.due(facts(1), 0.0) == [server]
-    totals.missed(server, 0.0)
-    assert totals.due(facts(1), 9.0) == []
-    assert totals.due(facts(1), 10.0) == [server]
-    totals.take(server, names.Epoch(1, 1), measurements.Counts(), 10.0)
-    assert totals.due(facts(1), 100.0) == []
-    assert totals.due(facts(2), 100.0) == [server]
-    assert totals.due(facts(1), 3610.0) == [server]
+    assert totals.due_servers(facts(1), 0.0) == [server]
+    totals.record_miss(server, 0.0)
+    assert totals.due_servers(facts(1), 9.0) == []
+    assert totals.due_servers(facts(1), 10.0) == [server]
+    totals.record_counts(server, names.Epoch(1, 1), measurements.Counts(), 10.0)
+    assert totals.due_servers(facts(1), 100.0) == []
+    assert totals.due_servers(facts(2), 100.0) == [server]
+    assert totals.due_servers(facts(1), 3610.0) == [server]
 
 
 def test_a_total_never_falls_and_counts_from_the_first_answer() -> None:
@@ -128,8 +128,8 @@ def test_a_total_never_falls_and_counts_from_the_first_answer() -> None:
     seen = []
     for number in (7, 9, 2, 4):  # a role that was moved away and back begins anew
         counts = measurements.Counts({"web1": {"crash": number}})
-        totals.take(server, names.Epoch(1, number), counts, 0.0)
-        totals.missed(server, 0.0)
+        totals.record_counts(server, names.Epoch(1, number), counts, 0.0)
+        totals.record_miss(server, 0.0)
         seen.append(totals.restarts["crash"])
     assert seen == [0, 2, 2, 4]
     assert set(totals.restarts) == {*measurements.RESTARTS, server_counts.OTHER}

@@ -46,7 +46,9 @@ async def apply_by(
         entry.through.role if entry.through else "",
         msgspec.json.encode(request),
     )
-    code, data = await served.answered(Verb.APPLY, messages.ChildKind.WS, msgspec.msgpack.encode(call), entry)
+    code, data = await served.handle_request(
+        Verb.APPLY, messages.ChildKind.WS, msgspec.msgpack.encode(call), entry
+    )
     return code, msgspec.json.decode(data)
 
 
@@ -117,7 +119,9 @@ async def ask_through(
     world: mic_world.World, served: service.Mic, verb: Verb, request: Any, role: str
 ) -> Any:
     call = base.Call(world.token.text, "10.9.9.9", "", msgspec.json.encode(request))
-    code, data = await served.answered(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call), by(role))
+    code, data = await served.handle_request(
+        verb, messages.ChildKind.WS, msgspec.msgpack.encode(call), by(role)
+    )
     assert code == "", data
     return msgspec.json.decode(data)
 
@@ -180,7 +184,7 @@ async def test_a_former_address_goes_once_clients_know_the_present_one(follows: 
     (gate,) = served.ctx.rollout_progress.waiting.gates
     assert gate.text == "waiting clients have learned https://10.1.0.99:8443"
     if follows:
-        admin_endpoints.followed(served.ctx)
+        admin_endpoints.record_client_poll(served.ctx)
     else:
         world.clock.now += endpoint_rules.LEARN_S
     await mic_world.reconcile(served)
@@ -203,4 +207,4 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
             if ends:
                 tree.feed(events.Gone(link, "gone"))
             await anyio.wait_all_tasks_blocked()
-            assert bool(served.ctx.component(admin_endpoints.Access).followed_at) is not ends
+            assert bool(served.ctx.component(admin_endpoints.EndpointUsage).followed_at) is not ends

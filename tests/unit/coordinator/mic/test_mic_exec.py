@@ -174,7 +174,7 @@ async def test_the_order_to_start_is_never_repeated(operation, code, state):
 @pytest.mark.parametrize(("line", "limit"), [(4_000, None), (16_000, None), (10**7, 16_000)])
 @pytest.mark.parametrize("round_trip_s", [0.02, 0.7])
 def test_a_piece_keeps_the_line_busy_for_at_most_half_a_second(line, limit, round_trip_s):
-    pacing, now, total = pace.Pace(), 0.0, 0
+    pacing, now, total = pace.PieceSizer(), 0.0, 0
     pacing.measure(0, round_trip_s)
     for _ in range(50):
         size = pacing.piece_bytes(limit)
@@ -185,7 +185,7 @@ def test_a_piece_keeps_the_line_busy_for_at_most_half_a_second(line, limit, roun
 
 
 def test_small_pieces_take_at_most_half_of_the_bandwidth():
-    pacing = pace.Pace()
+    pacing = pace.PieceSizer()
     for _ in range(80):
         pacing.charge(1000, 0.0, 16_000)
     assert pacing.free_at == pytest.approx(10.0)

@@ -150,7 +150,7 @@ async def test_a_mic_whose_term_is_over_changes_nothing_and_steps_down(world: mi
     new, _ = await world.open()
     code, _ = await world.apply(old, builders.document())
     assert code == "no_coordinator"
-    assert isinstance(old.fallen, leadership.DeposedError)
+    assert isinstance(old.step_down_reason, leadership.DeposedError)
     with pytest.raises(leadership.DeposedError):
         await old.run()
     code, answer = await world.apply(new, builders.document())
@@ -204,7 +204,11 @@ async def test_a_full_disk_of_mic_refuses_a_change_before_anything_is_done(world
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(world.disk, "stage", full)
         code, _ = await world.apply(served, builders.document())
-    assert (code, served.fallen, served.ctx.state.version) == ("no_space", None, names.Version(1, 1))
+    assert (code, served.step_down_reason, served.ctx.state.version) == (
+        "no_space",
+        None,
+        names.Version(1, 1),
+    )
     assert not any(op.key == keys.TARGET for txn in world.store.commits[before:] for op in txn.success)
     code, answer = await world.apply(served, builders.document())
     assert (code, answer["version"]) == ("", [1, 2]), "it goes on by itself once there is room"
@@ -492,5 +496,7 @@ async def test_a_signing_key_that_the_cluster_does_not_trust_is_refused_at_the_s
     world.authority = mic_world.World().authority
     with pytest.raises(errors.IdentityError):
         await startup.open_mic(
-            world.means, world.store, startup.Memory(high_water_mark.HighWater(world.disk), world.seed, None)
+            world.means,
+            world.store,
+            startup.LocalState(high_water_mark.HighWater(world.disk), world.seed, None),
         )

@@ -161,7 +161,7 @@ async def test_an_older_receipt_does_not_replace_the_result_in_a_newer_one():
         report = job_messages.Report(
             0.0, dict.fromkeys(("backup-n1", "backup-c1"), job_messages.Status(runs[:count]))
         )
-        assert await receipts.take_reports(system.mic.ctx, {"n1": report}) == ("backup-n1",)
+        assert await receipts.record_reports(system.mic.ctx, {"n1": report}) == ("backup-n1",)
     history = await system.ask(Verb.JOB_HISTORY, jobs.ReadHistory(role="backup-n1"))
     assert [run["id"] for run in history["runs"]] == ["b", "a"]
     assert (await system.ask(Verb.JOB_HISTORY, jobs.ReadHistory(role="backup-c1")))["runs"] == []

@@ -43,7 +43,7 @@ class Machine:
     async def ask(self, served: service.Mic, **changes: Any) -> tuple[str, Any]:
         """(code, grant or problem)."""
         carried = join_messages.encode(join_messages.Carried("10.9.9.9", self.request(**changes)))
-        code, data = await served.answered(join_messages.JOIN, permissions.JOIN_ENDPOINT, carried)
+        code, data = await served.handle_request(join_messages.JOIN, permissions.JOIN_ENDPOINT, carried)
         if code:
             return code, msgspec.json.decode(data, type=base.Problem)
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
@@ -413,22 +413,22 @@ def test_a_server_leaves_by_its_own_word_alone() -> None:
         tree.connect(grant.server_id)
         outsider = Machine(machine.line.text)
         over = messages.ChildKind.SHELL
-        code, _ = await served.answered(join_messages.LEAVE, over, outsider.leave(grant.server_id))
+        code, _ = await served.handle_request(join_messages.LEAVE, over, outsider.leave(grant.server_id))
         assert code == "unauthenticated"
-        code, data = await served.answered(
+        code, data = await served.handle_request(
             join_messages.LEAVE, over, machine.leave(grant.server_id, rehearse=True)
         )
         assert (code, msgspec.json.decode(data)["placed"]) == ("", False)
         assert mic_world.state_of(served, "n1") is State.PARKED
-        code, _ = await served.answered(join_messages.LEAVE, over, machine.leave(grant.server_id))
+        code, _ = await served.handle_request(join_messages.LEAVE, over, machine.leave(grant.server_id))
         assert code == ""
         assert served.ctx.state.content.admissions[grant.server_id].content.state is State.EXPELLED
         assert served.ctx.master.publisher.by_peer(grant.server_id, over), (
             "it is answered before its link ends"
         )
-        served.ctx.publish_owed()
+        served.ctx.publish_postponed()
         assert not served.ctx.master.publisher.by_peer(grant.server_id, over)
-        code, _ = await served.answered(join_messages.LEAVE, over, machine.leave(grant.server_id))
+        code, _ = await served.handle_request(join_messages.LEAVE, over, machine.leave(grant.server_id))
         assert code == ""
 
     anyio.run(main)
@@ -452,7 +452,7 @@ def test_verbs_that_carry_their_own_proof_come_over_the_links_of_the_table_alone
         for verb, links in OVER.items():
             for over in (None, "door", *messages.ChildKind):
                 carried = join_messages.encode(join_messages.Carried("x", b"\xc1"))
-                code, _ = await served.answered(verb, over, carried)
+                code, _ = await served.handle_request(verb, over, carried)
                 assert code == ("protocol" if over in links else "not_allowed"), (verb, over)
 
     anyio.run(main)
@@ -471,13 +471,15 @@ def test_the_join_endpoint_allows_no_other_operation() -> None:
 def test_lines_that_cannot_be_used_any_more_make_room_and_open_ones_do_not() -> None:
     wall = 1_700_000_000.0
 
-    def line(number: int, **changes: Any) -> join_tokens.Join:
-        plain = join_tokens.Join(f"{number:012x}", names.ServerName(""), "admin", wall + number, wall + 3600)
+    def line(number: int, **changes: Any) -> join_tokens.JoinToken:
+        plain = join_tokens.JoinToken(
+            f"{number:012x}", names.ServerName(""), "admin", wall + number, wall + 3600
+        )
         return msgspec.structs.replace(plain, **changes)
 
     old = [line(n, expires=wall - 1) for n in range(join_tokens.KEPT)]
     newest_first = list(reversed(old))
-    assert [one.key for one in join_tokens.pruned(newest_first, wall)] == [old[0].key]
-    assert len(join_tokens.pruned(newest_first, wall + join_tokens.KEPT_S + 1)) == join_tokens.KEPT
+    assert [one.key for one in join_tokens.prune_operations(newest_first, wall)] == [old[0].key]
+    assert len(join_tokens.prune_operations(newest_first, wall + join_tokens.KEPT_S + 1)) == join_tokens.KEPT
     with pytest.raises(errors.NoSpaceError):
-        join_tokens.pruned([line(n) for n in range(join_tokens.KEPT)], wall)
+        join_tokens.prune_operations([line(n) for n in range(join_tokens.KEPT)], wall)

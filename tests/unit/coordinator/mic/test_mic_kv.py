@@ -407,5 +407,5 @@ def test_the_owner_of_a_key_follows_from_its_name(
         return True
 
     every = {*OURS, b"/config/target", b"/private/term", b"/domains/tokens/x", b"/"}
-    assert {key for key in every if may(rights.may_read, key)} == reads
-    assert {key for key in every if may(rights.may_write, key)} == writes
+    assert {key for key in every if may(rights.check_read, key)} == reads
+    assert {key for key in every if may(rights.check_write, key)} == writes

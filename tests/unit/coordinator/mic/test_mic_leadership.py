@@ -47,7 +47,9 @@ class World:
         self.alone = mic_world.Store(self.clock)
 
     async def take(self, store: port.Store, server: names.ServerId = HERE) -> leadership.Leadership:
-        return await leadership.Leadership.take(store, leadership.Means(server, self.clock, self.random))
+        return await leadership.Leadership.acquire(
+            store, leadership.LeadershipEnv(server, self.clock, self.random)
+        )
 
 
 def world_of(test: Callable[[World], Coroutine[Any, Any, None]]) -> Callable[[], None]:
@@ -193,12 +195,12 @@ def test_a_mic_that_was_slow_to_read_its_store_begins_with_a_whole_lease(
             world.clock.now += limits.LEASE_TTL_S - 0.1
             await load(ctx)
 
-        monkeypatch.setattr(login_attempts, "recall", slow)
+        monkeypatch.setattr(login_attempts, "load", slow)
         served, _tree = await world.open()
         assert served.ctx.leadership is not None
         assert served.ctx.leadership.left_s == pytest.approx(leadership.ACTS_S)
 
-    load = login_attempts.recall
+    load = login_attempts.load
     anyio.run(main)
 
 

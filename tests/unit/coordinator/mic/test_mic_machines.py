@@ -114,7 +114,7 @@ def test_a_read_only_disk_is_a_fault_if_it_should_be_writable(
 def test_a_disk_that_was_writable_stays_a_fault_until_it_is_writable_again():
     table, states = machine_table.Table(), []
     for reported in ("mounted_read_only", "ok", "mounted_read_only", "mounted_read_only", "ok"):
-        table.take(
+        table.record_response(
             "n1", machine_facts.Facts(0.0, disks=(machine_facts.Disk("/srv", 9, 9, 9, reported),)), 0, 0
         )
         states.append(table.readings["n1"].disks[0].state)

@@ -64,7 +64,7 @@ class Cluster:
     async def view(self) -> migration.MigrationView:
         code, answer = await self.world.ask(self.served, base.Verb.MIGRATION, migration.Look())
         assert code == "", answer
-        admin_endpoints.followed(self.served.ctx)  # as for a request over a link
+        admin_endpoints.record_client_poll(self.served.ctx)  # as for a request over a link
         return msgspec.convert(answer, migration.MigrationView)
 
     async def act(self, act: str) -> tuple[str, Any]:

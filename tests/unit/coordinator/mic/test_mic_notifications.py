@@ -314,10 +314,10 @@ def play(receiver, open_at, seconds, is_down=lambda _time: False):
     """Return the time and the content of each attempt. `open_at` returns the entries that are open at a time."""
     box, attempts = outbox.Outbox("ops", receivers.Receiver("https://hooks.example", **receiver)), []
     for time in range(1, seconds, 2):
-        box.follow({one.problem.id: one for one in open_at(time)}, time)
+        box.update_notices({one.problem.id: one for one in open_at(time)}, time)
         if message := box.next_message(time, time):
             attempts.append((time, message))
-            box.failed("down", time) if is_down(time) else box.delivered(message)
+            box.record_failure("down", time) if is_down(time) else box.record_delivery(message)
     return attempts
 
 
@@ -366,15 +366,15 @@ def test_a_problem_that_ends_while_the_receiver_is_down_is_still_reported_and_th
 
 def test_a_message_is_given_up_after_a_day():
     box = outbox.Outbox("ops", receivers.Receiver("https://hooks.example"))
-    box.follow({"b1": entry("b1", 0)}, 100)
+    box.update_notices({"b1": entry("b1", 0)}, 100)
     assert box.next_message(110, 0)
-    box.failed("down", 0)
-    assert [box.follow({}, time) for time in (200, 200 + outbox.GIVE_UP_S)] == [0, 1]
+    box.record_failure("down", 0)
+    assert [box.update_notices({}, time) for time in (200, 200 + outbox.GIVE_UP_S)] == [0, 1]
     assert (box.notices, box.failure) == ({}, "down")
 
 
 def attempt(box, entries, time, result=lambda _message: outbox.DELIVERED):
-    box.follow({one.problem.id: one for one in entries}, time)
+    box.update_notices({one.problem.id: one for one in entries}, time)
     if message := box.next_message(time, time):
         box.record(message, result(message), time)
     return message and (time, message.notices[0].problem.id, message.is_brief)

@@ -103,7 +103,7 @@ async def test_an_unassigned_server_behind_a_relay_is_shown_connected_responds_a
         await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
         tree.say(mic_world.FIRST, holding(served, mic_world.FIRST, 1))
         (waited,) = rotate_keys.progress(at).waits_for
-        assert waited == rotate_keys.Waited("n9", server, True, "connected through icc1 at central")
+        assert waited == rotate_keys.LaggingServer("n9", server, True, "connected through icc1 at central")
         assert not await rotate_keys.retire(at)
         site.tell(messages.Row(server, True, holding(served, server, 1)))
         site.go()  # its last report remains valid
@@ -184,16 +184,16 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
 @pytest.mark.parametrize(
     ("waited", "expected_text"),
     [
-        (rotate_keys.Waited("n1", names.ServerId("i1"), False, ""), "tiercast server expel n1"),
-        (rotate_keys.Waited("n2", names.ServerId("i2"), True, ""), "tiercast server expel i2"),
+        (rotate_keys.LaggingServer("n1", names.ServerId("i1"), False, ""), "tiercast server expel n1"),
+        (rotate_keys.LaggingServer("n2", names.ServerId("i2"), True, ""), "tiercast server expel i2"),
         (
-            rotate_keys.Waited("n3", names.ServerId("i3"), True, "connected through icc1 at central"),
+            rotate_keys.LaggingServer("n3", names.ServerId("i3"), True, "connected through icc1 at central"),
             "automatically",
         ),
     ],
 )
 def test_a_rotation_that_waits_says_for_whom_and_what_to_do(
-    waited: rotate_keys.Waited, expected_text: str, capsys: pytest.CaptureFixture[str]
+    waited: rotate_keys.LaggingServer, expected_text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     trust._show(rotate_keys.Progress(2, 1, (waited,), 1))
     out = capsys.readouterr().out

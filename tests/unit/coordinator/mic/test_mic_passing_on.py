@@ -16,7 +16,7 @@ async def test_it_ends_once_the_ics_that_it_had_have_come_back_and_taken_the_doc
     assert (await world.apply(served, builders.document()))[0] == ""
     server = await world.enroll(served, "n1")
     past, over = served.ctx.state, anyio.Event()
-    passing = passing_on.PassingOn(mic_world.CLUSTER, mic_world.FIRST, past, world.clock)
+    passing = passing_on.HandoverServer(mic_world.CLUSTER, mic_world.FIRST, past, world.clock)
     passing.expected = frozenset({server})
     passing.attach(lambda outputs: [passing.perform(output) for output in outputs])
 

@@ -134,11 +134,11 @@ async def test_a_server_that_is_away_may_have_taken_every_revision_since_its_las
     tree.leave(server)
     for document in (system(NORTH), system()):
         assert await refused_by(world, served, tree, document) == ""
-    assert sorted(await plan.held(served.ctx)) == [2, 3, 4]
+    assert sorted(await plan.servers_by_revision(served.ctx)) == [2, 3, 4]
     assert await refused_by(world, served, tree, system(CENTRAL)) == "refused by D4, D10"
     tree.connect(server)
     tree.ack(server)
-    assert sorted(await plan.held(served.ctx)) == [4]
+    assert sorted(await plan.servers_by_revision(served.ctx)) == [4]
     assert await refused_by(world, served, tree, system(CENTRAL)) == ""
 
 
@@ -156,7 +156,7 @@ def test_a_server_that_never_reported_may_have_any_revision_since_it_was_placed(
             )
         if again:
             served, tree = await world.open()
-        assert plan.ranges(served.ctx)[2] == {N1}
+        assert plan.servers_by_oldest_revision(served.ctx)[2] == {N1}
         assert await refused_by(world, served, tree, system(CENTRAL)) == "refused by D4, D10"
 
     anyio.run(main)
@@ -183,7 +183,7 @@ async def test_a_server_that_refuses_one_revision_after_another_has_the_last_it_
     for document in (system(), system(greeting="a")):
         assert await refused_by(world, served, tree, document) == ""
         tree.ack(server, messages.Level.NONE, messages.Outcome.REFUSED)
-    assert plan.ranges(served.ctx)[2] == {N1}
+    assert plan.servers_by_oldest_revision(served.ctx)[2] == {N1}
     assert await refused_by(world, served, tree, system(CENTRAL)) == "refused by D4, D10"
 
 
@@ -203,7 +203,9 @@ async def test_a_server_that_released_and_was_placed_again_has_nothing_of_before
         tree.leave(server)
         tree.feed(events.Tick())
         assert await refused_by(world, served, tree, system()) == ""
-        assert {start: N1 in servers for start, servers in plan.ranges(served.ctx).items()} == {4: True}
+        assert {
+            start: N1 in servers for start, servers in plan.servers_by_oldest_revision(served.ctx).items()
+        } == {4: True}
         assert await refused_by(world, served, tree, system(CENTRAL)) == ""
 
 
@@ -219,8 +221,8 @@ async def test_of_revisions_that_differ_in_parameters_one_is_planned_against_and
     tree.leave(server)
     for number in range(5):
         assert await refused_by(world, served, tree, system(greeting=str(number))) == ""
-    assert sorted(await plan.held(served.ctx)) == [2, 3, 7]
-    live = await plan.live(served.ctx, served.ctx.state.document)
+    assert sorted(await plan.servers_by_revision(served.ctx)) == [2, 3, 7]
+    live = await plan.live_documents(served.ctx, served.ctx.state.document)
     assert [(str(one.version), N1 in one.servers) for one in live] == [("r7", True), ("r2", True)]
 
 

@@ -61,9 +61,9 @@ def test_reports_that_only_count_more_servers_wake_those_who_follow_them_and_no_
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(wait, "follower", updates.wait)
-            tasks.start_soon(wait, "other", updates.changed)
+            tasks.start_soon(wait, "other", updates.wait_for_change)
             await anyio.wait_all_tasks_blocked()
-            updates.progressed()
+            updates.notify_progress()
             await anyio.wait_all_tasks_blocked()
             assert woken == ["follower"]
             tasks.start_soon(wait, "follower", updates.wait)
@@ -80,7 +80,7 @@ def test_the_end_of_a_rollout_wakes_every_task() -> None:
             tree.connect(mic_world.FIRST)
             with anyio.fail_after(10):
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(served.ctx.notifier.changed)
+                    tasks.start_soon(served.ctx.notifier.wait_for_change)
                     await anyio.lowlevel.checkpoint()
                     tree.ack(mic_world.FIRST)
 
@@ -93,16 +93,16 @@ def test_the_targeted_servers_follow_the_current_admissions_and_placement() -> N
         async with world.running() as (served, _tree):
             await world.enroll(served, "n1")
             last, past = membership.TargetsCache(), served.ctx.state
-            first = last.of(past.content, past.expanded)
-            assert last.of(past.content, past.expanded) is first
+            first = last.get(past.content, past.expanded)
+            assert last.get(past.content, past.expanded) is first
             assert (await world.apply(served, builders.document()))[0] == ""
             await world.enroll(served, "n2")
             for now in (served.ctx.state, past):
-                targets = last.of(now.content, now.expanded)
+                targets = last.get(now.content, now.expanded)
                 assert (
                     targets
                     == membership.target_servers(now.content, now.expanded)
-                    == last.of(now.content, now.expanded)
+                    == last.get(now.content, now.expanded)
                 )
             assert targets == first
             assert served.ctx.served().asked == membership.target_servers(

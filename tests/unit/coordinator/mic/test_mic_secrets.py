@@ -157,7 +157,7 @@ async def test_a_rotation_does_not_end_the_wait_for_a_maintenance_window(monkeyp
     async with secret_world.running(b"one") as system:
         ctx = system.at.ctx
         assert (await system.put(b"two", window="22:00-05:00"))[0] == ""
-        monkeypatch.setattr(windows, "left_over", lambda _ctx: {system.ids["n1"]: ()})
+        monkeypatch.setattr(windows, "servers_still_waiting", lambda _ctx: {system.ids["n1"]: ()})
         await mic_world.until(lambda: ctx.state.latest_rollout.record.activated)
         assert (await system.put(b"three", at_once=at_once))[0] == ""
         record = ctx.state.latest_rollout.in_progress
@@ -314,7 +314,7 @@ async def test_a_key_rotation_encrypts_every_value_again_and_old_snapshots_stay_
         caller = context.Caller("root", "local", "server.rotate-keys", "")
         await rotate_keys.rotate_keys(ctx, publics, caller)
         await rotate_keys.rotate_ca(ctx, publics, caller)
-        await upkeep.encrypt_again(ctx)
+        await upkeep.reencrypt(ctx)
         with pytest.raises(errors.DamagedError):
             secret_values.decrypt(old_key, await chunks.read(ctx.store, prefix), pin)
         assert await system.fetch("n1") == b"one"

@@ -130,7 +130,7 @@ def test_a_rollout_is_waited_for_and_its_end_is_committed_once() -> None:
 
 
 def test_what_was_seen_is_committed_less_often_where_that_takes_long() -> None:
-    assert [last_seen.rest_s(took) for took in (0.0, 0.01, 0.04, 60.0)] == [1.0, 1.0, 2.0, 5.0]
+    assert [last_seen.save_delay_s(took) for took in (0.0, 0.01, 0.04, 60.0)] == [1.0, 1.0, 2.0, 5.0]
 
 
 def test_a_server_that_has_converged_is_remembered_as_any_other() -> None:
@@ -163,12 +163,12 @@ def test_where_the_store_has_no_room_what_was_seen_is_tried_again_now_and_then()
             world.store.before = full
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-            await mic_world.until(lambda: request_rollout.ended(served.ctx) and tries)
+            await mic_world.until(lambda: request_rollout.has_unrecorded_end(served.ctx) and tries)
             for _ in range(1000):
                 await anyio.lowlevel.checkpoint()
             assert len(tries) <= 2
             world.store.before = lambda _txn: None
-            await mic_world.until(lambda: not request_rollout.ended(served.ctx))
+            await mic_world.until(lambda: not request_rollout.has_unrecorded_end(served.ctx))
 
     anyio.run(main)
 
@@ -240,7 +240,7 @@ def test_the_next_mic_counts_an_absence_from_the_end_of_the_one_before() -> None
         world.clock.now += 86_400.0  # nothing happened, so nothing was written
         elected_at = world.clock.wall()
         world.clock.now += 7.0
-        remembered = startup.Memory(high_water_mark.HighWater(world.disk), world.seed, world.ledger)
+        remembered = startup.LocalState(high_water_mark.HighWater(world.disk), world.seed, world.ledger)
         deps = msgspec.structs.replace(world.means, previous_leader_until=elected_at)
         next_one = await startup.open_mic(deps, world.store, remembered)
         next_one.attach(mic_world.Tree(world, next_one).act)
@@ -412,7 +412,7 @@ def test_a_person_may_do_what_the_table_says_and_nothing_else(verb: Verb, rank: 
         record = accounts.TokenRecord(token.id, tokens.digest(token.text), "eve", rank, 0.0, "acme")
         await world.store.commit(commands.Txn((), (commands.put(record.key, records.encode(record)),)))
         code, _ = await world.ask(served, verb, token=token.text)
-        least = permissions.least(routes.BY_VERB[verb])
+        least = permissions.minimum_rank(routes.BY_VERB[verb])
         assert (code == "not_allowed") == (least is not None and rank < least)
 
     anyio.run(main)
@@ -428,7 +428,9 @@ def test_nothing_is_answered_over_a_link_that_the_table_does_not_name(
         served, _ = await world.open()
         for verb in Verb:
             code, _ = await world.ask(served, verb, over=over)
-            assert (code == "not_allowed") == (over not in permissions.over(routes.BY_VERB[verb]))
+            assert (code == "not_allowed") == (
+                over not in permissions.accepted_connections(routes.BY_VERB[verb])
+            )
 
     anyio.run(main)
 
@@ -454,7 +456,7 @@ def test_a_request_that_is_none_is_answered_all_the_same() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()
-        code, _ = await served.answered("cfg.status", messages.ChildKind.WS, b"\xc1")
+        code, _ = await served.handle_request("cfg.status", messages.ChildKind.WS, b"\xc1")
         assert code == errors.ProtocolError.code
         code, _ = await world.ask(served, Verb.APPLY, base.Status())
         assert code == "usage"
@@ -488,7 +490,7 @@ def test_a_number_that_no_store_can_hold_is_refused(verb, body):
         world = mic_world.World()
         served, _ = await world.open()
         call = base.Call(world.token.text, "10.1.0.1", "rq-1", body)
-        code, data = await served.answered(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call))
+        code, data = await served.handle_request(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call))
         assert (code, b"too large" in data) == ("usage", True)
 
     anyio.run(main)

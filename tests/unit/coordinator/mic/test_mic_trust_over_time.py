@@ -33,7 +33,7 @@ async def enrolled(world: mic_world.World, served: service.Mic, name: str = "n1"
 
 async def renewed(served: service.Mic, request: bytes, over: str = messages.ChildKind.IC) -> tuple[str, Any]:
     body = join_messages.encode(join_messages.Carried("", request))
-    code, data = await served.answered(requests.RENEW, over, body)
+    code, data = await served.handle_request(requests.RENEW, over, body)
     return code, msgspec.json.decode(
         data, type=certificate_renewal.Renewed
     ) if not code else msgspec.json.decode(data)
@@ -248,17 +248,19 @@ async def test_an_unreachable_member_stops_a_rotation_before_it_begins() -> None
         server = await enrolled(world, served)
         before = served.ctx.state.content
         with pytest.raises(errors.UnreachableError, match="n1"):
-            await rotate_keys.publics(served.ctx, [mic_world.FIRST, server], PUBLICS[mic_world.FIRST])
+            await rotate_keys.fetch_public_keys(
+                served.ctx, [mic_world.FIRST, server], PUBLICS[mic_world.FIRST]
+            )
         tree.connect(server)
         tree.answers["status"] = (
             "",
             agent_status.encoded({"public_key": certificates.public_pem(OWN).decode()}),
         )
         with pytest.raises(errors.IdentityError, match="key that differs"):
-            await rotate_keys.publics(served.ctx, [server], PUBLICS[mic_world.FIRST])
+            await rotate_keys.fetch_public_keys(served.ctx, [server], PUBLICS[mic_world.FIRST])
         shown = certificates.public_pem(KEY)
         tree.answers["status"] = ("", agent_status.encoded({"public_key": shown.decode()}))
-        found = await rotate_keys.publics(served.ctx, [server], PUBLICS[mic_world.FIRST])
+        found = await rotate_keys.fetch_public_keys(served.ctx, [server], PUBLICS[mic_world.FIRST])
         assert found == {mic_world.FIRST: PUBLICS[mic_world.FIRST], server: shown}
         assert served.ctx.state.content == before
 
@@ -272,7 +274,7 @@ async def test_a_rotation_that_was_cut_short_is_completed(monkeypatch: pytest.Mo
             raise errors.NoQuorumError("away")
 
         with monkeypatch.context() as patched:
-            patched.setattr(rotate_keys, "sign_anew", cut)
+            patched.setattr(rotate_keys, "sign_with_current_key", cut)
             with pytest.raises(errors.NoQuorumError):
                 await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
         target = served.ctx.state.content.target

@@ -240,11 +240,14 @@ async def test_the_list_does_not_grow_while_a_branch_stays_offline(chain):
 def test_the_list_stays_small_with_a_thousand_sites():
     sites = [[f"b{site:04}-{number}" for number in range(10)] for site in range(1000)]
     ordered, nightly = [server for site in sites for server in site], objects.Conditions(NIGHT, 1)
-    release = pending.Owed(objects.Pending(1, nightly), frozenset(random.Random(0).sample(ordered, 5000)))
+    release = pending.OwedChange(
+        objects.Pending(1, nightly), frozenset(random.Random(0).sample(ordered, 5000))
+    )
     rotations = [
-        pending.Owed(objects.Pending(2 + n, nightly), frozenset(site[:2])) for n, site in enumerate(sites)
+        pending.OwedChange(objects.Pending(2 + n, nightly), frozenset(site[:2]))
+        for n, site in enumerate(sites)
     ]
-    changes = pending.compacted([release, *rotations])
+    changes = pending.compact_changes([release, *rotations])
     listed = [restarts.selecting(owed.change, owed.servers, ordered) for owed in changes]
     assert len(listed) <= limits.PENDING_CHANGES
     assert len(msgspec.msgpack.encode(listed)) < 2000
@@ -261,6 +264,8 @@ async def test_a_staged_rollout_does_not_wait_for_a_broken_replica_in_maintenanc
     await chain.change(document(change=breaking("old")), 10)
     await chain.ask(Verb.MAINTAIN, holds.Maintain(names=("b1",), seconds=3600))
     await chain.change(document("v2", change=breaking("new")), 0, by="site", stage_s=1.0)
-    assert not pending.of(chain.ctx, chain.ctx.state), "a relay would make b2 wait for the broken replica"
+    assert not pending.changes_of(chain.ctx, chain.ctx.state), (
+        "a relay would make b2 wait for the broken replica"
+    )
     await chain.run(60)
     assert (chain.versions().split()[3], chain.record.state) == ("v2", "done")

@@ -37,14 +37,14 @@ async def attach(world: people_world.World, served: service.Mic, role: str, **ho
 
 def test_a_site_serves_what_it_lists_and_what_is_below_where_nobody_lists_that() -> None:
     document = builders.document()
-    assert visibility.serving(document, BRANCH) == {"north"}
-    assert visibility.serving(document, "acme") == {"central"}
-    assert visibility.serving(document, "nowhere") == frozenset()
+    assert visibility.sites_serving(document, BRANCH) == {"north"}
+    assert visibility.sites_serving(document, "acme") == {"central"}
+    assert visibility.sites_serving(document, "nowhere") == frozenset()
 
     def unlisted(plain: Any) -> None:
         plain["sites"]["north"]["domains"] = []
 
-    assert visibility.serving(builders.modify(unlisted), BRANCH) == {"central"}
+    assert visibility.sites_serving(builders.modify(unlisted), BRANCH) == {"central"}
 
 
 async def test_people_of_another_domain_see_the_sites_that_serve_it_and_nothing_of_the_rest() -> None:

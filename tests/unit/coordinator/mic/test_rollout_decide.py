@@ -78,7 +78,7 @@ def test_active_instances_do_not_make_a_large_stage_too_long_for_a_target():
     canaries, half, _rest = divide(["10%", "50%", "rest"], servers)
     assert not {member.id for member in servers if member.active} & set(canaries.servers)
     sites = {member.id: member.site for member in servers}
-    assert cohorts.fits(cohorts.early(NEW, {*canaries.servers, *half.servers}, sites))
+    assert cohorts.fits(cohorts.encode_early_servers(NEW, {*canaries.servers, *half.servers}, sites))
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_an_offline_stage_is_a_conflict_because_it_may_return():
 def test_a_target_describes_exactly_the_released_servers(count, sites, rng):
     servers = members(count, sites=sites)
     released = {member.id for member in rng.sample(servers, rng.randrange(count + 1))}
-    early = cohorts.early(NEW, released, {member.id: member.site for member in servers})
+    early = cohorts.encode_early_servers(NEW, released, {member.id: member.site for member in servers})
     new = objects.Pointer(43, "new")
     target = objects.Target(1, 7, objects.Pointer(42, "old"), new, "r", 1, early)
     assert {
@@ -187,7 +187,7 @@ class Fleet:
                 self.set(*(s for s in decision.servers if self.servers[s].is_online), health=Health.UPDATING)
                 self.fewest_up &= self.up()
             elif isinstance(decision, decide.Advance):
-                self.record = rollout_record.advanced(self.record)
+                self.record = rollout_record.advance_step(self.record)
             elif isinstance(decision, decide.Wait):
                 self.now += 1
                 for server in self.servers.values():

@@ -238,7 +238,7 @@ async def test_waiting_servers_are_held_back(chain, cause):
     assert chain.versions() == ("v1 v1 v1 v1 v1 broken" if cause == "failure" else OLD)
     await chain.steer("abort")
     await chain.run(10)
-    assert (chain.versions(), pending.owing(chain.ctx)) == (OLD, {})
+    assert (chain.versions(), pending.restarts_by_server(chain.ctx)) == (OLD, {})
 
 
 @pytest.mark.parametrize(("active", "promoted"), [("a1", ()), ("a2", ("a2",))])

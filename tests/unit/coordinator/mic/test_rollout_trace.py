@@ -138,7 +138,7 @@ async def applied(world: mic_world.World, served: service.Mic, trace: str) -> An
     """As a web role passes it on."""
     request = base.Apply(source=base.Source(files=(mic_world.file(builders.document()),)))
     call = base.Call(world.token.text, "10.9.9.9", "from a pipeline", msgspec.json.encode(request), trace)
-    code, data = await served.answered(Verb.APPLY, "ws", msgspec.msgpack.encode(call))
+    code, data = await served.handle_request(Verb.APPLY, "ws", msgspec.msgpack.encode(call))
     assert code == "", data
     return msgspec.json.decode(data)
 

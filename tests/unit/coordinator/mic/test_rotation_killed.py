@@ -50,7 +50,7 @@ async def rotated(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None
 
 async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
     """What MIC does by itself, again and again, with everybody there."""
-    await rotate_keys.sign_anew(served.ctx)
+    await rotate_keys.sign_with_current_key(served.ctx)
     content = served.ctx.state.content
     holds = objects.Numbers(
         content.numbers.target,

@@ -46,7 +46,7 @@ class Site:
             assert len(self.pending) <= limits.REQUESTS_IN_FLIGHT
             for number in list(self.pending):
                 sent.append(self.pending.pop(number))
-                self.requests.answered(number, code, data)
+                self.requests.on_response(number, code, data)
             await anyio.wait_all_tasks_blocked()
         return sent
 

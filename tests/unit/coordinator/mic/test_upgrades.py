@@ -158,7 +158,7 @@ async def test_only_a_recorded_release_or_one_that_0_4_0_stored_is_offered(syste
 
 async def test_every_site_may_download_a_release_but_no_artifact_that_its_revisions_do_not_name(system):
     await system.upload("1.0")
-    stored = catalogue.of(system.ctx).find(f"{release.FAMILY}/1.0")
+    stored = catalogue.from_context(system.ctx).find(f"{release.FAMILY}/1.0")
     assert await site_access.allows(system.ctx, "anywhere", stored.digest)
     active = system.ctx.state.document
     placed = next(
@@ -169,7 +169,9 @@ async def test_every_site_may_download_a_release_but_no_artifact_that_its_revisi
     role = msgspec.structs.replace(
         active.roles[placed.name], type="process", params={"artifacts": {"app": f"shop/1@sha256:{'b' * 64}"}}
     )
-    users = site_access.Users(msgspec.structs.replace(active, roles={**active.roles, placed.name: role}))
+    users = site_access.ArtifactConsumers(
+        msgspec.structs.replace(active, roles={**active.roles, placed.name: role})
+    )
     assert [site for site in active.sites if users.include("b" * 64, active, site)] == [placed.site]
     assert not await site_access.allows(system.ctx, placed.site, "b" * 64)
 
@@ -232,7 +234,7 @@ def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
 async def serve(system, listener):
     service = installs.Service(
         system.artifact_cache,
-        functools.partial(system.mic.answered, join_messages.INSTALL, permissions.JOIN_ENDPOINT),
+        functools.partial(system.mic.handle_request, join_messages.INSTALL, permissions.JOIN_ENDPOINT),
         is_relay=False,
     )
     while True:

@@ -77,7 +77,7 @@ async def test_whoever_takes_its_own_ws_away_is_answered_before_that_is_publishe
     entry = document_pair.RequestOrigin(document_pair.EntryRole(mic_world.C1, names.RoleName("gone")))
     code, _ = await apply_by(world, served, document(second=True), entry)
     assert (code, served.ctx.master.served.content is served.ctx.state.content) == ("", False)
-    served.ctx.publish_owed()
+    served.ctx.publish_postponed()
     assert served.ctx.master.served.content is served.ctx.state.content
 
 

@@ -80,6 +80,6 @@ async def test_writes_stop_if_a_server_recorded_a_position_that_the_store_lacks(
         tasks.cancel_scope.cancel()
     assert "newer store" in mic.recovery
     with pytest.raises(errors.NeedsRecoveryError, match="newer store"):
-        mic.ctx.may_change()
+        mic.ctx.require_writable()
     again, _tree = await world.open()
     assert again.recovery == mic.recovery, "also after a restart"
