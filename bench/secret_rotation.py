@@ -161,7 +161,7 @@ async def _deliver(
         batch = identities[start : start + AT_ONCE]
         bodies = [
             join_messages.encode(
-                join_messages.Carried("", secret_transfer.Download(*reference).request(identity))
+                join_messages.RelayedRequest("", secret_transfer.Download(*reference).request(identity))
             )
             for identity in batch
         ]

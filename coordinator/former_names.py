@@ -556,32 +556,170 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.views.placement_index": "Laid=ServerLayout of=all_servers on=for_server",
     "coordinator.mic.views.site_details": "of=for_sites",
     "coordinator.mic.views.status": "good=is_good",
+    "coordinator.propagation.bundles": "is_taken=is_processed",
     "coordinator.propagation.child.freshness": "Freshness.heard=on_heartbeat",
-    "coordinator.propagation.child.next_target": "Wanted=PendingTarget",
-    "coordinator.propagation.child.object_verifier": "Intake=Verifier Verifier.judged=on_validated Verifier.shelf=bodies",
-    "coordinator.propagation.child.prepared_body": "Told=PrepareStatus Trouble=Problem",
-    "coordinator.propagation.child.subscriber": "Subscriber.intake=verifier",
-    "coordinator.propagation.convergence": (
-        "Asked=TargetServer Convergence.asked=targets Convergence.excused=in_maintenance "
-        "Convergence.identity_remark=identity_warning Convergence.remark=warning"
+    "coordinator.propagation.child.handshake": "Dialled=DialledPeer Me=ChildIdentity mistrust=rejection_reason",
+    "coordinator.propagation.child.next_target": (
+        "PendingTarget.awaits=set_record PendingTarget.has_previous=begin_active_download "
+        "PendingTarget.nudge=retry_stalled PendingTarget.start_again=restart_download "
+        "Wanted=PendingTarget previous=revert_digests"
     ),
-    "coordinator.propagation.failover.comparison": "judge_holder=evaluate_holder",
-    "coordinator.propagation.failover.site": "strangers=unidentified_contacts",
-    "coordinator.propagation.failover.voting": "Participant.heard=recent_report",
-    "coordinator.propagation.master": "Master.shelf=bodies",
+    "coordinator.propagation.child.object_verifier": (
+        "Intake=Verifier Verifier.again=allow_refetch Verifier.busy=is_busy "
+        "Verifier.distrust=last_rejection Verifier.gone=on_disconnect Verifier.hold=enable_prefetch "
+        "Verifier.judged=on_validated Verifier.nudge=retry_stalled Verifier.offered=on_offer "
+        "Verifier.piece=on_chunk Verifier.refusing=has_rejected Verifier.shelf=bodies "
+        "Verifier.stored=on_stored"
+    ),
+    "coordinator.propagation.child.parent_search": (
+        "Order=ParentOrder Search.cut_off=cut_off_parents Search.failed=on_failure "
+        "Search.follow=set_parents Search.lagging=mark_lagging Search.linked=current_attempt "
+        "Search.referred=on_referral Search.start_over=reset_backoff Search.turned_away=on_denied "
+        "Search.welcomed=on_welcome"
+    ),
+    "coordinator.propagation.child.prepared_body": (
+        "Holding=Prefetch Prefetch.again=allow_refetch Prefetch.gone=on_disconnect "
+        "Prefetch.nudge=retry_stalled Prefetch.piece=add_chunk Prefetch.refused=mark_refused "
+        "Prefetch.stored=mark_stored Prefetch.teach=cache_encoding Prefetch.want=set_revision "
+        "Told=PrepareStatus Trouble=Problem full=storage_refusal"
+    ),
+    "coordinator.propagation.child.referrals": "Referrals.take=update",
+    "coordinator.propagation.child.refusal_log": "Complaints=RejectionLog RejectionLog.gone=on_disconnect",
+    "coordinator.propagation.child.subscriber": (
+        "Freshened=HeartbeatReceived Subscriber.follow=set_parents Subscriber.intake=verifier "
+        "Subscriber.shown=on_child_heartbeat TellAgain=ResendRequired"
+    ),
+    "coordinator.propagation.convergence": (
+        "Asked=TargetServer Convergence.asked=targets Convergence.defers=is_deferring "
+        "Convergence.excuse=set_maintenance Convergence.excused=in_maintenance "
+        "Convergence.identity_remark=identity_warning Convergence.remark=warning "
+        "Convergence.remarked=servers_with_warnings Convergence.remember=state_to_store "
+        "Convergence.rows=record_rows"
+    ),
+    "coordinator.propagation.expected": (
+        "Expected=ExpectedRevisions ExpectedRevisions.ahead=ahead_summary "
+        "ExpectedRevisions.changed=changed_servers ExpectedRevisions.keep=retain "
+        "ExpectedRevisions.of=for_server ExpectedRevisions.others=others_summary "
+        "ExpectedRevisions.reverted=has_reverted"
+    ),
+    "coordinator.propagation.failover.comparison": "judge_holder=evaluate_holder outdated=mark_outdated",
+    "coordinator.propagation.failover.coordinating": "Rest=IdlePeriod",
+    "coordinator.propagation.failover.copies": "noted=update_copies restored=restore_markers without=without_marker",
+    "coordinator.propagation.failover.evidence": "Seen=ObservedInstance",
+    "coordinator.propagation.failover.explanations": "waits=wait_reason",
+    "coordinator.propagation.failover.handovers": "unproven=takeover_obstacle",
+    "coordinator.propagation.failover.holders": "forced=force_holder",
+    "coordinator.propagation.failover.naming": "Names.of=from_revision",
+    "coordinator.propagation.failover.older": "resumed=resume_vote",
+    "coordinator.propagation.failover.placements": "departing=with_departure described=with_revision",
+    "coordinator.propagation.failover.site": "provisional=provisional_record strangers=unidentified_contacts",
+    "coordinator.propagation.failover.voting": (
+        "Participant.departed=departing_servers Participant.found=bootstrap Participant.heard=recent_report"
+    ),
+    "coordinator.propagation.holdings": "Holdings.verified=verified_objects",
+    "coordinator.propagation.keys.batch_signature": "unverified=decode_unverified",
+    "coordinator.propagation.keys.flow": "Pace=RateLimiter",
+    "coordinator.propagation.keys.grants": "readable=readable_prefixes",
+    "coordinator.propagation.keys.hash_tree": "changed=apply_changes",
+    "coordinator.propagation.keys.receiver": "Receiver.take=apply_update",
+    "coordinator.propagation.keys.sender": "Shared=UpdateCache UpdateCache.towards=updates_to",
+    "coordinator.propagation.keys.snapshot": "matching=matching_trees patched=apply_patches",
+    "coordinator.propagation.master": "Master.freshen=set_heartbeat Master.shelf=bodies Served=ServedState",
+    "coordinator.propagation.mirror": "Content.running=with_running Content.take=with_object Content.take_all=with_objects",
+    "coordinator.propagation.needs": "Items.lacking=describe_missing",
+    "coordinator.propagation.operations": "permitted=find_permitted",
+    "coordinator.propagation.outbox.messages": "Room=Capacity",
+    "coordinator.propagation.parent.ack_table": (
+        "Table.claimed=record_claim Table.linked=record_connect Table.note=set_relay_warning "
+        "Table.refused=record_refusal Table.remarked=set_warning Table.take_acks=record_acks "
+        "Table.take_group=record_group Table.tell_all=schedule_full_report "
+        "Table.unlinked=record_disconnect Table.wait=cancel_report"
+    ),
     "coordinator.propagation.parent.authorization": "judge=authorize",
-    "coordinator.propagation.parent.children": "Child.remark=warning",
-    "coordinator.propagation.parent.machines": "Machines.remarks=warnings",
-    "coordinator.propagation.parent.parked_servers": "Sightings.remark=warning Sightings.way=route_to",
-    "coordinator.propagation.parent.publisher": "Publisher.say_bye=disconnect_all",
-    "coordinator.propagation.parent.requests": "Asked=RequestReceived",
+    "coordinator.propagation.parent.child_acks": "claimed=limit_to_scope take=record_ack take_group=record_group",
+    "coordinator.propagation.parent.children": "Child.remark=warning ChildRemarked=ChildWarningChanged ChildSign=ChildHeartbeat",
+    "coordinator.propagation.parent.drain": "Drain.over=is_over",
+    "coordinator.propagation.parent.duplicate_identity": (
+        "DuplicateDetector.doubled=is_duplicate DuplicateDetector.taken_over=record_takeover "
+        "Twins=DuplicateDetector"
+    ),
+    "coordinator.propagation.parent.failover_polls": "Gathering=ResponseBatcher ResponseBatcher.pass_on=forward shared=mark_shared",
+    "coordinator.propagation.parent.machines": (
+        "Machines.connected=record_connect Machines.disconnected=record_disconnect Machines.keep=retain "
+        "Machines.rejected=record_rejection Machines.remarks=warnings"
+    ),
+    "coordinator.propagation.parent.metered_sites": "Schedule.excuses=is_silence_expected Schedule.gone=on_disconnect",
+    "coordinator.propagation.parent.missing_objects": (
+        "Lack=MissingObjects announced=heartbeat_groups due=permitted_numbers furthest=max_numbers "
+        "grouped=group_children lacking=for_child"
+    ),
+    "coordinator.propagation.parent.offered_revisions": (
+        "Offered=OfferedRevision Offers.gone=on_disconnect Offers.piece=add_chunk Offers.take=record_offer"
+    ),
+    "coordinator.propagation.parent.parked_servers": "Sightings.keep=retain Sightings.remark=warning Sightings.rows=record_rows Sightings.way=route_to",
+    "coordinator.propagation.parent.publisher": (
+        "Publisher.freshen=set_heartbeat Publisher.refer=set_referrals Publisher.remember=record_epoch "
+        "Publisher.say_bye=disconnect_all Publisher.take_acks=record_acks "
+        "Publisher.take_beats=record_heartbeats Publisher.take_group=record_group"
+    ),
+    "coordinator.propagation.parent.requests": (
+        "Asked=RequestReceived Asks=RequestTracker RequestTracker.answered=on_response "
+        "RequestTracker.gone=on_disconnect RequestTracker.received=on_request"
+    ),
     "coordinator.propagation.parent.seniority": "REMARK=WARNING_PREFIX remark=copy_warning",
+    "coordinator.propagation.protocol.ack_bounds": (
+        "fitting=truncate_ack fitting_of_node=truncate_node_ack fitting_rollup=truncate_rollup "
+        "fitting_rows=truncate_rows"
+    ),
     "coordinator.propagation.protocol.activity": "Told=InstanceReport",
-    "coordinator.propagation.protocol.events": "Heard=FrameReceived Judge=Validate Judged=Validated",
+    "coordinator.propagation.protocol.effective": (
+        "Began=ConfirmationStart Kept=KeptRevision named=find_by_digest others=other_revisions "
+        "running=running_revision share=share_threshold"
+    ),
+    "coordinator.propagation.protocol.events": "Gone=Disconnected Heard=FrameReceived Judge=Validate Judged=Validated",
+    "coordinator.propagation.protocol.join_messages": (
+        "Carried=RelayedRequest answer=decode_answer carried=decode_relayed framed=encode_frame "
+        "grant=decode_grant greeting=decode_greeting leave=decode_leave request=decode_request"
+    ),
     "coordinator.propagation.protocol.messages": "Level.word=label",
-    "coordinator.propagation.protocol.port_messages": "Asked=PortCheck Place=UnavailablePort",
-    "coordinator.propagation.server_facts": "Asked=TargetServer",
-    "coordinator.propagation.stopwatch": "Asked=TraceRequest Machine.intake=verifier",
+    "coordinator.propagation.protocol.objects": (
+        "Early=EarlyServers Fresh=CoordinatorHeartbeat HeldServers.joined=union Hold=HeldServers "
+        "Window=RestartPolicy"
+    ),
+    "coordinator.propagation.protocol.port_messages": "Asked=PortCheck Held=PortCheckResult Place=UnavailablePort",
+    "coordinator.propagation.protocol.restarts": (
+        "applying=applies_to_switch combined=combine_conditions overdue=overdue_conditions "
+        "passes=overrides_halt selected=selected_servers selecting=with_servers"
+    ),
+    "coordinator.propagation.protocol.split_acks": "joined=join whole=with_full_acks",
+    "coordinator.propagation.protocol.versions": (
+        "addressed=frames_by_protocol agreed=negotiate restates=needs_ack_translation "
+        "spoken=translate_frame stated=translate_ack"
+    ),
+    "coordinator.propagation.protocol.wire": "alone=single_payload",
+    "coordinator.propagation.restart_gate": "named=format_replicas",
+    "coordinator.propagation.role_states": "not_ready=unready_roles of=from_ack",
+    "coordinator.propagation.server_facts": "Asked=TargetServer Seen=StoredState",
+    "coordinator.propagation.signed_revision": "verified=verify_offer",
+    "coordinator.propagation.site_reader": "unreadable=check_readable",
+    "coordinator.propagation.stopwatch": (
+        "Asked=TraceRequest Machine.intake=verifier Stopwatch.offered=record_offer "
+        "Stopwatch.ready=record_ready Stopwatch.stored=record_stored Stopwatch.took=timings "
+        "Timed=TimedMachine Took=Timings"
+    ),
+    "coordinator.propagation.store_signs": (
+        "Signs=TermHeartbeats TermHeartbeats.recall=load TermHeartbeats.shown=verify_and_record "
+        "TermHeartbeats.take=record"
+    ),
+    "coordinator.propagation.transfer.chunks": (
+        "ChunkQueue.drained=on_drained ChunkQueue.gone=on_disconnect ChunkQueue.pulled=on_pull "
+        "Pieces=ChunkQueue"
+    ),
+    "coordinator.propagation.transfer.encoding": (
+        "Assembly.came=received_form BodyCache.keep=retain BodyCache.learn=cache_encoding "
+        "BodyCache.put_together=assemble"
+    ),
+    "coordinator.propagation.transfer.prefix_digest": "walk=hash_incrementally",
     "coordinator.runtime.credentials": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.runtime.leader_seen": "OfficeSeen=LeaderSeen",
     "coordinator.runtime.relay.relay_artifacts": "AtRelay.depot=artifact_cache",

@@ -118,7 +118,7 @@ class Stand:
         )
         self._ready = linked
         rows = [messages.Row(server_id, linked, ack) for server_id in tracker.targets]
-        tracker.rows(LINK, True, rows, CLOCK.monotonic())
+        tracker.record_rows(LINK, True, rows, CLOCK.monotonic())
         self.served.ctx.notifier.notify()
 
     def one_changes(self) -> None:
@@ -147,7 +147,7 @@ class Stand:
             ack = messages.AckState(content.version, content.digest, level, messages.Outcome.OK, epoch)
             rows.append(messages.Row(servers[at % len(servers)], True, ack))
         self._next += count
-        tracker.rows(LINK, False, rows, CLOCK.monotonic())
+        tracker.record_rows(LINK, False, rows, CLOCK.monotonic())
         self.served.ctx.notifier.notify()
 
     async def ask(self, verb: base.Verb, request: msgspec.Struct) -> bytes:

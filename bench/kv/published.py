@@ -115,7 +115,9 @@ class _Tree:
         def take(message: bytes) -> None:
             update = messages.UPDATE.decode(message)
             if verifies:
-                verifier.current = verifier.take(update, keyring, member.site, 0.0) or verifier.current
+                verifier.current = (
+                    verifier.apply_update(update, keyring, member.site, 0.0) or verifier.current
+                )
             for patch in update.patches:
                 for entry in patch.puts:
                     self._on_value(entry.value)

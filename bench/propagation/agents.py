@@ -62,7 +62,7 @@ class Agent:
                 self._seq += 1
                 ack = messages.AckState(output.version, output.digest, _READY, _OK, names.Epoch(1, self._seq))
                 outputs += self.subscriber.send_ack(ack)
-            elif type(output) is subscriber.TellAgain and self.subscriber.ack is not None:
+            elif type(output) is subscriber.ResendRequired and self.subscriber.ack is not None:
                 outputs += self.subscriber.send(messages.Ack(self.subscriber.ack))
             elif type(output) is not object_verifier.Changed:
                 outputs += (output,)
@@ -107,7 +107,7 @@ async def work(line: program.Line) -> None:
         network_driver.start()
         site = number % participants.sites
         parent = events.Parent(names.ServerName(f"relay{site}"), roster.ADDRESS, ports[site])
-        network_driver.act(agent.subscriber.follow((parent,), propagation_drivers.CLOCK.monotonic()))
+        network_driver.act(agent.subscriber.set_parents((parent,), propagation_drivers.CLOCK.monotonic()))
         drivers.append(network_driver)
     line.print_reply(agents=len(drivers))
     while (question := await line.next()) is not None:

@@ -115,7 +115,7 @@ class Agent(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._traffic.bytes_in += len(data)
-        if not self._buffer and (payload := wire.alone(data, limits.FRAME_BYTES)):
+        if not self._buffer and (payload := wire.single_payload(data, limits.FRAME_BYTES)):
             self._take(payload)
             return
         self._buffer += data
@@ -156,7 +156,7 @@ class Agent(asyncio.Protocol):
             case messages.Chunk():
                 self._piece(frame)
             case messages.Heartbeat(_, numbers) | messages.Welcome(numbers=numbers):
-                self._others = missing_objects.furthest(self._others, numbers)
+                self._others = missing_objects.max_numbers(self._others, numbers)
                 if isinstance(frame, messages.Welcome):
                     self._received.linked += 1
                     self.welcomed.set_result(True)

@@ -44,8 +44,8 @@ class RequestContext(context.RequestContext):
         self._expanded, self._everyone = participants.expanded(), dict(participants.must_ack())
         super().__init__(ctx.deps, ctx.store, ctx.leadership, ctx.state, "", mark=ctx.mark)
 
-    def served(self) -> master.Served:
-        return master.Served(self.state.content, self._expanded, self.state.rollout, self._everyone)
+    def served(self) -> master.ServedState:
+        return master.ServedState(self.state.content, self._expanded, self.state.rollout, self._everyone)
 
 
 class Watched:
@@ -150,7 +150,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         version.generation, before.content.seq + 1, pointer, None, rollout_id, ctx.require_writable().term
     )
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
-    content = current.content.take_all((signed, signed_revision.sign_target(ctx.signer, target, signed)))
+    content = current.content.with_objects((signed, signed_revision.sign_target(ctx.signer, target, signed)))
     rollout = records.Rollout(
         rollout_id,
         version,

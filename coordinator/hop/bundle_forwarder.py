@@ -102,7 +102,7 @@ class BundleForwarder:
             return None
         try:
             cluster = self._receiver.current_intake().keyring.cluster
-            wanted, _signer = secret_transfer.read(cluster, join_messages.carried(request).body)
+            wanted, _signer = secret_transfer.read(cluster, join_messages.decode_relayed(request).body)
         except errors.TiercastError:
             return None
         return self.bundle.secrets.get(wanted.key)
@@ -151,7 +151,7 @@ class BundleForwarder:
                 ).unlink()  # otherwise a server that loses its configuration cache would go back to the bundle
             self.bundle = None
             return
-        if is_new or not bundles.is_taken(self.bundle, receiver):
+        if is_new or not bundles.is_processed(self.bundle, receiver):
             self._receiver.perform(bundles.feed(self.bundle, receiver))
         elif self._keys:
             keys, self._keys = self._keys, b""  # keys that cause an error are not tried again

@@ -104,7 +104,7 @@ class EventForwarder:
 
     def received(self, made: link.Link, frame: messages.AnyFrame) -> None:
         if type(frame) is messages.SplitAck:
-            frame = split_acks.whole(frame)
+            frame = split_acks.with_full_acks(frame)
         self._driver.feed(events.FrameReceived(made.id, frame))
 
     def closed(self, made: link.Link, reason: str) -> None:
@@ -335,7 +335,7 @@ class Driver:
         self._dialled.discard(made.id)
         self._older.pop(made.id, None)
         _add(self.counters, made.counters)
-        self.feed(events.Gone(made.id, reason))
+        self.feed(events.Disconnected(made.id, reason))
 
     # --- output ---------------------------------------------------------------------------------------------------
 
@@ -386,7 +386,7 @@ class Driver:
                 if (connection := self._links.get(link_id)) is not None:
                     connection.send_encoded(encoded)
             return
-        for links, frame in versions.addressed(output.links, output.frame, self._older):
+        for links, frame in versions.frames_by_protocol(output.links, output.frame, self._older):
             self._write(links, frame, wire.encode(frame))
 
     def _share_packet(self, output: events.Send) -> bool:

@@ -39,7 +39,7 @@ ANSWER_S = 35.0  # longer than a request to MIC may take
 _LOG = logs.Log("door")
 
 Ask = Callable[[bytes], Awaitable[tuple[str, bytes]]]
-"""Relays an encoded `join_messages.Carried` to the coordinator and returns (code, JSON). The code is empty on
+"""Relays an encoded `join_messages.RelayedRequest` to the coordinator and returns (code, JSON). The code is empty on
 success.
 """
 
@@ -111,13 +111,13 @@ class JoinEndpoint:
             async with asyncio.timeout_at(until):
                 roots = tuple(dict.fromkeys((presented.identity.ca_pem, *presented.roots)))
                 greeting = join_messages.Greeting(join_messages.PROTOCOL, roots, self._clock.wall())
-                writer.write(join_messages.framed(greeting))
+                writer.write(join_messages.encode_frame(greeting))
                 body = await _read_request(reader)
             self._quiet.leave(ticket)
             async with asyncio.timeout(ANSWER_S):
                 code, data = await self._answer(source, body)
             async with asyncio.timeout(limits.HELLO_S):
-                writer.write(join_messages.framed(join_messages.Answer(code, data)))
+                writer.write(join_messages.encode_frame(join_messages.Answer(code, data)))
                 await writer.drain()
                 writer.close()
                 await writer.wait_closed()
@@ -136,7 +136,7 @@ class JoinEndpoint:
         self._asking += 1
         try:
             _LOG.info("received a join request", source=source)
-            return await self._ask(join_messages.encode(join_messages.Carried(source, body)))
+            return await self._ask(join_messages.encode(join_messages.RelayedRequest(source, body)))
         finally:
             self._asking -= 1
 
@@ -151,5 +151,5 @@ async def _read_request(reader: asyncio.StreamReader) -> bytes:
             f"the join request is too large: {size} bytes (limit {join_messages.REQUEST_BYTES})"
         )
     body = await reader.readexactly(size)
-    join_messages.request(body)  # an invalid one is not relayed
+    join_messages.decode_request(body)  # an invalid one is not relayed
     return body

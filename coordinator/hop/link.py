@@ -388,7 +388,11 @@ class Link(asyncio.Protocol):
             return
         self.counters.bytes_in += len(data)
         try:
-            if not self._buffer and not self._resting and (payload := wire.alone(data, self._limit_bytes)):
+            if (
+                not self._buffer
+                and not self._resting
+                and (payload := wire.single_payload(data, self._limit_bytes))
+            ):
                 self._take_frame(payload)  # the usual case
             else:
                 self._buffer += data

@@ -53,7 +53,7 @@ class ClientMachine:
             _accept_any_document,
         )
         self.subscriber = subscriber.Subscriber(me, receiver, boot=0)
-        self.asks = requests.Asks()
+        self.asks = requests.RequestTracker()
 
     @property
     def deadline(self) -> float:
@@ -65,13 +65,15 @@ class ClientMachine:
         """Handle a tick or an event on the connection."""
         match event:
             case events.FrameReceived(link, messages.Answer() as answer):
-                return self._filter_outputs(self.asks.answered(link, answer))
+                return self._filter_outputs(self.asks.on_response(link, answer))
             case events.FrameReceived(link, messages.Ask() as ask):
-                return self._filter_outputs(self.asks.received(link, ask))
+                return self._filter_outputs(self.asks.on_request(link, ask))
             case events.Tick():
                 return self._filter_outputs((*self.asks.tick(now), *self.subscriber.handle(event, now)))
-            case events.Gone(link):
-                return self._filter_outputs((*self.asks.gone(link), *self.subscriber.handle(event, now)))
+            case events.Disconnected(link):
+                return self._filter_outputs(
+                    (*self.asks.on_disconnect(link), *self.subscriber.handle(event, now))
+                )
             case _:
                 return self._filter_outputs(self.subscriber.handle(event, now))
 
@@ -82,7 +84,7 @@ class ClientMachine:
 
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
         """Set the coordinator's addresses."""
-        return self._filter_outputs(self.subscriber.follow(parents, now))
+        return self._filter_outputs(self.subscriber.set_parents(parents, now))
 
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect after a certificate renewal; see `Subscriber.redial`."""
@@ -94,7 +96,7 @@ class ClientMachine:
         """
         subscriber_, verifier_outputs = (
             self.subscriber,
-            self.subscriber.verifier.offered(_NO_LINK, messages.Offer(objects, None)),
+            self.subscriber.verifier.on_offer(_NO_LINK, messages.Offer(objects, None)),
         )
         tickets = [store.ticket for store in verifier_outputs if isinstance(store, events.Store)]
         outputs = [output for output in verifier_outputs if not isinstance(output, events.Store)]

@@ -100,7 +100,7 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
 
 
 async def delays(
-    ctx: context.RequestContext, state: mic_state.State, window: objects.Window
+    ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
 ) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
     """Return the queued servers and the freezes for the window settings of `state`."""
     updated = await gate.update_window(ctx, state, window)

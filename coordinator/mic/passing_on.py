@@ -34,7 +34,7 @@ class HandoverServer:
         bodies = encoding.BodyCache()
         bodies.add(past.content.digest, past.body)
         targets = membership.target_servers(past.content, past.expanded)
-        served = master.Served(past.content, past.expanded, past.rollout, targets)
+        served = master.ServedState(past.content, past.expanded, past.rollout, targets)
         self.machine = master.Master(cluster, server, served, bodies)
         self._served = served
         self._clock = clock

@@ -414,7 +414,7 @@ class Mic:
         """Handle a request that is authenticated by a signature or proof instead of a token. A denial is audited
         without a user name.
         """
-        carried = join_messages.carried(data)
+        carried = join_messages.decode_relayed(data)
         caller = context.Caller("", carried.source[: limits.NAME_CHARACTERS], verb, "", claim=carried.claim)
         try:
             return await dispatch.PROVEN[verb](self.ctx, caller, carried.body)

@@ -87,7 +87,7 @@ async def _serve_previous(ctx: context.RequestContext) -> None:
     unconfirmed revision or to start an urgent fix, and will request it if they lack it.
     """
     target = ctx.state.content.target
-    for pointer in () if target is None else effective.others(target.content):
+    for pointer in () if target is None else effective.other_revisions(target.content):
         if (
             pointer.revision < ctx.state.version.revision
             and (body := await ctx.body(pointer.revision)) is not None

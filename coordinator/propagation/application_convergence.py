@@ -27,7 +27,7 @@ class Convergence(convergence.Convergence):
         """The parts that were read since the last check for idle ones."""
         self._checked_at = self._now = 0.0
 
-    def of(self, applications: frozenset[str]) -> convergence.Convergence:
+    def for_applications(self, applications: frozenset[str]) -> convergence.Convergence:
         """Return the progress that the servers would have if they ran only these applications."""
         if (part := self._parts.get(applications)) is None:
             part = self._parts[applications] = self._copy(applications)
@@ -82,10 +82,10 @@ class Convergence(convergence.Convergence):
         for part in self._parts.values():
             part.activate(rollout, version, digest, request, now)
 
-    def excuse(self, servers: frozenset[names.ServerId], now: float) -> None:
-        super().excuse(servers, now)
+    def set_maintenance(self, servers: frozenset[names.ServerId], now: float) -> None:
+        super().set_maintenance(servers, now)
         for part in self._parts.values():
-            part.excuse(servers, now)
+            part.set_maintenance(servers, now)
 
     def spare(self, sites: frozenset[str], now: float) -> None:
         super().spare(sites, now)

@@ -117,20 +117,20 @@ def _difference(bundle: Bundle, content: mirror.Content) -> str:
 
 def feed(bundle: Bundle, receiver: object_verifier.Verifier) -> list[object_verifier.Output]:
     """Pass the content of a bundle to a server's `Intake`, as if a parent had sent it. The verifier stores one batch
-    at a time, so the caller must repeat the call until `is_taken` returns True.
+    at a time, so the caller must repeat the call until `is_processed` returns True.
     """
-    outputs = list(receiver.offered(_NO_LINK, messages.Offer(bundle.objects, None)))
+    outputs = list(receiver.on_offer(_NO_LINK, messages.Offer(bundle.objects, None)))
     for body in bundle.bodies:
-        outputs += receiver.piece(_NO_LINK, body)
+        outputs += receiver.on_chunk(_NO_LINK, body)
     return [
         output for output in outputs if not (isinstance(output, events.Send) and _NO_LINK in output.links)
     ]
 
 
-def is_taken(bundle: Bundle, receiver: object_verifier.Verifier) -> bool:
+def is_processed(bundle: Bundle, receiver: object_verifier.Verifier) -> bool:
     """Return whether a server has finished processing a bundle. That is the case if the server has stored the whole
     bundle, already has a newer configuration, or has rejected the bundle's configuration.
     """
     serial = receiver.content.numbers.target
     is_complete = serial == bundle.serial and all(body.digest in receiver.bodies for body in bundle.bodies)
-    return is_complete or serial > bundle.serial or receiver.refusing(bundle.serial)
+    return is_complete or serial > bundle.serial or receiver.has_rejected(bundle.serial)

@@ -42,7 +42,7 @@ RolloutState = sync_states.RolloutState
 WORST_FIRST = sync_states.WORST_FIRST
 Summary = sync_states.Summary
 TargetServer = server_facts.TargetServer
-Seen = server_facts.Seen
+Seen = server_facts.StoredState
 Facts = server_facts.Facts
 # Every row needs these enum members, and looking one up costs a function call in Python 3.11.
 _APPLYING, _CONVERGED = Sync.APPLYING, Sync.CONVERGED
@@ -82,7 +82,7 @@ class Convergence:
         self._copies: Mapping[names.ServerId, str] = {}
         self._by_link: dict[names.LinkId, dict[names.ServerId, Facts]] = {}
         """For each connection, the servers that are reported as connected through it."""
-        self.expected = expected.Expected()
+        self.expected = expected.ExpectedRevisions()
         self._has_window = False
         self._recovered: tuple[names.Serial, ...] = ()
         self._newer_sites: frozenset[str] = frozenset()
@@ -97,11 +97,11 @@ class Convergence:
         """Record which servers should run a revision other than the active revision, as during a staged rollout.
         The caller must call `activate` afterwards.
         """
-        before, self.expected = self.expected, expected.Expected(target, self._applications)
+        before, self.expected = self.expected, expected.ExpectedRevisions(target, self._applications)
         self._has_window = target is not None and target.window is not None
         self._recovered = () if target is None else target.recovered
         targeted = ((server, item.site) for server, item in self.targets.items())
-        for server in self.expected.changed(before, targeted):
+        for server in self.expected.changed_servers(before, targeted):
             facts = self.facts[server]
             facts.latched, facts.done, facts.silent = bool(facts.links), False, False
 
@@ -126,7 +126,7 @@ class Convergence:
         self._set_targeted(request, placing)
         self._recount(now, anew=not same)
 
-    def excuse(self, servers: frozenset[names.ServerId], now: float) -> None:
+    def set_maintenance(self, servers: frozenset[names.ServerId], now: float) -> None:
         """Set the servers that are in maintenance. If a server is still disconnected when its maintenance ends, it
         counts as offline instead of `lost`.
         """
@@ -182,7 +182,7 @@ class Convergence:
                     self._grace[server] = now + _grace_s(facts.ack)
         self._recount(now, keep_since=True)
 
-    def remember(self, server: names.ServerId, ack: messages.AckState | None, last: float) -> Seen:
+    def state_to_store(self, server: names.ServerId, ack: messages.AckState | None, last: float) -> Seen:
         """Return the summary of a server's state that the coordinator writes to the store, so that the next leader
         can continue to track the server.
 
@@ -224,7 +224,7 @@ class Convergence:
         facts.remark, facts.refused = (row.remark, "") if row.linked else ("", row.remark)
         self._evaluate(server, facts, now)
 
-    def rows(self, link: names.LinkId, full: bool, rows: Iterable[messages.Row], now: float) -> None:
+    def record_rows(self, link: names.LinkId, full: bool, rows: Iterable[messages.Row], now: float) -> None:
         """Record the server states in a relay's report. A full report replaces the list of servers that the relay
         had reported as connected.
         """
@@ -374,7 +374,7 @@ class Convergence:
                 if staged:
                     self.expected.count(server, expectation.site, facts)
         counts[_APPLYING] += applying
-        self.expected.keep(self.targets)
+        self.expected.retain(self.targets)
         self._counts, self._reachable = counts, reachable + applying
         self._mark_changed(now)
 
@@ -422,17 +422,17 @@ class Convergence:
         return Sync.MAINTENANCE if server in self.in_maintenance and sync is not Sync.CONVERGED else sync
 
     def _actual_sync(self, server: names.ServerId, facts: Facts, request: TargetServer, now: float) -> Sync:
-        reached = self._reached(server, facts.ack, leaving=request.leaving)
+        reached = self._sync_from_ack(server, facts.ack, leaving=request.leaving)
         if self.expected:
             reached = self._staged_state(server, facts.ack, request, reached)
         if (
             reached is Sync.CONVERGED
             and facts.ack is not None
             and facts.ack.applications
-            and self.defers(server)
+            and self.is_deferring(server)
         ):
             reached = Sync.APPLYING  # one application is a canary that has not started the prepared revision
-        if self.defers(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
+        if self.is_deferring(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
             assert facts.ack is not None
             reached = Sync.HELD if facts.ack.outcome is _OK else Sync.FAILED
             facts.latched = bool(facts.links)  # the revision has not started, so it cannot cut the server off
@@ -463,9 +463,9 @@ class Convergence:
         In both situations, some servers may have to run a revision other than the active revision. `reached` is the
         state that this server has if it should run the active revision.
         """
-        if self.expected.reverted(ack):
+        if self.expected.has_reverted(ack):
             return Sync.REVERTED
-        early = self.expected.of(server, request.site, ack)
+        early = self.expected.for_server(server, request.site, ack)
         if early is None:
             return reached
         if ack is None or (ack.version, ack.digest) != early:
@@ -475,7 +475,7 @@ class Convergence:
             ack, messages.Level.RELEASED if released else messages.Level.READY, Sync.APPLYING
         )
 
-    def _reached(self, server: names.ServerId, ack: messages.AckState | None, *, leaving: bool) -> Sync:
+    def _sync_from_ack(self, server: names.ServerId, ack: messages.AckState | None, *, leaving: bool) -> Sync:
         """Return the rollout state that a connected server's ack implies. `leaving` means that the document no
         longer lists the server.
         """
@@ -544,7 +544,7 @@ class Convergence:
         if self._has_window and counts[Sync.FAILED]:
             waiting = sum(
                 self.facts[server].sync is Sync.FAILED
-                and self.defers(server)
+                and self.is_deferring(server)
                 and not self.expected.is_ahead(server)
                 for server in self._failed & self.targets.keys()
             )
@@ -552,9 +552,9 @@ class Convergence:
                 Sync.FAILED: counts[Sync.FAILED] - waiting,
                 Sync.HELD: counts[Sync.HELD] + waiting,
             }
-        return self.expected.others(counts, reachable, len(self.targets))
+        return self.expected.others_summary(counts, reachable, len(self.targets))
 
-    def defers(self, server: names.ServerId) -> bool:
+    def is_deferring(self, server: names.ServerId) -> bool:
         """Return whether the server is waiting for its maintenance window, according to its last ack. Such a server
         keeps running an earlier revision.
         """
@@ -603,7 +603,7 @@ class Convergence:
         no_warning = not (facts.remark or server in self._duplicates or facts.ack is None or facts.ack.detail)
         return (no_warning and server not in self._copies) or not self.warning(server)
 
-    def remarked(self) -> list[names.ServerId]:
+    def servers_with_warnings(self) -> list[names.ServerId]:
         """Return the servers in the current rollout that have a warning. The scan is fast, because three cheap
         tests rule out most servers.
         """
@@ -622,7 +622,7 @@ class Convergence:
     def _state_reason(self, server: names.ServerId) -> str:
         facts = self.facts[server]
         ack = facts.ack
-        early = self.expected.of(server, self.targets[server].site, ack) if self.expected else None
+        early = self.expected.for_server(server, self.targets[server].site, ack) if self.expected else None
         version = self.version if early is None else early[0]
         match facts.sync:
             case Sync.CONVERGED | Sync.PARKED:
@@ -635,7 +635,7 @@ class Convergence:
                 return "not connected; it has the revision and was still waiting to start it"
             case Sync.PENDING:
                 return "not connected"
-            case _ if ack is not None and (self.defers(server) or ack.wait_reason in _LAST_CONDITIONS):
+            case _ if ack is not None and (self.is_deferring(server) or ack.wait_reason in _LAST_CONDITIONS):
                 return ack.detail
             case Sync.REVERTED if ack is not None:
                 return ack.detail

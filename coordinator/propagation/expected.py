@@ -3,7 +3,7 @@ module does no I/O.
 
 Invariants:
 
-- The result agrees with what `effective.running` returns on the server itself.
+- The result agrees with what `effective.running_revision` returns on the server itself.
 - A server that has reverted automatically is recognised by its ack.
 - Servers that should already run the next revision are counted separately, so that their failures do not count
   against the active revision.
@@ -18,14 +18,14 @@ from coordinator.propagation.protocol import by_application, effective, messages
 Runs = tuple[names.Version, names.Digest]
 
 
-class Expected:
+class ExpectedRevisions:
     """Determines which revision each server should run under the current signed target. The object is falsy if
     every server should run the active revision.
     """
 
     def __init__(self, target: objects.Target | None = None, applications: Collection[str] = ()) -> None:
         """A server is expected to run the prepared revision if all the `applications` must. The default is every one."""
-        wanted = applications or by_application.listed(target) or ("",)
+        wanted = applications or by_application.application_names(target) or ("",)
         self._views = (
             () if target is None else tuple(by_application.target_of(target, name) for name in wanted)
         )
@@ -41,7 +41,7 @@ class Expected:
     def __bool__(self) -> bool:
         return self._target is not None
 
-    def of(
+    def for_server(
         self, server: names.ServerId, site: names.SiteName, ack: messages.AckState | None = None
     ) -> Runs | None:
         """Return the version and digest of the prepared revision if a staged rollout has already reached this
@@ -59,17 +59,21 @@ class Expected:
             return None
         return effective.version(target, target.prepared), target.prepared.digest
 
-    def changed(
-        self, before: "Expected", servers: Iterable[tuple[names.ServerId, names.SiteName]]
+    def changed_servers(
+        self, before: "ExpectedRevisions", servers: Iterable[tuple[names.ServerId, names.SiteName]]
     ) -> tuple[names.ServerId, ...]:
-        """Return the servers whose expected revision has changed. `before` is the `Expected` object for the
+        """Return the servers whose expected revision has changed. `before` is the `ExpectedRevisions` object for the
         previous signed target.
         """
         if not self and not before:
             return ()
-        return tuple(server for server, site in servers if self.of(server, site) != before.of(server, site))
+        return tuple(
+            server
+            for server, site in servers
+            if self.for_server(server, site) != before.for_server(server, site)
+        )
 
-    def reverted(self, ack: messages.AckState | None) -> bool:
+    def has_reverted(self, ack: messages.AckState | None) -> bool:
         """Return whether the ack comes from a server that has reverted to the previous revision because the new
         revision was not confirmed in time.
         """
@@ -86,7 +90,7 @@ class Expected:
     def count(self, server: names.ServerId, site: names.SiteName, facts: server_facts.Facts) -> None:
         """Update the server counts of a staged rollout with the current state of one server."""
         self._drop(server)
-        if self.of(server, site, facts.ack) is not None:
+        if self.for_server(server, site, facts.ack) is not None:
             self._ahead[server] = facts.sync, facts.reachable
             self._counts[facts.sync] += 1
             self._reachable += facts.reachable
@@ -97,7 +101,7 @@ class Expected:
             self._counts[sync] -= 1
             self._reachable -= reachable
 
-    def keep(self, asked: Container[names.ServerId]) -> None:
+    def retain(self, asked: Container[names.ServerId]) -> None:
         """Stop counting the servers that the rollout no longer targets. `asked` contains the servers that it still
         targets.
         """
@@ -109,11 +113,11 @@ class Expected:
         return server in self._ahead
 
     @property
-    def ahead(self) -> sync_states.Summary:
+    def ahead_summary(self) -> sync_states.Summary:
         """Return a rollout summary for the servers that a staged rollout has already reached."""
         return sync_states.summary(self._counts, self._reachable, len(self._ahead))
 
-    def others(
+    def others_summary(
         self, counts: Mapping[sync_states.Sync, int], reachable: int, asked: int
     ) -> sync_states.Summary:
         """Summarise the servers that a staged rollout has not reached yet. These servers should still run the

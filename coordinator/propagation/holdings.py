@@ -25,7 +25,7 @@ class Holdings(msgspec.Struct, frozen=True):
     retirements: bytes = b""
     """An earlier trust bundle that has retired keys which `trust` still lists."""
 
-    def verified(self, keyring: signing.Keyring) -> tuple[mirror.AnySigned, ...]:
+    def verified_objects(self, keyring: signing.Keyring) -> tuple[mirror.AnySigned, ...]:
         """Return the objects that have a valid signature. An outdated trust bundle is left out."""
         result = []
         for raw in (self.trust, *self.admissions):

@@ -70,17 +70,17 @@ def delivery(
     ordered, planned = sorted(document.servers), objects.Conditions()
     later = (objects.Pending(one, planned, withdrawn=True) for one in revisions if one > document.revision)
     pending = (
-        restarts.selecting(objects.Pending(number, planned), frozenset(ordered), ordered),
-        *(restarts.selecting(change, (server.name,), ordered) for change in later),
+        restarts.with_servers(objects.Pending(number, planned), frozenset(ordered), ordered),
+        *(restarts.with_servers(change, (server.name,), ordered) for change in later),
     )
     target = msgspec.structs.replace(
         real,
         seq=real.seq - 1,
         active=objects.Pointer(number, document.digest, size),
         prepared=objects.Pointer(document.revision, document.digest, size),
-        early=objects.Early(servers=(server.server_id,)),
+        early=objects.EarlyServers(servers=(server.server_id,)),
         unconfirmed=None,
-        window=objects.Window("", hold=objects.Hold(everyone=True), pending=pending),
+        window=objects.RestartPolicy("", hold=objects.HeldServers(everyone=True), pending=pending),
         second_schema=(document.revision,) if document.is_second_schema else (),
         applications=(),
     )

@@ -63,7 +63,7 @@ class Drained(msgspec.Struct, frozen=True):
     """
 
 
-class Served(msgspec.Struct, frozen=True):
+class ServedState(msgspec.Struct, frozen=True):
     """The signed objects that the coordinator distributes, and the servers that must acknowledge them."""
 
     content: mirror.Content
@@ -113,7 +113,7 @@ class _Membership(msgspec.Struct, frozen=True):
     parked: frozenset[names.ServerId]
 
     @classmethod
-    def of(
+    def build(
         cls, admissions: Mapping[names.ServerId, mirror.SignedAdmission], revoked: frozenset[names.ServerId]
     ) -> "_Membership":
         """Build the index from the current membership records and the revoked identities."""
@@ -132,7 +132,11 @@ class Master:
     """The active coordinator's state machine."""
 
     def __init__(
-        self, cluster: names.ClusterId, server_id: names.ServerId, served: Served, shelf: encoding.BodyCache
+        self,
+        cluster: names.ClusterId,
+        server_id: names.ServerId,
+        served: ServedState,
+        shelf: encoding.BodyCache,
     ) -> None:
         self.served = served
         self.bodies = shelf
@@ -142,11 +146,11 @@ class Master:
         self.sightings = parked_servers.Sightings()
         self.machines = machines.Machines()
         self._rejecting: dict[int, tuple[names.ServerId, messages.Claim]] = {}
-        self.signs = store_signs.Signs()
+        self.signs = store_signs.TermHeartbeats()
         """The store's commit positions that servers have seen in coordinator heartbeats. They reveal a store that
         has lost data.
         """
-        self.asks = requests.Asks()
+        self.asks = requests.RequestTracker()
         self.offers = offered_revisions.Offers()
         """The revisions of the children that `Target.recovered` protects."""
         self.relays_to_ask: set[names.LinkId] = set()
@@ -165,7 +169,7 @@ class Master:
         self._raising: dict[int, names.ServerId] = {}
         self._raises = 0
         self._keyring = signing.Keyring(cluster, served.content.trust.content)
-        self._cached_membership = _Membership.of({}, frozenset())
+        self._cached_membership = _Membership.build({}, frozenset())
         self._replaced: dict[tuple[names.ServerName, str], names.SiteName] = {}
         """The site relays of earlier revisions that have since been removed or moved, each with its site.
 
@@ -178,7 +182,7 @@ class Master:
     ) -> authorization.Verdict:
         facts = self.convergence.facts.get(peer)
         if facts is not None and facts.heard and facts.ack is not None:
-            self.publisher.remember(peer, facts.ack.epoch)  # the welcome needs the server's boot counter
+            self.publisher.record_epoch(peer, facts.ack.epoch)  # the welcome needs the server's boot counter
         return authorization.authorize(authorization.MIC, self._situation, peer, hello, proof)
 
     @property
@@ -205,7 +209,7 @@ class Master:
         others = (self.asks.deadline, self.convergence.deadline, self._drain.deadline)
         return min((self.publisher.deadline, *(d for d in others if d is not None)))
 
-    def serve(self, served: Served, now: float) -> tuple[Output, ...]:
+    def serve(self, served: ServedState, now: float) -> tuple[Output, ...]:
         """Start distributing the objects that have been committed to the store."""
         if self._served_at is not None:
             self._count_served(self._served_at)
@@ -214,11 +218,11 @@ class Master:
             self._keyring = signing.Keyring(self._cluster, content.trust.content)
         admissions_changed = content.admissions is not self.served.content.admissions
         if served.expanded is not self.served.expanded:
-            self._replaced = _replaced(self._replaced, self.served.expanded, served.expanded)
+            self._replaced = _replaced_relays(self._replaced, self.served.expanded, served.expanded)
             self.publisher.metered.intervals_s = _relay_intervals_s(served.expanded)
         was_temporary, self.served = _is_temporary(self.served.content), served
         if admissions_changed:
-            self.sightings.keep(self._membership.parked)
+            self.sightings.retain(self._membership.parked)
         self._forget_settled_offers()
         offers, self._served_at = self.publisher.publish(content), now
         outputs = self._process(offers, now)
@@ -266,7 +270,7 @@ class Master:
     def _count_served(self, now: float) -> None:
         served, self._served_at = self.served, None
         content, target = served.content, served.content.target
-        self._convergence.excuse(served.excused, now)
+        self._convergence.set_maintenance(served.excused, now)
         self._convergence.spare(frozenset(self.newer_sites), now)
         self._convergence.expect(None if target is None else target.content)
         self._convergence.activate(served.rollout, content.version, content.digest, served.asked, now)
@@ -282,9 +286,9 @@ class Master:
         leaving = [server for server, expectation in self.convergence.targets.items() if expectation.leaving]
         return tuple(Released(server) for server in leaving if facts[server].sync is converged)
 
-    def freshen(self, raw: bytes) -> None:
+    def set_heartbeat(self, raw: bytes) -> None:
         """Set the newly signed coordinator heartbeat, which is sent to the children with the next heartbeat frame."""
-        self.publisher.freshen(raw)
+        self.publisher.set_heartbeat(raw)
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle a tick or an event on a child's connection."""
@@ -295,21 +299,21 @@ class Master:
             case events.FrameReceived(link, messages.Ask() as ask) if link in self.publisher.children:
                 outputs += self._process(self._on_request_part(link, ask), now)
             case events.FrameReceived(link, messages.Answer() as answer) if link in self.publisher.children:
-                outputs += self._process(self.asks.answered(link, answer), now)
+                outputs += self._process(self.asks.on_response(link, answer), now)
             case events.Tick():
                 self.convergence.tick(now)
                 outputs += self._process(self.asks.tick(now), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
                 outputs += self._raise_boots(now)
                 outputs += self._settle_copies(now)
-            case events.Gone(link):
-                outputs += self._process(self.asks.gone(link), now)
+            case events.Disconnected(link):
+                outputs += self._process(self.asks.on_disconnect(link), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
             case _:
                 outputs += self._process(self.publisher.handle(event, now), now)
         if self.offers.by_child:
             outputs += self.offers.pulls(now)
-        if self._drain.over(self.publisher.children.values(), self.served.content.version, now):
+        if self._drain.is_over(self.publisher.children.values(), self.served.content.version, now):
             outputs.append(Drained())
         return tuple(outputs)
 
@@ -334,7 +338,9 @@ class Master:
             None if link is None or verb != operations.ACTIVITY.name else self.publisher.children.get(link)
         )
         if child is not None and child.hello.kind is messages.ChildKind.IC and len(outputs) == 1:
-            polls = (failover_polls.shared(one) if isinstance(one, events.Send) else one for one in outputs)
+            polls = (
+                failover_polls.mark_shared(one) if isinstance(one, events.Send) else one for one in outputs
+            )
             outputs = (*polls, *self.publisher.beat_early(child.link, now))
         return self._process(outputs, now)
 
@@ -373,13 +379,13 @@ class Master:
         """
         kind = self.publisher.children[link].hello.kind
         if kind is messages.ChildKind.IC:  # forwards writes
-            return self.asks.received(
+            return self.asks.on_request(
                 link, ask, most_bytes=requests.DOWNWARD_BYTES + limits.KV_FORWARDED_BYTES
             )
         if kind not in messages.PEOPLE:
-            return self.asks.received(link, ask)
+            return self.asks.on_request(link, ask)
         most = versions.requests_accepted(messages.PROTOCOL)
-        return self.asks.received(link, ask, most_bytes=limits.ASK_BYTES, most=most)
+        return self.asks.on_request(link, ask, most_bytes=limits.ASK_BYTES, most=most)
 
     def route_to(self, server: names.ServerId) -> names.LinkId | None:
         """Return the connection that leads to a server, or None if the server is offline."""
@@ -400,14 +406,14 @@ class Master:
                 case publisher.ChildRollup(link, rollup):
                     outputs += self._on_rollup(link, rollup, now)
                 case publisher.ChildSign(raw):
-                    self.signs.shown(raw, self._keyring)
+                    self.signs.verify_and_record(raw, self._keyring)
                 case publisher.UpwardOffer(link, offer):
                     outputs += self._inspect_offer(offer)
-                    self.offers.take(self.publisher.children[link], offer, self._keyring)
+                    self.offers.record_offer(self.publisher.children[link], offer, self._keyring)
                     self._forget_settled_offers()
                     self.convergence.spare(frozenset(self.newer_sites), now)
                 case publisher.UpwardChunk(link, chunk):
-                    self.offers.piece(link, chunk)
+                    self.offers.add_chunk(link, chunk)
                 case requests.Answered(number) if number in self._raising or number in self._rejecting:
                     self._on_own_response(output, now)
                 case _:
@@ -418,7 +424,7 @@ class Master:
         self._raising.pop(response.id, None)
         rejected = self._rejecting.pop(response.id, None)
         if rejected is not None and not response.code:  # the response proves that the copy is running
-            self.machines.rejected(*rejected, now)
+            self.machines.record_rejection(*rejected, now)
 
     def _child_report(self, child: publisher.Child, now: float, *, is_new: bool) -> tuple[Output, ...]:
         """Record the state that a directly connected server agent reports. `is_new` means that the agent has just
@@ -428,7 +434,7 @@ class Master:
             self._note_connected(child, now)
         if child.hello.kind is not messages.ChildKind.SHELL:
             if child.copy is not None:
-                self.machines.rejected(child.peer, child.copy, now)
+                self.machines.record_rejection(child.peer, child.copy, now)
             return ()
         if is_new and child.hello.claim is not None:
             self._note_machine(child.link, child.peer, child.hello.claim, now)
@@ -442,8 +448,10 @@ class Master:
         self, link: names.LinkId, server: names.ServerId, claim: messages.Claim, now: float
     ) -> None:
         gone = messages.Row(server, False, None)
-        for ignored in self.machines.connected(link, server, claim, now):
-            self.sightings.rows(ignored, [gone] if server in self._membership.parked else [], full=False)
+        for ignored in self.machines.record_connect(link, server, claim, now):
+            self.sightings.record_rows(
+                ignored, [gone] if server in self._membership.parked else [], full=False
+            )
             facts = self.convergence.facts.get(server)
             if facts is not None and ignored in facts.links:
                 self.convergence.row(ignored, gone, now)
@@ -477,8 +485,8 @@ class Master:
             silent = event.reason == publisher.SILENT
             self.convergence.link_down(event.child.link, now, event.child.heard if silent else None)
             self.sightings.link_down(event.child.link)
-            self.machines.keep(event.child.link)
-            self.offers.gone(event.child.link)
+            self.machines.retain(event.child.link)
+            self.offers.on_disconnect(event.child.link)
         elif event.kind is messages.ChildKind.SHELL and event.peer in self.convergence.targets:
             self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
 
@@ -492,7 +500,7 @@ class Master:
         if site is None:
             return []
         if rollup.full:
-            self.machines.keep(link, rollup.claims)
+            self.machines.retain(link, rollup.claims)
         for server, claim in rollup.claims.items():
             if self._membership.sites.get(server) == site or server in self._membership.parked:
                 self._note_machine(link, server, claim, now)
@@ -521,8 +529,8 @@ class Master:
             return []
         reported_rows = self._without_copies(link, reported_rows)
         parked, rows = self._membership.parked, self._trusted_rows(reported_rows, site)
-        self.sightings.rows(link, [row for row in reported_rows if row.server in parked], full=full)
-        self.convergence.rows(link, full, rows, now)
+        self.sightings.record_rows(link, [row for row in reported_rows if row.server in parked], full=full)
+        self.convergence.record_rows(link, full, rows, now)
         if len(rows) < len(reported_rows):
             known = self._membership.admissions
             if any(row.linked and row.server not in known for row in reported_rows):
@@ -533,7 +541,7 @@ class Master:
         counted = [row for row in rows if (link, row.server) not in self.machines.ignored]
         for row in rows:
             if not row.linked:
-                self.machines.disconnected(link, row.server)
+                self.machines.record_disconnect(link, row.server)
         return counted
 
     def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
@@ -559,7 +567,7 @@ class Master:
             self._cached_membership.admissions is not admissions
             or self._cached_membership.revoked is not revoked
         ):
-            self._cached_membership = _Membership.of(admissions, revoked)
+            self._cached_membership = _Membership.build(admissions, revoked)
         return self._cached_membership
 
     def _report_row(self, link: names.LinkId, row: messages.Row, now: float) -> tuple[Output, ...]:
@@ -600,7 +608,7 @@ class Master:
             if linked:
                 self._reused_epochs[server] = known.epoch.boot
             return
-        self.publisher.remember(server, ack.epoch)
+        self.publisher.record_epoch(server, ack.epoch)
         if (
             linked and self._reused_epochs
         ):  # a relay's record of a closed connection says nothing about the server's current state
@@ -672,7 +680,7 @@ def _relay_intervals_s(expanded: expansion.Expanded) -> Mapping[names.ServerName
     }
 
 
-def _replaced(
+def _replaced_relays(
     before: Mapping[tuple[names.ServerName, str], names.SiteName],
     old: expansion.Expanded,
     new: expansion.Expanded,

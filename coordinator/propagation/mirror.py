@@ -6,7 +6,7 @@ A mirror is immutable, so every change creates a new value. A mirror contains on
 
 Invariants:
 
-- `take` never lowers a serial number.
+- `with_object` never lowers a serial number.
 - `from_ledger(to_ledger(content))` equals `content`.
 """
 
@@ -164,7 +164,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         recovered = () if self.target is None else self.target.content.recovered
         return bool(recovered) and objects.is_unrecovered(held, recovered)
 
-    def take(self, signed: AnySigned) -> "Content":
+    def with_object(self, signed: AnySigned) -> "Content":
         """Return a copy of this content in which `signed` replaces the previous object of its kind. The caller must
         have checked that `signed` is newer.
         """
@@ -179,7 +179,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
                 merged = Admissions({**self.admissions, signed.content.server_id: signed})
                 return msgspec.structs.replace(self, admissions=merged)
 
-    def take_all(self, signed: tuple[AnySigned, ...]) -> "Content":
+    def with_objects(self, signed: tuple[AnySigned, ...]) -> "Content":
         """Return a copy of this content in which each object in `signed` replaces its previous version. Membership
         records are merged in one step, because there may be thousands.
         """
@@ -198,7 +198,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         merged = Admissions({**self.admissions, **admissions}) if admissions else self.admissions
         return Content(trust, target, record, merged)
 
-    def running(self, pointer: objects.Pointer | None) -> "Content":
+    def with_running(self, pointer: objects.Pointer | None) -> "Content":
         """Return a copy of these signed objects that tells a server's worker processes to run the revision
         `pointer`. If `pointer` is None, the workers run the active revision.
         """
@@ -248,7 +248,7 @@ def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Conten
     trust = stored_trust(stored, keyring)
     keyring = signing.Keyring(keyring.cluster, trust.content)
     others = (raw for key, raw in sorted(stored.items()) if key not in {TRUST_KEY, RETIREMENTS_KEY})
-    return Content(trust).take_all(tuple(verify(raw, keyring) for raw in others))
+    return Content(trust).with_objects(tuple(verify(raw, keyring) for raw in others))
 
 
 def stored_trust(stored: Mapping[str, bytes], keyring: signing.Keyring) -> SignedTrust:

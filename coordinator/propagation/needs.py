@@ -28,7 +28,7 @@ class Items(msgspec.Struct, frozen=True):
     release: artifact_references.Reference | None = None
     """The release of Tiercast itself."""
 
-    def lacking(self, stock: Container[str]) -> Iterator[str]:
+    def describe_missing(self, stock: Container[str]) -> Iterator[str]:
         """Describe the items that are not in `stock`, which holds digests of artifacts and pins of secrets."""
         for references in self.artifacts.values():
             yield from (
@@ -73,7 +73,7 @@ class Needs(msgspec.Struct, frozen=True):
 def revisions(target: objects.Target, running: names.Digest) -> frozenset[names.Digest]:
     """Return the digests of the revisions that a server may have to run. `running` is one that it runs now."""
     return frozenset(
-        {running, target.active.digest, *(pointer.digest for pointer in effective.others(target))}
+        {running, target.active.digest, *(pointer.digest for pointer in effective.other_revisions(target))}
     )
 
 

@@ -143,8 +143,8 @@ STATUS = Operation("status", _Empty, server_status.Status, _PARENT + _LOCAL, 1)
 RAISE_BOOT = Operation("boot", bytes, _Empty, _PARENT, 1)
 REJECT_COPY = Operation("reject-copy", bytes, _Empty, _PARENT, 6)
 CHECK = Operation("check", _Empty, prepared_body.PrepareStatus, _PARENT, 1)
-TRACE = Operation("trace", stopwatch.TraceRequest, stopwatch.Took, _PARENT, 3)
-PORTS = Operation("ports", port_messages.PortCheck, port_messages.Held, _PARENT, 3)
+TRACE = Operation("trace", stopwatch.TraceRequest, stopwatch.Timings, _PARENT, 3)
+PORTS = Operation("ports", port_messages.PortCheck, port_messages.PortCheckResult, _PARENT, 3)
 COUNTS = Operation("counts", _Empty, measurements.Counts, _PARENT, 3)
 METRICS = Operation("metrics", _Empty, tuple[measurements.Family, ...], _PARENT + _LOCAL, 3,
                     action="show its metrics")
@@ -216,7 +216,7 @@ TABLE: Mapping[str, Operation[Any, Any]] = {
 }
 
 
-def permitted(name: str, sender: Sender | None) -> Operation[Any, Any] | None:
+def find_permitted(name: str, sender: Sender | None) -> Operation[Any, Any] | None:
     """Return the operation with this name, or None if it does not exist or `sender` may not request it."""
     operation = TABLE.get(name)
     return operation if operation is not None and sender in operation.senders else None

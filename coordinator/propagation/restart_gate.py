@@ -92,7 +92,7 @@ class Shortfall(msgspec.Struct, frozen=True):
             if self.remaining
             else "no working replica"
         )
-        return f"leaves {left} of {scope} without {named(self.missing)}"
+        return f"leaves {left} of {scope} without {format_replicas(self.missing)}"
 
 
 class Go(msgspec.Struct, frozen=True):
@@ -169,7 +169,7 @@ class Budget:
         shortfalls = tuple(self.shortfalls(restart))
         for shortfall in shortfalls:
             if awaited := [replica for replica in shortfall.missing if _is_awaited(replica, restart)]:
-                return Wait(Reason.KEEP, named(awaited), shortfall=shortfall)
+                return Wait(Reason.KEEP, format_replicas(awaited), shortfall=shortfall)
         return Go(shortfalls)
 
     def _missing(self, key: replica_sets.Key, restart: Restart) -> tuple[Replica, ...]:
@@ -210,7 +210,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def situation(
-    window: objects.Window | None,
+    window: objects.RestartPolicy | None,
     owed: objects.Conditions,
     server: names.ServerId,
     sites: Sequence[names.SiteName],
@@ -220,12 +220,12 @@ def situation(
     """Return what the signed target and a document say about a server's restart. `sites` holds the name of the
     server's site in `document`, and then any other name under which the site may be frozen.
     """
-    window = window or objects.Window("")
+    window = window or objects.RestartPolicy("")
     return Situation(
         wall=wall,
         zone=rollout_settings.zone_name(document, sites[0]),
         frozen_until=max(restarts.frozen_until(window, owed, site) for site in sites),
-        is_halted=window.hold.halts(server) and not restarts.passes(owed),
+        is_halted=window.hold.halts(server) and not restarts.overrides_halt(owed),
     )
 
 
@@ -244,7 +244,7 @@ def waits(restart: Restart, situation: Situation) -> Iterator[Wait]:
         yield wait
     if situation.lacks:
         yield Wait(Reason.DOWNLOAD, situation.lacks)
-    if situation.is_halted and not (is_free or restarts.passes(owed)):
+    if situation.is_halted and not (is_free or restarts.overrides_halt(owed)):
         yield Wait(Reason.ROLLOUT)
     if situation.is_queued:
         yield Wait(Reason.KEEP)
@@ -277,6 +277,6 @@ def _is_awaited(replica: Replica, restart: Restart) -> bool:
     return replica.site == restart.site and restarts.awaits_offline(restart.conditions)
 
 
-def named(replicas: Sequence[Replica]) -> str:
+def format_replicas(replicas: Sequence[Replica]) -> str:
     """Name the missing replicas of a shortfall. The list may be incomplete, so the others are not counted."""
     return ", ".join(map(str, replicas[:2])) + (" and others" if replicas[2:] else "")

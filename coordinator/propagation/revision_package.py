@@ -69,12 +69,12 @@ def unpack(data: bytes, accepted: mirror.Content, keyring: signing.Keyring) -> U
         return None
     if not (isinstance(record, mirror.SignedRecord) and isinstance(target, mirror.SignedTarget)):
         return None
-    content = accepted.take_all((record, target)).running(package.runs)
+    content = accepted.with_objects((record, target)).with_running(package.runs)
     is_signed = record.content.is_of(target.content) and package.runs in {
         None,
-        *effective.others(target.content),
+        *effective.other_revisions(target.content),
     }
     is_valid = (
-        is_signed and encoding.digest_of(body) == content.digest and site_reader.unreadable(body) is None
+        is_signed and encoding.digest_of(body) == content.digest and site_reader.check_readable(body) is None
     )
     return Unpacked(content, body) if is_valid else None

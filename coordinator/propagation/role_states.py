@@ -37,7 +37,7 @@ class State(enum.StrEnum):
         return role.Health.FAILED if self is State.REFUSED else role.Health(self.value)
 
 
-def of(ack: messages.RoleAck) -> State:
+def from_ack(ack: messages.RoleAck) -> State:
     """Return the state of a role. A role that is not ready within its start timeout has failed."""
     if ack.outcome is messages.Outcome.REFUSED:
         return State.REFUSED
@@ -52,7 +52,7 @@ def health(ack: messages.RoleAck) -> str:
     """Return a role's health (see `conditions`). A role is degraded while it starts, and after it has fallen back to
     earlier parameters.
     """
-    state = of(ack)
+    state = from_ack(ack)
     if state in {State.FAILED, State.REFUSED}:
         return conditions.DEGRADED if ack.serves else conditions.FAILED
     return conditions.HEALTHY if state is State.HEALTHY or ack.serves else conditions.DEGRADED
@@ -60,7 +60,7 @@ def health(ack: messages.RoleAck) -> str:
 
 def has_arrived(ack: messages.RoleAck) -> bool:
     """Return whether a role runs with its configured parameters and has finished starting, successfully or not."""
-    return bool(ack.health) and of(ack) is not State.PROGRESSING
+    return bool(ack.health) and from_ack(ack) is not State.PROGRESSING
 
 
 def is_draining(ack: messages.AckState | None) -> bool:
@@ -87,7 +87,7 @@ def server_health(ack: messages.AckState) -> str:
     return conditions.HEALTHY if is_well else conditions.DEGRADED
 
 
-def not_ready(ack: messages.AckState, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
+def unready_roles(ack: messages.AckState, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
     """Return the roles that a server's ack reports as not ready. Return None if none of the server's roles can be
     assumed to be ready.
 

@@ -45,7 +45,7 @@ class RollCall:
         self._publisher = publisher.Publisher(
             cluster, server_id, content, encoding.BodyCache(), self._authorize
         )
-        self._asks = requests.Asks()
+        self._asks = requests.RequestTracker()
         self._pending_requests: set[int] = set()
         self.offers = offered_revisions.Offers()
         self.admissions: dict[names.ServerId, mirror.SignedAdmission] = dict(known.admissions)
@@ -71,9 +71,9 @@ class RollCall:
             ):
                 inner += self._asks.answer(link, ask.id, requests.UNREACHABLE, b"")
             case events.FrameReceived(link, messages.Answer() as answer):
-                inner += self._asks.answered(link, answer)
-            case events.Gone(link):
-                inner += self._asks.gone(link)
+                inner += self._asks.on_response(link, answer)
+            case events.Disconnected(link):
+                inner += self._asks.on_disconnect(link)
             case events.Tick():
                 inner += self._asks.tick(now)
             case _:
@@ -102,11 +102,11 @@ class RollCall:
                 rows = (*rollup.rows, *split_acks.rows(rollup.groups))
                 self.acks |= {row.server: row.ack for row in rows if row.linked and row.ack is not None}
             case publisher.UpwardOffer(link, offer):
-                self.offers.take(self._publisher.children[link], offer, keyring)
+                self.offers.record_offer(self._publisher.children[link], offer, keyring)
             case publisher.UpwardChunk(link, chunk):
-                self.offers.piece(link, chunk)
+                self.offers.add_chunk(link, chunk)
             case publisher.ChildDown(child):
-                self.offers.gone(child.link)
+                self.offers.on_disconnect(child.link)
             case publisher.ChildRefused(peer, kind, reason) if (
                 kind in _CHILDREN and peer not in keyring.revoked
             ):
@@ -119,7 +119,9 @@ class RollCall:
 
     def _on_connected(self, child: publisher.Child, now: float) -> tuple[Output, ...]:
         self.refusals.pop(child.peer, None)
-        self._keep(holdings.Holdings(admissions=(child.hello.admission,)).verified(self._situation.keyring))
+        self._keep(
+            holdings.Holdings(admissions=(child.hello.admission,)).verified_objects(self._situation.keyring)
+        )
         if child.hello.kind is not messages.ChildKind.IC:
             self.acks |= {} if child.ack is None else {child.peer: child.ack}
             return ()
@@ -133,7 +135,9 @@ class RollCall:
         if answered.code:  # as from a relay of an earlier release
             return
         try:
-            self._keep(operations.HOLDINGS.decode_response(answered.data).verified(self._situation.keyring))
+            self._keep(
+                operations.HOLDINGS.decode_response(answered.data).verified_objects(self._situation.keyring)
+            )
         except errors.ProtocolError:
             return
 

@@ -21,7 +21,7 @@ class TargetServer(msgspec.Struct, frozen=True):
     """Whether the document no longer lists the server, in which case it must ack `released`."""
 
 
-class Seen(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class StoredState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The state of one server as the coordinator writes it to the store. A new leader uses this state to tell how
     long the server has been offline.
     """

@@ -1,7 +1,7 @@
 """Verifies a revision's two signed objects, the target and the revision record, with one signature check. The
 target contains the digest of the record, so the target's signature vouches for both objects.
 
-Invariant: `verified` returns a pair only if `mirror.verify` would return the same two objects. The invariant holds
+Invariant: `verify_offer` returns a pair only if `mirror.verify` would return the same two objects. The invariant holds
 because the coordinator puts a record's digest into a target only if the record's signature is valid.
 """
 
@@ -29,7 +29,7 @@ def sign_target(
     return mirror.SignedTarget(signer.sign(objects.Kind.TARGET, objects.encode(content)), content)
 
 
-def verified(
+def verify_offer(
     raws: tuple[bytes, ...], keyring: signing.Keyring
 ) -> tuple[mirror.SignedRecord, mirror.SignedTarget] | None:
     """Verify an offer with a single signature check, and return its revision record and target.

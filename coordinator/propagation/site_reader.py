@@ -58,7 +58,7 @@ def server_names(body: bytes) -> list[names.ServerName]:
     return list(_entry(body).index.servers.names())
 
 
-def unreadable(body: bytes) -> events.Refusal | None:
+def check_readable(body: bytes) -> events.Refusal | None:
     """Return why this version of Tiercast cannot read the document, or None if it can."""
     try:
         _entry(body)

@@ -1,7 +1,7 @@
 """Measures how long a site relay or server agent (a tier) took to process each of the last few revisions. This
 module does no I/O.
 
-`Timed` sits between a state machine and its driver, and only observes their inputs and outputs.
+`TimedMachine` sits between a state machine and its driver, and only observes their inputs and outputs.
 
 Invariants:
 
@@ -35,7 +35,7 @@ class TraceRequest(msgspec.Struct, frozen=True):
     child: str = ""
 
 
-class Took(msgspec.Struct, frozen=True):
+class Timings(msgspec.Struct, frozen=True):
     """The time that a site relay or server agent took to process one revision. All durations are in milliseconds
     since the revision was offered to that process.
     """
@@ -67,13 +67,13 @@ class Stopwatch:
         self._offered: float | None = None
         self._runs: OrderedDict[names.Version, _Run] = OrderedDict()
 
-    def offered(self, now: float) -> None:
+    def record_offer(self, now: float) -> None:
         """Record the arrival time of an offer. If the offer contains a new revision, that revision's durations are
         measured from this time. Call this method only while no transfer is in progress.
         """
         self._offered = now
 
-    def stored(self, version: names.Version, now: float) -> None:
+    def record_stored(self, version: names.Version, now: float) -> None:
         self._runs[version] = _Run(now if self._offered is None else self._offered, now, {})
         self._offered = None
         if len(self._runs) > KEPT:
@@ -87,13 +87,13 @@ class Stopwatch:
         run = self._runs.get(version)
         return {} if run is None else run.ready
 
-    def ready(self, version: names.Version, name: str, now: float) -> None:
+    def record_ready(self, version: names.Version, name: str, now: float) -> None:
         """Record that a child or role is ready. Only the first time counts, because a role may fail and recover
         later.
         """
         self.times(version).setdefault(name, now)
 
-    def took(self, asked: TraceRequest) -> Took | None:
+    def timings(self, asked: TraceRequest) -> Timings | None:
         """Return the processing times that a `trace` request asks for. Return None if the revision is not tracked,
         or if the requested child or tier is not ready yet.
         """
@@ -105,20 +105,20 @@ class Stopwatch:
             before = {name: at for name, at in run.ready.items() if name and at <= ready}
             last = max(before, key=before.__getitem__, default="")
             last_ms = (before[last] - run.offered) * 1000 if last else 0.0
-        return Took((run.stored - run.offered) * 1000, (ready - run.offered) * 1000, last, last_ms)
+        return Timings((run.stored - run.offered) * 1000, (ready - run.offered) * 1000, last, last_ms)
 
-    def answer(self, request: TraceRequest) -> Took:
+    def answer(self, request: TraceRequest) -> Timings:
         """Answer a `trace` request, which asks how long a revision took to process. Raises `NotFoundError` if the
         times are no longer kept.
         """
-        durations = self.took(request)
+        durations = self.timings(request)
         if durations is None:
             raise errors.NotFoundError(f"the times of {request.version} are not kept")
         return durations
 
 
 class Machine(Protocol):
-    """The interface of a state machine that receives revisions from a parent and can be wrapped by `Timed`."""
+    """The interface of a state machine that receives revisions from a parent and can be wrapped by `TimedMachine`."""
 
     verifier: object_verifier.Verifier
 
@@ -133,7 +133,7 @@ class Machine(Protocol):
     def drained(self, link: names.LinkId, now: float) -> tuple[object, ...]: ...
 
 
-class Timed(abc.ABC):
+class TimedMachine(abc.ABC):
     """Wraps a state machine to measure how long it takes to process each revision. A subclass defines when a
     revision counts as ready.
     """
@@ -155,14 +155,14 @@ class Timed(abc.ABC):
         storing of a revision, or makes a child or role ready.
         """
         offered = isinstance(event, events.FrameReceived) and isinstance(event.frame, messages.Offer)
-        if offered and not self._machine.verifier.busy:
-            self.watch.offered(now)
+        if offered and not self._machine.verifier.is_busy:
+            self.watch.record_offer(now)
         outputs = self._machine.handle(event, now)
         if self._machine.content.version != self._version:
             self._version = self._machine.content.version
-            self.watch.stored(self._version, now)
+            self.watch.record_stored(self._version, now)
         for version, name in self._ready(event, outputs):
-            self.watch.ready(version, name, now)
+            self.watch.record_ready(version, name, now)
         return outputs
 
     @abc.abstractmethod

@@ -23,7 +23,7 @@ from coordinator.trust import signing
 KEPT = 4  # terms; an old copy is usually restored within one or two
 
 
-class Signs:
+class TermHeartbeats:
     """Keeps the newest signed coordinator heartbeat from each of the store's last few Raft terms.
 
     Each heartbeat proves that the store once reached a certain commit position. If the store is later restored to
@@ -41,7 +41,7 @@ class Signs:
     def points(self) -> tuple[objects.StorePoint, ...]:
         return tuple(point for point, _raw in self._kept.values())
 
-    def take(self, fresh: objects.Fresh, raw: bytes) -> bool:
+    def record(self, fresh: objects.CoordinatorHeartbeat, raw: bytes) -> bool:
         """Keep a verified coordinator heartbeat if it has the latest store position seen so far in its Raft term.
         Return whether the heartbeat was kept.
         """
@@ -54,7 +54,7 @@ class Signs:
             del self._kept[next(iter(self._kept))]
         return True
 
-    def shown(self, raw: bytes, keyring: signing.Keyring) -> bool:
+    def verify_and_record(self, raw: bytes, keyring: signing.Keyring) -> bool:
         """Verify and keep a coordinator heartbeat that a child has reported. Return False if the heartbeat is
         invalid or does not show a later store position than is already known.
         """
@@ -62,7 +62,7 @@ class Signs:
             claimed = objects.decode_fresh(signing.opened(raw).payload)
             if claimed.store is None or not self._is_newer(claimed.store):
                 return False
-            return self.take(objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH)), raw)
+            return self.record(objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH)), raw)
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             return False
 
@@ -70,7 +70,7 @@ class Signs:
         known = self._kept.get((point.group, point.term))
         return known is None or known[0].index < point.index
 
-    def recall(self, raws: Iterable[bytes], keyring: signing.Keyring) -> None:
+    def load(self, raws: Iterable[bytes], keyring: signing.Keyring) -> None:
         """Verify and load the coordinator heartbeats that were saved on disk."""
         for raw in raws:
-            self.shown(raw, keyring)
+            self.verify_and_record(raw, keyring)

@@ -169,7 +169,7 @@ def coordinators(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
 
 def check(body: bytes) -> object_verifier.Refusal | None:
     """Return why this version cannot read the document, or None if it can."""
-    return site_reader.unreadable(body)
+    return site_reader.check_readable(body)
 
 
 def body_cache_with(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:

@@ -99,7 +99,7 @@ class Follower:
         self.verifier.led = True
         me = subscriber.Me(identity.cluster, messages.ChildKind.NODE, identity.node, names.ServerId(""))
         self.subscriber = subscriber.Subscriber(me, self.verifier, identity.boot)
-        self.asks = requests.Asks()
+        self.asks = requests.RequestTracker()
         self.active: active_references.Active = {}
         """The active instance of each program with standbys, used to resolve references to those programs."""
         self.refers = False
@@ -115,7 +115,8 @@ class Follower:
     def begin(self, now: float) -> tuple[Output, ...]:
         """Start connecting to the server agent."""
         return self._translate(
-            self.subscriber.follow((hop.Parent(self.identity.server, self.identity.socket, 0),), now), now
+            self.subscriber.set_parents((hop.Parent(self.identity.server, self.identity.socket, 0),), now),
+            now,
         )
 
     def handle(self, event: hop.Input, now: float) -> tuple[Output, ...]:
@@ -123,13 +124,13 @@ class Follower:
         match event:
             case hop.FrameReceived(link, messages.Ask() as ask) if link == self.subscriber.link:
                 return tuple(
-                    out for output in self.asks.received(link, ask) for out in self._handle_request(output)
+                    out for output in self.asks.on_request(link, ask) for out in self._handle_request(output)
                 )
             case hop.FrameReceived(link, messages.Excerpt() as excerpt) if link == self.subscriber.link:
                 self._take_excerpt(excerpt)
                 return ()
-            case hop.Gone(link):
-                self.asks.gone(link)
+            case hop.Disconnected(link):
+                self.asks.on_disconnect(link)
             case _:
                 pass
         return self._translate(self.subscriber.handle(event, now), now)
@@ -177,7 +178,7 @@ class Follower:
                     outputs += self._translate(self.subscriber.handle(hop.Stored(ticket), now), now)
                 case hop.Accepted(version, digest, body):
                     outputs.append(self._configure(version, digest, body))
-                case subscriber.TellAgain():
+                case subscriber.ResendRequired():
                     outputs += self._resend_ack(now)
                 case hop.Dial() | hop.Send() | hop.Authenticated() | hop.Close() | hop.Note():
                     outputs.append(output)

@@ -129,7 +129,7 @@ class JoinConnection:
                 self._plain.sendall(streams.JOIN.preface)
                 self._session = _TlsSession(self._plain, tls.join_client_context())
                 self._session.handshake()
-                self.greeting = join_messages.greeting(self._receive_frame())
+                self.greeting = join_messages.decode_greeting(self._receive_frame())
             except (OSError, EOFError, ValueError) as error:
                 raise errors.UnreachableError(
                     f"cannot connect to {place}: {_describe_error(error)}"
@@ -160,8 +160,8 @@ class JoinConnection:
         """
         try:
             self._plain.settimeout(ANSWER_S)
-            self._session.send(join_messages.framed(request))
-            return join_messages.answer(self._receive_frame())
+            self._session.send(join_messages.encode_frame(request))
+            return join_messages.decode_answer(self._receive_frame())
         except (OSError, EOFError) as error:
             raise errors.UnreachableError(
                 f"{self.endpoint} did not respond: {_describe_error(error)}"

@@ -268,6 +268,6 @@ def _verify_grant(
         ) from error
     if not join_lines.same(join_lines.grant_proof(line, cluster, public, sealed.grant), sealed.proof):
         raise errors.SignatureError("the response did not come from the system that created this join token")
-    grant = join_messages.grant(sealed.grant)
+    grant = join_messages.decode_grant(sealed.grant)
     _verify_membership(signing.Keyring.trusting(grant.trust, cluster), grant.admission, grant.server_id)
     return grant

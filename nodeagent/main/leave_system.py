@@ -203,7 +203,7 @@ def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Lef
     public, signature = join_lines.signed_leave(identity.key_pem, identity.cluster, identity.server_id)
     request = join_messages.encode(join_messages.Leave(identity.server_id, public, signature, rehearse))
     claim = claims.read(layout.root, identity.server_id)
-    carried = join_messages.encode(join_messages.Carried(identity.server_id, request, claim))
+    carried = join_messages.encode(join_messages.RelayedRequest(identity.server_id, request, claim))
     code, answer = control_client.ask(layout, identity.cluster, join_messages.LEAVE, carried)
     if code:
         raise _refusal(code, answer, identity)

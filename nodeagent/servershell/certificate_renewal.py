@@ -229,7 +229,7 @@ class Renewing:
             self._root.remove(authority.NEXT_KEY_FILE)
 
     async def _send_request(self, request: bytes) -> certificate_renewal.Renewed:
-        carried = join_messages.Carried("", request, self._machine.me.claim())
+        carried = join_messages.RelayedRequest("", request, self._machine.me.claim())
         code, data = await self._ask(requests.RENEW, join_messages.encode(carried))
         if code:
             raise errors.UnreachableError(f"the request to renew the certificate failed ({code})")

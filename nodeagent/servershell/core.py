@@ -93,12 +93,12 @@ class Shell:
         """
         self.me = me
         self.workers = node_set.WorkerSet()
-        check = site_reader.unreadable
+        check = site_reader.check_readable
         self.verifier = object_verifier.Verifier(
             content, shelf, me.cluster, check, floor=floor, own=me.server_id
         )
         self.verifier.patient = True
-        self.verifier.hold(lambda: self._state is objects.AdmissionState.PLACED)
+        self.verifier.enable_prefetch(lambda: self._state is objects.AdmissionState.PLACED)
         self.revisions = running_set.RunningSet(me.server_id, self.verifier, floor)
         self.running = self.revisions.default
         """The revision of the application `default`, which governs everything that is not a role."""
@@ -241,7 +241,7 @@ class Shell:
         objects are handled as if a parent had sent them.
         """
         return tuple(
-            self._route_outputs(self.verifier.offered(_NO_LINK, messages.Offer(objects_, None)), now)
+            self._route_outputs(self.verifier.on_offer(_NO_LINK, messages.Offer(objects_, None)), now)
         )
 
     def answer(
@@ -282,7 +282,7 @@ class Shell:
             case hop.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(link):
                 return self._route_outputs(self.router.received(link, ask, now), now)
             case hop.FrameReceived(link, messages.Answer() as answer) if self.router.is_established(link):
-                return self._route_outputs(self.asks.answered(link, answer), now)
+                return self._route_outputs(self.asks.on_response(link, answer), now)
             case hop.Tick():
                 outputs = self._route_outputs(self.asks.tick(now), now)
                 for part in (self.subscriber, self.peers, self.below):
@@ -291,8 +291,8 @@ class Shell:
             case hop.Arrived(peer=peer):
                 side = self.below if peer.startswith(worker_links.UNIX_PEER) else self.peers
                 return self._route_outputs(side.handle(event, now), now)
-            case hop.Gone(link):
-                outputs = self._route_outputs(self.asks.gone(link), now)
+            case hop.Disconnected(link):
+                outputs = self._route_outputs(self.asks.on_disconnect(link), now)
                 return outputs + self._route_outputs(self._side(link).handle(event, now), now)
             case hop.FrameReceived(link):
                 return self._route_outputs(self._side(link).handle(event, now), now)
@@ -343,17 +343,17 @@ class Shell:
                 return self._changed(now)
             case object_verifier.Refused(version, digest, refusal):
                 self._refused = (version, digest, refusal)
-            case subscriber.Freshened(raw):
-                self.peers.freshen(raw)
-                self.below.freshen(raw)
-            case subscriber.TellAgain():
+            case subscriber.HeartbeatReceived(raw):
+                self.peers.set_heartbeat(raw)
+                self.below.set_heartbeat(raw)
+            case subscriber.ResendRequired():
                 self._reported = None
             case subscriber.RaiseBoot(known):
                 return self._raise_boot(known)
             case publisher.UpwardOffer(link, offer):
-                return self._route_outputs(self.verifier.offered(link, offer, below=True), now)
+                return self._route_outputs(self.verifier.on_offer(link, offer, below=True), now)
             case publisher.UpwardChunk(link, chunk):
-                return self._route_outputs(self.verifier.piece(link, chunk), now)
+                return self._route_outputs(self.verifier.on_chunk(link, chunk), now)
             case publisher.ChildUp() | publisher.ChildAck() | publisher.ChildDown():
                 self._workers.on_child_event(child_ack)
             case _:
@@ -376,13 +376,13 @@ class Shell:
         expanded = self.expanded
         self._plan_workers(own)
         outputs += self._route_outputs(self.peers.publish(self.content), now)
-        outputs += self._route_outputs(self.peers.refer(placement.referrals(own, expanded)), now)
+        outputs += self._route_outputs(self.peers.set_referrals(placement.referrals(own, expanded)), now)
         if own is not None and expanded is not None:
             self.subscriber.freshness.interval_s = site_heartbeat.interval_s(expanded.document, own.site)
         self.subscriber.use_streams_of(*placement.stream_parents(own, expanded))
         parents = placement.parents(own, expanded, self._joined)
         return outputs + self._route_outputs(
-            self.subscriber.follow(parents, now, unplaced=not self.placed), now
+            self.subscriber.set_parents(parents, now, unplaced=not self.placed), now
         )
 
     def _plan_workers(self, own: objects.Admission | None) -> None:
@@ -453,7 +453,7 @@ class Shell:
         """Retry everything that was rejected or has failed. The request is also forwarded to every connected worker
         process, because each process tracks its own failures.
         """
-        self.verifier.again()
+        self.verifier.allow_refetch()
         self.retries += 1
         self.workers.rest(on=False)
         self._refused = None
@@ -570,7 +570,7 @@ class Shell:
         server = server_ack.Server(
             is_placed=self.placed,
             refused=self._refused,
-            warning=acks.server_warning(self.verifier.distrust, self._papers, stale=is_stale),
+            warning=acks.server_warning(self.verifier.last_rejection, self._papers, stale=is_stale),
             issuer=self._papers.issuer,
             downloads=self._downloads.roles,
             progress=self.upgrade,

@@ -268,7 +268,7 @@ class Keep(msgspec.Struct, frozen=True):
     write before it carries out any later output.
     """
 
-    kept: effective.Kept
+    kept: effective.KeptRevision
 
 
 class Renew(msgspec.Struct, frozen=True):

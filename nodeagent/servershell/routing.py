@@ -36,7 +36,7 @@ class Router:
         local: publisher.Publisher,
         crew: node_set.WorkerSet,
     ) -> None:
-        self.asks = requests.Asks()
+        self.asks = requests.RequestTracker()
         self._parent, self._peers, self._local, self._workers = parent, peers, local, crew
         self._orders = orders.Orders(parent.me.server_id)
 
@@ -51,7 +51,7 @@ class Router:
         if link in self._peers.children and not self._peers.may_ask(link, frame.verb):
             return [requests.refusal(link, frame)]
         outputs: list[Output] = []
-        for output in self.asks.received(link, frame):
+        for output in self.asks.on_request(link, frame):
             outputs += self._route(output, now) if isinstance(output, requests.RequestReceived) else [output]
         return outputs
 
@@ -73,7 +73,7 @@ class Router:
 
     def _route(self, request: requests.RequestReceived, now: float) -> list[Output]:
         sender = self._sender(request.link)
-        operation = operations.permitted(request.verb, sender)
+        operation = operations.find_permitted(request.verb, sender)
         if operation is None:
             return self.respond(request, errors.NotAllowedError.code)
         if operation.handler is operations.Handler.COORDINATOR:

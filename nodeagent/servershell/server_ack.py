@@ -52,7 +52,7 @@ def build(revisions: running_set.RunningSet, nodes: _Nodes, server: Server) -> m
     if not verdicts:
         return default
     others = {name: verdict.state(_NO_EPOCH) for name, verdict in verdicts.items()}
-    return by_application.combined({applications.DEFAULT: default, **others})
+    return by_application.combine_acks({applications.DEFAULT: default, **others})
 
 
 def _of_applications(

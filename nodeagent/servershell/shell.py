@@ -128,7 +128,7 @@ def load(place: AgentEnv, book: ledger.Ledger) -> tuple[mirror.Content, encoding
         _LOG.error("the document of the accepted revision is missing", revision=content.version.revision)
         return msgspec.structs.replace(content, target=None, record=None), bodies, stored.accepted
     bodies.add(content.digest, body)
-    for pointer in effective.others(content.target.content):
+    for pointer in effective.other_revisions(content.target.content):
         if (other_body := book.body(pointer.digest)) is not None:
             bodies.add(pointer.digest, other_body)
     return content, bodies, stored.accepted
@@ -376,7 +376,7 @@ class ServerShell:
             raise operations.RejectedError(code, answer.decode())
         return answer
 
-    async def _trace(self, request: stopwatch.TraceRequest) -> stopwatch.Took:
+    async def _trace(self, request: stopwatch.TraceRequest) -> stopwatch.Timings:
         """Report how long this server took to store a revision and to make its roles ready."""
         return self._timed.watch.answer(request)
 
@@ -601,7 +601,9 @@ class ServerShell:
         if isinstance(output, events.RaiseBoot):
             self.driver.act(self.machine.booted(self._cache.raise_boot(output.known + 1)))
             return
-        began = effective.Began(output.version, procfs.boot_id(), self._env.ground.clock.monotonic())
+        began = effective.ConfirmationStart(
+            output.version, procfs.boot_id(), self._env.ground.clock.monotonic()
+        )
         try:
             self._cache.record_unconfirmed(began)
         except OSError as problem:

@@ -59,7 +59,7 @@ class Leaf:
         keyring = signing.Keyring.trusting(trust, identity.cluster)
         content = mirror.Content(mirror.SignedTrust(trust, keyring.body))
         if admission is not None:
-            content = content.take(mirror.verify(admission, keyring))
+            content = content.with_object(mirror.verify(admission, keyring))
         self._seq = 0
         me = subscriber.Me(identity.cluster, messages.ChildKind.SHELL, "", identity.server_id)
         taking = object_verifier.Verifier(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
@@ -72,14 +72,14 @@ class Leaf:
 
     def follow(self, server: str, address: str, port: int) -> None:
         parent = events.Parent(names.ServerName(server), address, port)
-        self.driver.act(self.machine.follow((parent,), CLOCK.monotonic()))
+        self.driver.act(self.machine.set_parents((parent,), CLOCK.monotonic()))
 
     def _perform(self, output: object) -> None:
         match output:
             case events.Accepted(version, digest, body):
                 self.view = role.View(version, digest, body)
                 self.tell(messages.Level.READY)
-            case subscriber.TellAgain():
+            case subscriber.ResendRequired():
                 self.tell(messages.Level.READY)
             case _:
                 pass

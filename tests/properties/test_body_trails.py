@@ -18,8 +18,8 @@ def test_the_digest_is_that_of_all_of_it_however_much_is_like_the_base(
     base: bytes, rest: bytes, shared: int
 ) -> None:
     body = base[:shared] + rest
-    known, trail = prefix_digest.walk(base, step=STEP)
-    digest, its_own = prefix_digest.walk(body, base, trail, step=STEP)
+    known, trail = prefix_digest.hash_incrementally(base, step=STEP)
+    digest, its_own = prefix_digest.hash_incrementally(body, base, trail, step=STEP)
     assert known == hashlib.sha256(base).hexdigest()
     assert digest == hashlib.sha256(body).hexdigest()
     assert [one.hexdigest() for one in its_own] == [
@@ -38,9 +38,9 @@ def test_the_body_cache_applies_consecutive_changes(changes: list[tuple[int, byt
         parent.add(digest, body)
         chunk = parent.chunk(digest, base, 0)
         assert chunk is not None
-        assert child.put_together(encoding.Assembly(digest, len(body)), chunk) == body
+        assert child.assemble(encoding.Assembly(digest, len(body)), chunk) == body
         child.add(digest, body)
-        child.keep(frozenset({digest}))
+        child.retain(frozenset({digest}))
         base = digest
 
 
@@ -54,5 +54,5 @@ def test_a_body_that_is_not_what_its_record_says_leaves_no_trail() -> None:
     assert piece is not None
     false = messages.Chunk(assembly.digest, "", 0, piece.total, piece.size, piece.data)
     with pytest.raises(errors.ProtocolError):
-        encoding.BodyCache().put_together(assembly, false)
+        encoding.BodyCache().assemble(assembly, false)
     assert assembly.trail == ()

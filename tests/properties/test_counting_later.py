@@ -47,7 +47,7 @@ class Eager(master.Master):
 
     _served_at = property(lambda _: None, lambda _, __: None)
 
-    def serve(self, served: master.Served, now: float) -> tuple[master.Output, ...]:
+    def serve(self, served: master.ServedState, now: float) -> tuple[master.Output, ...]:
         publish = self.publisher.publish
 
         def counted(content: mirror.Content) -> Any:
@@ -86,27 +86,27 @@ class History:
         self.rolled: dict[names.LinkId | None, int] = {}
         self.served = made().served()
 
-    def serves(self, step: dict[str, Any]) -> master.Served:
+    def serves(self, step: dict[str, Any]) -> master.ServedState:
         self.seq += 1
         revision, digest = step["revision"], BODIES[step["revision"]]
         target = objects.Target(
             1, self.seq, objects.Pointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
         )
         if step["early"] is not None:
-            early = objects.Early(servers=tuple(sorted(map(cluster.sid, step["early"]))))
+            early = objects.EarlyServers(servers=tuple(sorted(map(cluster.sid, step["early"]))))
             following = objects.Pointer(revision + 1, BODIES[revision % 4 + 1])
             target = msgspec.structs.replace(target, prepared=following, early=early)
         if step["unconfirmed"]:
             back = objects.Pointer(revision - 1, BODIES[(revision - 2) % 4 + 1])
             target = msgspec.structs.replace(target, unconfirmed=objects.Unconfirmed(back, 60.0))
         record = objects.Record(1, revision, "", digest, 2, "admin", "", 0.0)
-        content = self.served.content.take_all((
+        content = self.served.content.with_objects((
             mirror.SignedTarget(b"target %d" % self.seq, target),
             mirror.SignedRecord(b"record %d" % revision, record),
         ))  # fmt: skip
         if step["expelled"] != self._expelled(content):
             members = {name: "expelled" if name in step["expelled"] else "placed" for name in SHELLS}
-            content = content.take_all(tuple(
+            content = content.with_objects(tuple(
                 made().admission(name, 100 * self.seq + at, cluster.STATE(state), SITES[name])
                 for at, (name, state) in enumerate(members.items())
             ))  # fmt: skip
@@ -117,7 +117,7 @@ class History:
             for name in sorted(step["asked"] | step["leaving"])
         }
         in_maintenance = frozenset(map(cluster.sid, step["excused"]))
-        self.served = master.Served(
+        self.served = master.ServedState(
             content, documents()[step["other"]], target.rollout, request, in_maintenance
         )
         return self.served
@@ -148,7 +148,7 @@ class History:
                 return self._frame_inputs(over, messages.Rollup(number, step["full"], (row,)), ic=True)
             case "gone":
                 link = self.links.pop((who, step["ic"]), None)
-                return () if link is None else (events.Gone(link, "over"),)
+                return () if link is None else (events.Disconnected(link, "over"),)
             case "beat":
                 return self._frame_inputs(who, messages.Heartbeat(b"", objects.Numbers(), 0), ic=step["ic"])
             case _:

@@ -16,7 +16,7 @@ SITES = st.lists(SITE, max_size=2).map(tuple)
 
 
 def target(
-    revision: int, early: objects.Early | None = None, unconfirmed: objects.Unconfirmed | None = None
+    revision: int, early: objects.EarlyServers | None = None, unconfirmed: objects.Unconfirmed | None = None
 ) -> objects.Target:
     active = objects.Pointer(revision - 1, names.Digest("a" * 64))
     prepared = objects.Pointer(revision, names.Digest("b" * 64), 100)
@@ -25,14 +25,14 @@ def target(
 
 def early(target_: objects.Target, servers: list[names.ServerId], site: str = "north") -> set[str]:
     at = names.SiteName(site)
-    return {one for one in servers if effective.running(target_, one, at) == target_.prepared}
+    return {one for one in servers if effective.running_revision(target_, one, at) == target_.prepared}
 
 
 @given(REVISION, SERVERS, st.data())
 def test_a_share_is_exact(revision: int, servers: list[names.ServerId], data: st.DataObject) -> None:
     count = data.draw(st.integers(0, len(servers)))
-    below = effective.share(1, revision, servers, count)
-    assert len(early(target(revision, objects.Early(below=below)), servers)) == count
+    below = effective.share_threshold(1, revision, servers, count)
+    assert len(early(target(revision, objects.EarlyServers(below=below)), servers)) == count
 
 
 @given(REVISION, SERVERS, st.tuples(SITES, SITES), st.tuples(BELOW, BELOW), SITE)
@@ -43,8 +43,8 @@ def test_no_server_leaves_the_new_revision_while_stages_grow(
     below: tuple[int, int],
     site: names.SiteName,
 ) -> None:
-    before = objects.Early(sites[0], tuple(servers[:2]), min(below))
-    after = objects.Early(sites[0] + sites[1], tuple(servers[:4]), max(below))
+    before = objects.EarlyServers(sites[0], tuple(servers[:2]), min(below))
+    after = objects.EarlyServers(sites[0] + sites[1], tuple(servers[:4]), max(below))
     assert early(target(revision, before), servers, site) <= early(target(revision, after), servers, site)
 
 
@@ -53,9 +53,11 @@ def test_without_the_fields_the_active_revision_runs(
     revision: int, server: names.ServerId, site: names.SiteName, below: int, expired: bool
 ) -> None:
     plain = target(revision)
-    assert effective.running(plain, server, site, expired=expired) == plain.active
-    nothing_prepared = msgspec.structs.replace(plain, prepared=None, early=objects.Early((site,), (), below))
-    assert effective.running(nothing_prepared, server, site, expired=expired) == plain.active
+    assert effective.running_revision(plain, server, site, expired=expired) == plain.active
+    nothing_prepared = msgspec.structs.replace(
+        plain, prepared=None, early=objects.EarlyServers((site,), (), below)
+    )
+    assert effective.running_revision(nothing_prepared, server, site, expired=expired) == plain.active
 
 
 @given(REVISION, SERVER, SITE)
@@ -64,10 +66,10 @@ def test_an_unconfirmed_revision_runs_until_its_time_has_expired(
 ) -> None:
     previous = objects.Pointer(revision - 2, names.Digest("c" * 64), 10)
     unconfirmed = target(revision, None, objects.Unconfirmed(previous, 300.0))
-    assert effective.running(unconfirmed, server, site) == unconfirmed.active
-    assert effective.running(unconfirmed, server, site, expired=True) == previous
+    assert effective.running_revision(unconfirmed, server, site) == unconfirmed.active
+    assert effective.running_revision(unconfirmed, server, site, expired=True) == previous
     confirmed = msgspec.structs.replace(unconfirmed, unconfirmed=None)
-    assert effective.running(confirmed, server, site, expired=True) == unconfirmed.active
+    assert effective.running_revision(confirmed, server, site, expired=True) == unconfirmed.active
 
 
 class Released(msgspec.Struct, frozen=True, array_like=True):
@@ -86,7 +88,9 @@ def test_older_readers_pass_over_the_fields(
     revision: int, servers: list[names.ServerId], sites: tuple[names.SiteName, ...], below: int
 ) -> None:
     previous = objects.Pointer(revision - 2, names.Digest("c" * 64), 10)
-    made = target(revision, objects.Early(sites, tuple(servers), below), objects.Unconfirmed(previous, 1.5))
+    made = target(
+        revision, objects.EarlyServers(sites, tuple(servers), below), objects.Unconfirmed(previous, 1.5)
+    )
     read = msgspec.msgpack.decode(objects.encode(made), type=Released)
     assert all(getattr(read, name) == getattr(made, name) for name in Released.__struct_fields__)
     assert objects.decode_target(objects.encode(read)) == msgspec.structs.replace(

@@ -67,14 +67,14 @@ def test_the_parents_copy_equals_the_table_once_all_rollups_are_sent(
         match word:
             case "linked":
                 assert ack is None or isinstance(ack, messages.AckState)
-                table.linked(server, ack, now)
+                table.record_connect(server, ack, now)
             case "unlinked":
-                table.unlinked(server, now)
+                table.record_disconnect(server, now)
             case "acked":
                 assert isinstance(ack, messages.AckState)
-                table.take_acks(((server, ack),), now)
+                table.record_acks(((server, ack),), now)
             case "tell_all":
-                table.tell_all(now)
+                table.schedule_full_report(now)
             case _:
                 for rollup in table.flush(now, answered=True):
                     copy.take(rollup)
@@ -94,7 +94,7 @@ def test_the_table_keeps_the_newest_ack_in_any_order(
 ) -> None:
     table = ack_table.Table()
     for server, ack in reports:
-        table.take_acks(((server, ack),), 0.0)
+        table.record_acks(((server, ack),), 0.0)
     for server, row in table.rows.items():
         assert row.ack is not None
         assert row.ack.epoch == max(ack.epoch for one, ack in reports if one == server)
@@ -107,16 +107,16 @@ def test_only_progress_waits_for_the_acks_of_many_others(
     """A problem is reported within `ROLLUP_FLUSH_S`, whichever other acks are already waiting."""
     one, other = SERVERS[:2]
     table, ready = ack_table.Table(), messages.Level.READY
-    table.linked(one, before, 0.0)
+    table.record_connect(one, before, 0.0)
     table.flush(1.0, answered=True)
     calm = messages.AckState(after.version, after.digest, ready, messages.Outcome.OK, names.Epoch(1, 1))
-    table.take_acks(((other, calm),), 2.0, awaited)
+    table.record_acks(((other, calm),), 2.0, awaited)
     many = awaited >= limits.ROLLUP_MANY
     first = 2.0 + (limits.ROLLUP_PROGRESS_S if many else limits.ROLLUP_FLUSH_S)
     assert table.deadline == first
-    table.take_acks(((one, after),), 2.01, awaited)
+    table.record_acks(((one, after),), 2.01, awaited)
     if gone:
-        table.unlinked(one, 2.01)
+        table.record_disconnect(one, 2.01)
     back = after.version == before.version and after.level < ready and after.level <= before.level
     problem = gone or ((back or after.outcome is not messages.Outcome.OK) and after.epoch > before.epoch)
     assert table.deadline == (2.01 + limits.ROLLUP_FLUSH_S if many and problem else first)
@@ -181,7 +181,7 @@ def test_incremental_counts_equal_a_full_recount(
             case "row":
                 observed.row(link, messages.Row(server, flag, ack), now)
             case "full":
-                observed.rows(link, True, (messages.Row(server, flag, ack),), now)
+                observed.record_rows(link, True, (messages.Row(server, flag, ack),), now)
             case "down":
                 observed.link_down(link, now)
             case "activate":
@@ -189,7 +189,7 @@ def test_incremental_counts_equal_a_full_recount(
                 targets = targets_of(server, leaving=flag)
                 observed.activate(names.RolloutId(f"ro-{version}"), version, DIGESTS[version], targets, now)
             case "excuse":
-                observed.excuse(frozenset([server][:number]), now)
+                observed.set_maintenance(frozenset([server][:number]), now)
             case _:
                 now += number
                 observed.tick(now)
@@ -247,7 +247,7 @@ def check_taken(
     for shared, some in itertools.groupby(rows, shared_of):
         alike = list(some)
         if shared is None or len({row.server for row in alike}) < len(alike):
-            observed.rows(link, False, alike, now)
+            observed.record_rows(link, False, alike, now)
             order += alike
             continue
         before = {name: facts.ack for name, facts in observed.facts.items()}
@@ -257,7 +257,7 @@ def check_taken(
         for row in set(alike) - set(others):
             assert row.ack.epoch > before[row.server].epoch
             assert not observed.targets[row.server].leaving
-        observed.rows(link, False, others, now)
+        observed.record_rows(link, False, others, now)
         order += sorted(alike, key=others.count)
     return order
 
@@ -281,7 +281,7 @@ def test_a_rollup_gives_the_same_state_as_its_rows_one_by_one(steps: list[object
                     observed.tick(now)
             case str():
                 for observed in (together, single):
-                    observed.excuse(observed.in_maintenance ^ {names.ServerId(step)}, now)
+                    observed.set_maintenance(observed.in_maintenance ^ {names.ServerId(step)}, now)
             case (int() as link, list() as reported):
                 rows = [messages.Row(*row) for row in reported]
                 for row in check_taken(together, names.LinkId(link), rows, now):
@@ -302,7 +302,7 @@ def test_an_activation_judges_servers_as_their_next_rows_do(
     observed.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets_of(leaving, leaving=False), 1.0)
     for number, server, linked, ack in reports:
         observed.row(names.LinkId(number), messages.Row(server, linked, ack), 2.0)
-    observed.excuse(frozenset(SERVERS[1:2]), 2.5)
+    observed.set_maintenance(frozenset(SERVERS[1:2]), 2.5)
     observed.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets_of(leaving, leaving=True), 3.0)
     evaluated, summary = {name: vars_of(facts) for name, facts in observed.facts.items()}, observed.summary
     for server, facts in observed.facts.items():
@@ -380,7 +380,7 @@ class Asker:
     """A tier that sends its own requests and records their outcomes."""
 
     def __init__(self) -> None:
-        self.machine = requests.Asks()
+        self.machine = requests.RequestTracker()
         self.now = 0.0
         self.request_count = 0
         self.ended: list[int] = []
@@ -397,11 +397,11 @@ class Asker:
                     requests.Owner(None, self.request_count), route, "status", "s1", b"", self.now
                 )
             case "answer" | "part":
-                return self.machine.answered(there, messages.Answer(ask_id, "", word == "answer", b"x"))
+                return self.machine.on_response(there, messages.Answer(ask_id, "", word == "answer", b"x"))
             case "alien":
-                return self.machine.answered(names.LinkId(9), messages.Answer(ask_id, "", True, b"x"))
+                return self.machine.on_response(names.LinkId(9), messages.Answer(ask_id, "", True, b"x"))
             case "gone":
-                return self.machine.gone(link)
+                return self.machine.on_disconnect(link)
             case _:
                 self.now += 10.0 * number
                 return self.machine.tick(self.now)
@@ -429,13 +429,13 @@ def test_every_request_gets_exactly_one_response(steps: list[tuple[str, int, int
 
 @given(st.binary(max_size=3 * limits.ASK_PART_BYTES), st.integers(1, 2**40))
 def test_a_multipart_request_and_its_response_arrive_whole(data: bytes, number: int) -> None:
-    asking, answering = requests.Asks(), requests.Asks()
+    asking, answering = requests.RequestTracker(), requests.RequestTracker()
     link = names.LinkId(1)
     arrived: list[requests.Output] = []
     for output in asking.ask(requests.Owner(None, number), link, "upload", "", data, 0.0):
         assert isinstance(output, events.Send)
         assert isinstance(output.frame, messages.Ask)
-        arrived += answering.received(link, output.frame, most_bytes=limits.ASK_BYTES)
+        arrived += answering.on_request(link, output.frame, most_bytes=limits.ASK_BYTES)
     (whole,) = arrived
     assert isinstance(whole, requests.RequestReceived)
     assert (whole.verb, whole.data) == ("upload", data)
@@ -443,5 +443,5 @@ def test_a_multipart_request_and_its_response_arrive_whole(data: bytes, number: 
     for output in answering.answer(link, whole.id, "", data):
         assert isinstance(output, events.Send)
         assert isinstance(output.frame, messages.Answer)
-        back += asking.answered(link, output.frame)
+        back += asking.on_response(link, output.frame)
     assert back == [requests.Answered(number, "", data)]

@@ -204,8 +204,8 @@ def test_the_mirror_is_restored_from_the_configuration_cache(
     trust_seq: int, admissions: dict[int, int], revision: int | None
 ) -> None:
     held = tuple(admission(number, seq) for number, seq in admissions.items())
-    content = mirror.Content(trust(trust_seq)).take_all(held)
+    content = mirror.Content(trust(trust_seq)).with_objects(held)
     if revision is not None:
-        content = content.take_all(issued(revision, revision))
+        content = content.with_objects(issued(revision, revision))
     keyring = signing.Keyring(CLUSTER, content.trust.content)
     assert mirror.from_ledger(mirror.to_ledger(content), keyring) == content

@@ -44,7 +44,7 @@ class Issue:
 
     @property
     def content(self) -> mirror.Content:
-        return mirror.Content(SIGNED_TRUST).take_all((self.record, self.target))
+        return mirror.Content(SIGNED_TRUST).with_objects((self.record, self.target))
 
 
 ISSUES = [Issue(revision) for revision in range(1, REVISIONS + 1)]
@@ -70,17 +70,17 @@ def test_the_accepted_version_never_decreases_and_always_has_its_body(
         outputs: tuple[object_verifier.Output, ...] = ()
         match word:
             case "offer" | "inline":
-                outputs = taking.offered(link, issue.offer(inline=word == "inline"))
+                outputs = taking.on_offer(link, issue.offer(inline=word == "inline"))
             case "chunk":
                 chunk = issue.bodies.chunk(issue.digest, "", 0)
                 assert chunk is not None
-                outputs = taking.piece(link, chunk)
+                outputs = taking.on_chunk(link, chunk)
             case "junk":
-                outputs = taking.offered(link, messages.Offer((issue.target.raw[:-1], b"junk"), None))
+                outputs = taking.on_offer(link, messages.Offer((issue.target.raw[:-1], b"junk"), None))
             case "stored" if tickets:
-                outputs = taking.stored(tickets.pop(0))
+                outputs = taking.on_stored(tickets.pop(0))
             case _:
-                taking.gone(link)
+                taking.on_disconnect(link)
         for output in outputs:
             if isinstance(output, events.Store):
                 assert not tickets, "one store at a time"
@@ -97,9 +97,9 @@ def test_the_accepted_version_never_decreases_and_always_has_its_body(
 def test_the_newest_offer_is_eventually_accepted_in_any_order(order: list[Issue]) -> None:
     taking = object_verifier.Verifier(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     for issue in order:
-        for output in taking.offered(LINK, issue.offer(inline=True)):
+        for output in taking.on_offer(LINK, issue.offer(inline=True)):
             if isinstance(output, events.Store):
-                taking.stored(output.ticket)
+                taking.on_stored(output.ticket)
     assert taking.content.version == names.Version(1, REVISIONS)
 
 
@@ -202,7 +202,7 @@ class Parents:
             case "says bye":
                 return [events.FrameReceived(link, messages.Bye("full", 1.0))]
             case "breaks":
-                return [events.Gone(link, "broken")]
+                return [events.Disconnected(link, "broken")]
             case _:
                 return [events.FrameReceived(link, welcome)]
 
@@ -214,7 +214,7 @@ def test_a_parent_that_answers_is_found(moods: list[str], good: int, good_at: fl
     child = subscriber.Subscriber(me, taking, 1)
     parents = Parents(moods, good, good_at)
     now = 0.0
-    waiting = list(child.follow(parents.places, now))
+    waiting = list(child.set_parents(parents.places, now))
     for _ in range(2000):
         while waiting:
             output = waiting.pop(0)

@@ -70,7 +70,7 @@ def test_the_fast_and_the_general_path_time_an_ack_alike(
     made, took = signed(), []
     for shortest in (True, False):
         machine, now = timed_relay.TimedRelay(made.ic()), 2.0
-        machine.watch.stored(names.Version(1, 1), now)
+        machine.watch.record_stored(names.Version(1, 1), now)
         for link, name in CHILDREN.items():
             cluster.come(machine, link, f"id-{name}", made.hello(cluster.KINDS.SHELL, "", name))
         for link, level, outcome, seq, later in reports:
@@ -83,7 +83,7 @@ def test_the_fast_and_the_general_path_time_an_ack_alike(
         requests = [
             stopwatch.TraceRequest(names.Version(1, 1), cluster.sid(name)) for name in CHILDREN.values()
         ]
-        took.append([machine.watch.took(one) for one in requests])
+        took.append([machine.watch.timings(one) for one in requests])
     assert took[0] == took[1]
 
 

@@ -41,7 +41,7 @@ def test_an_ack_arrives_as_it_was_in_every_protocol(changes, epoch, admission):
     ack = signed().ack(
         **{"epoch": epoch, "holds": holds, "issuer": "ca", "program": "9", "speaks": 2} | changes
     )
-    frames = dict(versions.addressed((1, 2, 3), messages.Ack(ack), {1: 1, 2: 2}))
+    frames = dict(versions.frames_by_protocol((1, 2, 3), messages.Ack(ack), {1: 1, 2: 2}))
     assert frames[1,] == frames[2,] == messages.Ack(ack)
     assert wire.ack_of(wire.encode(frames[3,])) == ack
 
@@ -52,10 +52,10 @@ def test_the_frames_of_healthy_servers_differ_in_their_last_bytes_alone(numbers)
     for boot, seq, admission in numbers:
         holds = objects.Numbers(admission=names.Serial(1, admission))
         ack = signed().ack(epoch=names.Epoch(boot, seq), holds=holds)
-        ((_, frame),) = versions.addressed((1,), messages.Ack(ack), {})
+        ((_, frame),) = versions.frames_by_protocol((1,), messages.Ack(ack), {})
         starts.add(wire.encode(frame)[: -messages.OWN_BYTES])
         orders.append((ack.epoch, frame.own[: split_acks.EPOCH_BYTES]))
-        assert ack_bounds.fitting(ack) is ack
+        assert ack_bounds.truncate_ack(ack) is ack
     assert [wire.shared_of(start) for start in starts] == [shared_with({})]
     assert sorted(orders) == sorted(orders, key=lambda pair: pair[1])
 
@@ -71,7 +71,7 @@ def ic_states(steps, *, split):
     made, now, reported = signed(), 2.0, {}
     relay = made.ic()
     machine, parent = timed_relay.TimedRelay(relay), cluster.linked_upwards(relay, made)
-    machine.watch.stored(names.Version(1, 1), now)
+    machine.watch.record_stored(names.Version(1, 1), now)
     for word, changes, reports in [*(("come", {}, [(link, 0, 0)]) for link in CHILDREN), *steps]:
         now += 0.1
         shared, link = shared_with(changes), reports[0][0]
@@ -79,12 +79,12 @@ def ic_states(steps, *, split):
         if word == "split" and split:
             outputs = machine.take_group(shared, parts, now)
         elif word in {"split", "whole"}:
-            acks = [(to, split_acks.joined(messages.SplitAck(shared, part)), at) for to, part, at in parts]
+            acks = [(to, split_acks.join(messages.SplitAck(shared, part)), at) for to, part, at in parts]
             outputs = machine.take_acks(acks, now)
         elif word == "again":
             outputs = machine.handle(events.FrameReceived(parent, messages.Newest(objects.Numbers())), now)
         else:
-            outputs = machine.handle(events.Gone(link, "lost"), now)
+            outputs = machine.handle(events.Disconnected(link, "lost"), now)
             if word != "gone" and (name := CHILDREN.get(link)):
                 hello, proof = (
                     made.hello(cluster.KINDS.SHELL, "", name),
@@ -95,7 +95,7 @@ def ic_states(steps, *, split):
         for rollup in cluster.sent_frames(
             (*(outputs or ()), *machine.handle(events.Tick(), now + 0.06)), messages.Rollup
         ):
-            reported |= {row.server: row for row in versions.spoken(rollup, 1).rows}
+            reported |= {row.server: row for row in versions.translate_frame(rollup, 1).rows}
         assert reported == relay.table.rows
         children = [dataclasses.replace(child, told=child.ack) for child in relay.publisher.children.values()]
         yield dict(reported), children, machine.awaited, due, dict(machine.watch.times(names.Version(1, 1)))
@@ -122,7 +122,7 @@ def test_mic_believes_the_same_of_a_group_as_of_its_rows(steps):
             tuple(map(cluster.sid, named)), shared_with(changes), b"".join(map(own, named.values()))
         )
         rollup, states = messages.Rollup(seq, full, (), (group,)), []
-        for mic, frame in zip(machines, (rollup, split_acks.whole(rollup)), strict=True):
+        for mic, frame in zip(machines, (rollup, split_acks.with_full_acks(rollup)), strict=True):
             outputs, observed = cluster.hear(mic, 1, frame), mic.convergence
             known = (vars(mic.sightings), mic._reused_epochs, mic.publisher.children)
             states.append((outputs, observed.facts, observed.summary, observed.index, known))
@@ -134,7 +134,7 @@ def table_of(servers, shared, awaited=0):
     acks = {
         f"{number:064}": messages.SplitAck(shared, b"\x7f" * messages.OWN_BYTES) for number in range(servers)
     }
-    table.take_group(shared, acks, 0.0, awaited)
+    table.record_group(shared, acks, 0.0, awaited)
     return table
 
 
@@ -143,10 +143,13 @@ def table_of(servers, shared, awaited=0):
 @pytest.mark.parametrize("protocol", [1, 2])
 def test_groups_fit_a_frame_as_rows_for_an_older_mic(servers, letter, protocol):
     table = table_of(
-        servers, ack_bounds.fitting(shared_with({"issuer": letter * 99, "program": letter * 99}))
+        servers, ack_bounds.truncate_ack(shared_with({"issuer": letter * 99, "program": letter * 99}))
     )
     rollups = table.flush(0.0, answered=True)
-    older = [wire.decode(wire.encode(versions.spoken(one, protocol))[wire.HEADER_BYTES :]) for one in rollups]
+    older = [
+        wire.decode(wire.encode(versions.translate_frame(one, protocol))[wire.HEADER_BYTES :])
+        for one in rollups
+    ]
     assert all(len(one.groups) == 1 and not one.rows for one in rollups)
     assert [row for one in older for row in one.rows] == list(table.rows.values())
 
@@ -157,7 +160,7 @@ def test_groups_fit_a_frame_as_rows_for_an_older_mic(servers, letter, protocol):
 def test_a_server_that_falls_back_does_not_wait_for_many_others(before, wait_s):
     table, applied = table_of(1, shared_with({"level": before})), shared_with({"level": LEVEL.APPLIED})
     table.flush(0.0, answered=True)
-    table.take_group(
+    table.record_group(
         applied, dict.fromkeys(table.rows, messages.SplitAck(applied, own(2))), 0.0, limits.ROLLUP_MANY
     )
     assert table.deadline == wait_s
@@ -165,7 +168,7 @@ def test_a_server_that_falls_back_does_not_wait_for_many_others(before, wait_s):
 
 def test_a_server_that_falls_back_is_reported_before_the_ready_ones():
     table, applied = table_of(1, shared_with({})), shared_with({"level": LEVEL.APPLIED})
-    table.take_group(applied, {"other": messages.SplitAck(applied, own(2))}, 0.0)
+    table.record_group(applied, {"other": messages.SplitAck(applied, own(2))}, 0.0)
     (rollup,) = table.flush(0.0, answered=True)
     assert [group.shared.level for group in rollup.groups] == [LEVEL.APPLIED, LEVEL.READY]
 
@@ -181,5 +184,7 @@ def test_an_unreadable_group_costs_its_own_servers():
 def test_groups_are_cut_to_the_number_of_servers_of_a_system():
     many = limits.SERVERS - 5
     group = messages.Group(("s",) * many, shared_with({}), own(1) * many)
-    cut = ack_bounds.fitting_rollup(messages.Rollup(1, False, (messages.Row("s", True, None),), (group,) * 3))
+    cut = ack_bounds.truncate_rollup(
+        messages.Rollup(1, False, (messages.Row("s", True, None),), (group,) * 3)
+    )
     assert [len(one.servers) for one in cut.groups] == [many, 4]

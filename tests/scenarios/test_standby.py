@@ -51,7 +51,9 @@ def retold(written: str) -> str:
         states = ", ".join(f"{one.server.name} {one.modes.present.mode}" for one in world.programs())
         (mic,) = world.mic.participants.values()
         waits = (
-            explanations.waits(mic.record, mic.view(world.now), succession.NO_INTENT) if world.mic_up else ""
+            explanations.wait_reason(mic.record, mic.view(world.now), succession.NO_INTENT)
+            if world.mic_up
+            else ""
         )
         lines.append(f"{event:<12}{ARROW}{states}" + (f"; {waits}" if waits else ""))
     return "\n".join(lines) + "\n"

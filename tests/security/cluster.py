@@ -140,14 +140,14 @@ class Cluster:
 
     # --- machines -------------------------------------------------------------------------------------------------
 
-    def served(self) -> master.Served:
+    def served(self) -> master.ServedState:
         expanded = expansion.expand(document())
         request = {
             sid(name): convergence.TargetServer(names.ServerName(name), names.SiteName(site))
             for name, (state, site) in MEMBERS.items()
             if state is STATE.PLACED and name != "r1"
         }
-        return master.Served(self.content, expanded, names.RolloutId("r1"), request)
+        return master.ServedState(self.content, expanded, names.RolloutId("r1"), request)
 
     def mic(self) -> master.Master:
         made = master.Master(CLUSTER, sid("c1"), self.served(), self.body_cache())
@@ -214,7 +214,7 @@ def hear(machine: Machine, link: int, frame: messages.AnyFrame, now: float = 2.0
 def linked_upwards(machine: state_machine.Relay | core.Shell, made: Cluster, link: int = 900) -> names.LinkId:
     """Give it a parent that greets it as the active MIC on c1 does."""
     parents = (events.Parent(names.ServerName("c1"), "10.1.0.11", 7401),)
-    outputs = machine.subscriber.follow(parents, 1.0)
+    outputs = machine.subscriber.set_parents(parents, 1.0)
     dial = next((one.dial for one in outputs if isinstance(one, events.Dial)), 0)
     if not dial:  # it was dialling somebody else
         outputs = machine.subscriber.handle(events.DialFailed(1, "not there"), 1.0)

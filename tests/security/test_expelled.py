@@ -75,9 +75,9 @@ def _words(server: names.ServerId) -> list[tuple[str, bytes]]:
     same = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
     other = certificate_renewal.request(mic_world.CLUSTER, server, KEY, certificates.new_key(), uses=False)
     return [
-        (requests.RENEW, join_messages.encode(join_messages.Carried(server, same))),
-        (requests.RENEW, join_messages.encode(join_messages.Carried(server, other))),
-        (join_messages.LEAVE, join_messages.encode(join_messages.Carried(server, leave))),
+        (requests.RENEW, join_messages.encode(join_messages.RelayedRequest(server, same))),
+        (requests.RENEW, join_messages.encode(join_messages.RelayedRequest(server, other))),
+        (join_messages.LEAVE, join_messages.encode(join_messages.RelayedRequest(server, leave))),
     ]
 
 

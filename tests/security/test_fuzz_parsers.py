@@ -128,9 +128,9 @@ def test_an_object_verifies_or_is_a_signature_error(raw: bytes) -> None:
 @given(garbage(RECORD.raw), garbage(TARGET.raw))
 def test_a_record_and_its_target_verify_together_only_as_they_do_alone(record: bytes, target: bytes) -> None:
     for pair in ((record, target), (record, TARGET.raw), (RECORD.raw, target)):
-        found = signed_revision.verified(pair, RING)
+        found = signed_revision.verify_offer(pair, RING)
         assert found is None or found == tuple(mirror.verify(raw, RING) for raw in pair)
-    assert signed_revision.verified((RECORD.raw, TARGET.raw), RING) == (RECORD, TARGET)
+    assert signed_revision.verify_offer((RECORD.raw, TARGET.raw), RING) == (RECORD, TARGET)
 
 
 @EXAMPLES

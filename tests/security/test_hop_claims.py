@@ -72,7 +72,7 @@ def test_an_ack_with_an_impossibly_large_number_is_invalid(
     made: cluster.Cluster, epoch: tuple[int, int]
 ) -> None:
     state = made.ack(epoch=names.Epoch(*epoch))
-    assert ack_bounds.fitting(state) is None
+    assert ack_bounds.truncate_ack(state) is None
     served = made.mic()
     come_as_shell(made, served, 1, "n2")
     cluster.hear(served, 1, messages.Ack(state))
@@ -82,19 +82,19 @@ def test_an_ack_with_an_impossibly_large_number_is_invalid(
 
 
 def test_truncation_is_idempotent_and_leaves_a_fitting_ack_unchanged(made: cluster.Cluster) -> None:
-    cut = ack_bounds.fitting(loud(made))
+    cut = ack_bounds.truncate_ack(loud(made))
     assert cut is not None
-    assert ack_bounds.fitting(cut) is cut
-    assert ack_bounds.fitting(made.ack()) == made.ack()
+    assert ack_bounds.truncate_ack(cut) is cut
+    assert ack_bounds.truncate_ack(made.ack()) == made.ack()
 
 
 def test_the_pins_of_a_role_are_truncated(made: cluster.Cluster) -> None:
     pins = ("ä" * 40, *[LONG] * 20)
     role = messages.RoleAck(names.RoleName("r"), messages.Level.HELD, messages.Outcome.FAILED, secrets=pins)
-    cut = ack_bounds.fitting(made.ack(roles=(role,)))
+    cut = ack_bounds.truncate_ack(made.ack(roles=(role,)))
     assert cut is not None
     assert 0 < len("".join(cut.roles[0].secrets).encode()) <= ack_bounds.PINS * ack_bounds.PIN_CHARACTERS
-    assert ack_bounds.fitting(cut) is cut
+    assert ack_bounds.truncate_ack(cut) is cut
 
 
 def test_an_acked_version_above_the_target_does_not_count(made: cluster.Cluster) -> None:
@@ -199,7 +199,7 @@ def test_unfinished_requests_of_a_connection_use_no_more_memory_than_one_whole_r
     finally:
         tracemalloc.stop()
     assert kept < 1.5 * most + 2**20
-    served.handle(events.Gone(names.LinkId(1), "gone"), 3.0)
+    served.handle(events.Disconnected(names.LinkId(1), "gone"), 3.0)
     assert not served.asks._incoming
 
 

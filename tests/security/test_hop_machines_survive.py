@@ -88,7 +88,7 @@ class Attack:
         if act < 0.08 or not self.links:
             self.come()
         elif act < 0.12:
-            self.feed(events.Gone(names.LinkId(rng.randint(1, self.links)), "gone"))
+            self.feed(events.Disconnected(names.LinkId(rng.randint(1, self.links)), "gone"))
         elif act < 0.16:
             self.feed(events.Tick())
         elif act < 0.2 and self.dials:

@@ -55,7 +55,7 @@ def revoking(made: cluster.Cluster, *servers: str) -> mirror.SignedTrust:
 def learn(parent: cluster.Machine, made: cluster.Cluster, trust: mirror.SignedTrust) -> tuple[object, ...]:
     """Deliver a newer trust bundle to the parent, as happens in production."""
     if isinstance(parent, master.Master):
-        served = msgspec.structs.replace(parent.served, content=parent.served.content.take(trust))
+        served = msgspec.structs.replace(parent.served, content=parent.served.content.with_object(trust))
         return parent.serve(served, 5.0)
     link = parent.subscriber.link or cluster.linked_upwards(parent, made)
     outputs = cluster.hear(parent, link, messages.Offer((trust.raw,), None), 5.0)
@@ -105,7 +105,9 @@ def test_a_connection_closes_when_a_new_membership_record_names_another_key(made
     held = made.admissions[cluster.sid("n2")].content
     moved = msgspec.structs.replace(held, seq=90, key_digest="key-new")
     signed = mirror.SignedAdmission(made.sign(objects.Kind.ADMISSION, moved), moved)
-    outputs = served.serve(msgspec.structs.replace(served.served, content=made.content.take(signed)), 2.0)
+    outputs = served.serve(
+        msgspec.structs.replace(served.served, content=made.content.with_object(signed)), 2.0
+    )
     assert not below(served)
     assert [one.link for one in outputs if isinstance(one, events.Close)] == [1]
 
@@ -114,7 +116,7 @@ def test_a_connection_closes_when_a_new_membership_record_names_another_key(made
 def test_a_parent_with_the_wrong_key_is_rejected(made: cluster.Cluster, child: str) -> None:
     one = made.ic() if child == "ic" else made.shell()
     parents = (events.Parent(names.ServerName("c1"), "10.1.0.11", 7401),)
-    followed = one.subscriber.follow(parents, 1.0)
+    followed = one.subscriber.set_parents(parents, 1.0)
     found = [each.dial for each in followed if isinstance(each, events.Dial)]
     if not found:
         followed = one.subscriber.handle(events.DialFailed(1, "not there"), 1.0)
@@ -266,9 +268,9 @@ def test_a_failed_verification_is_reported_once_and_shown_while_its_connection_l
         each for each in notes if isinstance(each, events.Note) and each.phrase == "rejected an object"
     ]
     assert len(refused) == 1
-    assert "object is invalid" in one.verifier.distrust
-    one.handle(events.Gone(link, "closed"), 3.0)
-    assert one.verifier.distrust == ""
+    assert "object is invalid" in one.verifier.last_rejection
+    one.handle(events.Disconnected(link, "closed"), 3.0)
+    assert one.verifier.last_rejection == ""
 
 
 @pytest.mark.parametrize("bad", ["foreign", "another generation's", "rolled back", "same number"])
@@ -318,7 +320,7 @@ def test_a_connection_that_was_being_opened_during_a_renewal_is_never_used(
     made: cluster.Cluster, child: str, greeting: bool
 ) -> None:
     one = made.ic() if child == "ic" else made.shell()
-    outputs = one.handle(events.Gone(cluster.linked_upwards(one, made), "the line dropped"), 2.0)
+    outputs = one.handle(events.Disconnected(cluster.linked_upwards(one, made), "the line dropped"), 2.0)
     (old,) = [each for each in outputs if isinstance(each, events.Dial)]
     link = names.LinkId(901)
     opened = events.Opened(old.dial, link, cluster.sid("c1"), cluster.proof("c1"))

@@ -35,7 +35,7 @@ def dialled(made, answer, *, kind=KINDS.SHELL, unplaced=True, peer="c1"):
     taking = object_verifier.Verifier(content, made.body_cache(), cluster.CLUSTER, lambda _body: None)
     child = subscriber.Subscriber(subscriber.Me(cluster.CLUSTER, kind, "", sid("p1")), taking, 1)
     now, found = 0.0, []
-    outputs = child.follow((MIC,), now, unplaced=unplaced)
+    outputs = child.set_parents((MIC,), now, unplaced=unplaced)
     while now < MINUTE_S:
         dial = next((one for one in outputs if isinstance(one, events.Dial)), None)
         now += 0.1 if dial is None else dial.delay_s / 2
@@ -143,8 +143,8 @@ def test_a_servershell_names_mic_and_its_ics_and_tells_parked_children_of_a_chan
     (welcome,) = cluster.sent_frames(outputs, messages.Welcome)
     assert [(one.server, one.port) for one in welcome.referrals] == [("c1", 7401), ("n1", 7402)]
     cluster.come(shell, 2, sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
-    assert shell.peers.refer(welcome.referrals) == ()
-    (bye,) = cluster.sent_frames(shell.peers.refer((OTHER,)), messages.Bye)
+    assert shell.peers.set_referrals(welcome.referrals) == ()
+    (bye,) = cluster.sent_frames(shell.peers.set_referrals((OTHER,)), messages.Bye)
     assert bye.referrals == (OTHER,)
     assert list(shell.peers.children) == [2]
 

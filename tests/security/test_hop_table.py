@@ -423,7 +423,7 @@ def test_before_the_welcome_a_parent_can_send_no_request(made: cluster.Cluster) 
             events.Parent(names.ServerName("c2"), "10.1.0.12", 7401),
             events.Parent(names.ServerName("c1"), "10.1.0.11", 7401),
         )
-        dials = [one for one in served.subscriber.follow(better, 5.0) if isinstance(one, events.Dial)]
+        dials = [one for one in served.subscriber.set_parents(better, 5.0) if isinstance(one, events.Dial)]
         candidate = names.LinkId(901)
         served.handle(events.Opened(dials[0].dial, candidate, cluster.sid("c2"), cluster.proof("c2")), 5.0)
         outputs = served.handle(

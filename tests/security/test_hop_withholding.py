@@ -25,7 +25,7 @@ def made() -> cluster.Cluster:
 
 
 def fresh(made: cluster.Cluster, count: int, seq: int = 1, trust: int = 2, term: int = 1) -> bytes:
-    reported = objects.Fresh(1, term, count, names.Serial(1, seq), names.Serial(1, trust))
+    reported = objects.CoordinatorHeartbeat(1, term, count, names.Serial(1, seq), names.Serial(1, trust))
     return made.sign(objects.Kind.FRESH, reported)
 
 
@@ -69,7 +69,7 @@ def test_a_child_leaves_a_withholding_parent_once_another_parent_has_newer_data(
 ) -> None:
     shell = made.shell()
     cluster.linked_upwards(shell, made)
-    shell.subscriber.follow(OTHERS, 1.0)
+    shell.subscriber.set_parents(OTHERS, 1.0)
     link = shell.subscriber.link
     assert link is not None
     outputs = through(shell, made, link, 140, seq=1, renew=False)
@@ -113,7 +113,7 @@ def test_only_the_coordinators_signature_activates_a_prepared_revision(
         each for each in outputs if isinstance(each, events.Store | events.Accepted | object_verifier.Changed)
     ]
     assert one.content.target is before
-    assert "object is invalid" in one.verifier.distrust
+    assert "object is invalid" in one.verifier.last_rejection
 
 
 def test_a_month_old_trust_bundle_does_not_restore_a_revoked_server(made: cluster.Cluster) -> None:
@@ -124,7 +124,7 @@ def test_a_month_old_trust_bundle_does_not_restore_a_revoked_server(made: cluste
     raw = made.sign(objects.Kind.TRUST, older)
     cluster.hear(shell, link, messages.Offer((raw,), None))
     assert shell.verifier.keyring.revoked == {cluster.sid("r1")}
-    assert "older than the current one" in shell.verifier.distrust
+    assert "older than the current one" in shell.verifier.last_rejection
 
 
 @pytest.mark.anyio

@@ -52,14 +52,14 @@ class Stage:
         self.authority = authority.create_authority(CLUSTER, WALL)
         self.identity = authority.enrolled(self.authority, names.ServerId("id-c1"), WALL)
         self.pin = join_lines.pin(self.authority.ca_pem)
-        self.requests: list[join_messages.Carried] = []
+        self.requests: list[join_messages.RelayedRequest] = []
         self.links: list[str] = []
         self.answer: tuple[str, bytes] = ("unauthenticated", b"{}")
         self.wait: anyio.Event | None = None
         self.place = join_client.ServerAddress(ADDRESS, 0)
 
     async def ask(self, carried: bytes) -> tuple[str, bytes]:
-        self.requests.append(join_messages.carried(carried))
+        self.requests.append(join_messages.decode_relayed(carried))
         if self.wait is not None:
             await self.wait.wait()
         return self.answer
@@ -84,7 +84,7 @@ class Stage:
         made.sendall(streams.JOIN.preface)
         inside = tls.join_client_context().wrap_socket(made)
         size = int.from_bytes(exactly(inside, 4), "big")
-        join_messages.greeting(exactly(inside, size))
+        join_messages.decode_greeting(exactly(inside, size))
         return inside
 
     def greeted(self) -> ssl.SSLSocket:
@@ -199,7 +199,7 @@ SPEECHES: dict[str, tuple[bytes, bytes]] = {
     "no request": (b"", b"\0\0\0\x04nope"),
     "a frame of the hop": (b"", wire.encode(_hello())),
     "an ask of the hop": (b"", wire.encode(messages.Ask(1, "status", "", True, b""))),
-    "a request with more in it": (b"", join_messages.framed(join_messages.Carried("x", b"y"))),
+    "a request with more in it": (b"", join_messages.encode_frame(join_messages.RelayedRequest("x", b"y"))),
 }
 
 
@@ -348,17 +348,17 @@ def test_a_root_that_is_merely_shown_vouches_for_nobody() -> None:
 # --- parsers before authentication ------------------------------------------------------------------------------------
 
 PARSERS: dict[str, Callable[[bytes], object]] = {
-    "greeting": join_messages.greeting,
-    "request": join_messages.request,
-    "carried": join_messages.carried,
-    "answer": join_messages.answer,
-    "grant": join_messages.grant,
-    "leave": join_messages.leave,
+    "greeting": join_messages.decode_greeting,
+    "request": join_messages.decode_request,
+    "carried": join_messages.decode_relayed,
+    "answer": join_messages.decode_answer,
+    "grant": join_messages.decode_grant,
+    "leave": join_messages.decode_leave,
 }
 SEEDS = (
     join_messages.encode(GOOD),
     join_messages.encode(join_messages.Greeting(1, (b"pem",), WALL)),
-    join_messages.encode(join_messages.Carried("10.0.0.1", b"body")),
+    join_messages.encode(join_messages.RelayedRequest("10.0.0.1", b"body")),
     join_messages.encode(join_messages.Answer("", b"{}")),
     join_messages.encode(join_messages.Leave(names.ServerId("id"), b"key", b"signature", True)),
     msgspec.msgpack.encode([[[[]]] * 40]),

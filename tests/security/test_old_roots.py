@@ -89,7 +89,7 @@ class Silent:
         return ()
 
     def gone(self) -> list[str]:
-        return [one.reason for one in self.received if isinstance(one, events.Gone)]
+        return [one.reason for one in self.received if isinstance(one, events.Disconnected)]
 
 
 @contextlib.asynccontextmanager

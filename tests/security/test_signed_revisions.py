@@ -93,10 +93,10 @@ def taken(*raws: bytes) -> tuple[list[object], mirror.Content, str]:
     bodies.add(DIGEST, BODY)
     trust = mirror.SignedTrust(sign(MIC, TRUST, "trust"), TRUST)
     child = object_verifier.Verifier(mirror.Content(trust), bodies, CLUSTER, lambda _body: None)
-    outputs: list[object] = list(child.offered(LINK, messages.Offer(raws, None)))
+    outputs: list[object] = list(child.on_offer(LINK, messages.Offer(raws, None)))
     for store in [one for one in outputs if isinstance(one, events.Store)]:
-        outputs += child.stored(store.ticket)
-    return outputs, child.content, child.distrust
+        outputs += child.on_stored(store.ticket)
+    return outputs, child.content, child.last_rejection
 
 
 @pytest.mark.parametrize("record", [*SIGNED, *FORGED])
@@ -106,7 +106,7 @@ def test_a_pair_is_accepted_or_refused_as_if_both_signatures_were_checked(
     first = (SIGNED | FORGED)[record]
     offers = [(name, first, target) for name, target in targets(first).items()]
     found = {name: (taken(*pair), taken(*reversed(pair))) for name, *pair in offers}
-    monkeypatch.setattr(signed_revision, "verified", lambda *_: None)
+    monkeypatch.setattr(signed_revision, "verify_offer", lambda *_: None)
     for name, *pair in offers:
         assert found[name] == (taken(*pair), taken(*reversed(pair))), name
         stored = found[name][0][1].record is not None

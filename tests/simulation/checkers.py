@@ -46,7 +46,7 @@ def expected(observed: convergence.Convergence, server: names.ServerId) -> tuple
     target = observed.expected._target
     if target is None:
         return observed.version, observed.digest
-    pointer = effective.running(target, server, observed.targets[server].site)
+    pointer = effective.running_revision(target, server, observed.targets[server].site)
     return effective.version(target, pointer), pointer.digest
 
 
@@ -224,7 +224,7 @@ class Checks:
             numbers[0] += there
             numbers[1] += there if server in observed.in_maintenance else linked
             numbers[2] += 1
-        for ahead, summary in ((False, observed.summary), (True, observed.expected.ahead)):
+        for ahead, summary in ((False, observed.summary), (True, observed.expected.ahead_summary)):
             found = [summary.ready, summary.reachable, summary.asked]
             self.expect(
                 found == recounted[ahead], "counts", f"{found}, recounted {recounted[ahead]}, ahead: {ahead}"

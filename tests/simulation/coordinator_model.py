@@ -43,7 +43,7 @@ class CoordinatorModel:
         self.content = mirror.Content(mirror.SignedTrust(self._sign(objects.Kind.TRUST, body), body))
         self._expanded: expansion.Expanded | None = None
         self._prepared: tuple[model.Document, objects.Pointer] | None = None
-        self._early: objects.Early | None = None
+        self._early: objects.EarlyServers | None = None
         self._unconfirmed: objects.Unconfirmed | None = None
 
     def _sign(self, kind: objects.Kind, content: msgspec.Struct) -> bytes:
@@ -60,7 +60,7 @@ class CoordinatorModel:
         body = signing.TrustBody(1, serial, self._keys, ())
         raw = self._sign(objects.Kind.TRUST, body)
         self._signers.append(new)
-        self.content = self.content.take(mirror.SignedTrust(raw, body))
+        self.content = self.content.with_object(mirror.SignedTrust(raw, body))
 
     def enroll(
         self, name: names.ServerName, former: objects.ParentAddress | None = None
@@ -85,7 +85,7 @@ class CoordinatorModel:
         self._admission_seq += 1
         made = objects.Admission(1, self._admission_seq, server, "", state, name, site, (mic or self._mic,))
         signed = mirror.SignedAdmission(self._sign(objects.Kind.ADMISSION, made), made)
-        self.content = self.content.take(signed)
+        self.content = self.content.with_object(signed)
         return signed
 
     # --- revisions ------------------------------------------------------------------------------------------------
@@ -140,7 +140,7 @@ class CoordinatorModel:
         assert record is not None
         self._target(target.content.active, record.content, target.content.rollout)
 
-    def stage(self, early: objects.Early) -> None:
+    def stage(self, early: objects.EarlyServers) -> None:
         """These servers run what is prepared."""
         self._early = early
         self._again()
@@ -183,7 +183,7 @@ class CoordinatorModel:
         target = objects.Target(1, self._target_seq, active, prepared, rollout, max(self.term, 1), *changing)
         recorded = mirror.SignedRecord(self._sign(objects.Kind.RECORD, record), record)
         signed = signed_revision.sign_target(self._signers[-1], target, recorded)
-        self.content = self.content.take_all((recorded, signed))
+        self.content = self.content.with_objects((recorded, signed))
 
     def _place(self, document: model.Document) -> None:
         sites = topology.site_by_server(document)
@@ -215,11 +215,11 @@ class CoordinatorModel:
         self._ask()
         return True
 
-    def served(self) -> master.Served:
+    def served(self) -> master.ServedState:
         """For the master."""
         assert self._expanded is not None
         rollout = names.RolloutId(f"ro-{self._revision}")
-        return master.Served(
+        return master.ServedState(
             self.content, self._expanded, rollout, dict(self._targets), frozenset(self.maintained)
         )
 
@@ -238,7 +238,7 @@ class CoordinatorModel:
         """The next sign of life."""
         self._count += 1
         numbers = self.content.numbers
-        sign = objects.Fresh(1, self.term, self._count, numbers.target, numbers.trust)
+        sign = objects.CoordinatorHeartbeat(1, self.term, self._count, numbers.target, numbers.trust)
         return self._sign(objects.Kind.FRESH, sign)
 
 

@@ -20,7 +20,7 @@ def load(trust: bytes, cache: ledger.Ledger) -> tuple[mirror.Content, encoding.B
         return mirror.Content(content.trust, None, None, content.admissions), bodies, stored.accepted
     bodies.add(content.digest, body)
     assert content.target is not None
-    for pointer in effective.others(content.target.content):
+    for pointer in effective.other_revisions(content.target.content):
         held = cache.body(pointer.digest)
         if held is not None:
             bodies.add(pointer.digest, held)

@@ -119,7 +119,7 @@ class Network:
     # --- frames ---------------------------------------------------------------------------------------------------
 
     def send(self, links: tuple[names.LinkId, ...], frame: messages.AnyFrame) -> None:
-        for some, form in versions.addressed(links, frame, self._older):
+        for some, form in versions.frames_by_protocol(links, frame, self._older):
             payload = wire.encode(form)[wire.HEADER_BYTES :]
             for link in some:
                 found = self._ends.get(link)
@@ -141,7 +141,7 @@ class Network:
         made, index = found
         end = made.ends[index]
         end.open = False
-        self._later(0.0, end.process, events.Gone(link, reason))
+        self._later(0.0, end.process, events.Disconnected(link, reason))
         self._pass(made, index, None)
 
     def _pass(self, made: Connection, sender: int, payload: bytes | None) -> None:
@@ -184,7 +184,7 @@ class Network:
     def _ended(self, end: _End, reason: str) -> None:
         end.open = False
         self._ends.pop(end.link, None)
-        end.process.feed(events.Gone(end.link, reason))
+        end.process.feed(events.Disconnected(end.link, reason))
 
     def _delay(self, *, local: bool) -> float:
         return UNIX_DELAY_S if local else self.engine.rng.uniform(*self.weather.delay_s)

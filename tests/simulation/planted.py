@@ -40,12 +40,12 @@ def accept_older(patch: pytest.MonkeyPatch) -> None:
 
 def no_resend_on_reconnect(patch: pytest.MonkeyPatch) -> None:
     """An IC with a new link to MIC tells only what changes from now on."""
-    patch.setattr(ack_table.Table, "tell_all", lambda _self, _now: None)
+    patch.setattr(ack_table.Table, "schedule_full_report", lambda _self, _now: None)
 
 
 def relay_acks_its_own_version(patch: pytest.MonkeyPatch) -> None:
     """An IC says of its servers that they are where it is itself."""
-    honest = publisher.Publisher.take_acks
+    honest = publisher.Publisher.record_acks
 
     def take_acks(
         self: publisher.Publisher, acks: publisher.Acks
@@ -53,27 +53,29 @@ def relay_acks_its_own_version(patch: pytest.MonkeyPatch) -> None:
         own = {"version": self.content.version, "digest": self.content.digest}
         return [(server, msgspec.structs.replace(ack, **own)) for server, ack in honest(self, acks)]
 
-    honest_group = publisher.Publisher.take_group
+    honest_group = publisher.Publisher.record_group
 
     def take_group(self, shared, parts):
         own = {"version": self.content.version, "digest": self.content.digest}
         return honest_group(self, msgspec.structs.replace(shared, **own), parts)
 
-    patch.setattr(publisher.Publisher, "take_acks", take_acks)
-    patch.setattr(publisher.Publisher, "take_group", take_group)
+    patch.setattr(publisher.Publisher, "record_acks", take_acks)
+    patch.setattr(publisher.Publisher, "record_group", take_group)
 
 
 def acks_lost_among_others(patch: pytest.MonkeyPatch) -> None:
     """Of acks that arrive together, an IC takes the first alone; heartbeats show it, and everything is sent again."""
-    honest = publisher.Publisher.take_acks
-    patch.setattr(publisher.Publisher, "take_acks", lambda self, acks: honest(self, acks[:1]))
-    of_group = publisher.Publisher.take_group
-    patch.setattr(publisher.Publisher, "take_group", lambda self, ack, parts: of_group(self, ack, parts[:1]))
+    honest = publisher.Publisher.record_acks
+    patch.setattr(publisher.Publisher, "record_acks", lambda self, acks: honest(self, acks[:1]))
+    of_group = publisher.Publisher.record_group
+    patch.setattr(
+        publisher.Publisher, "record_group", lambda self, ack, parts: of_group(self, ack, parts[:1])
+    )
 
 
 def absent_servers_stay_ready(patch: pytest.MonkeyPatch) -> None:
     """An IC does not say that a link is gone."""
-    patch.setattr(ack_table.Table, "unlinked", lambda _self, _server, _now: None)
+    patch.setattr(ack_table.Table, "record_disconnect", lambda _self, _server, _now: None)
 
 
 def heartbeats_heal_nothing(patch: pytest.MonkeyPatch) -> None:
@@ -107,14 +109,14 @@ def start_before_stop(patch: pytest.MonkeyPatch) -> None:
 
 def any_version_counts(patch: pytest.MonkeyPatch) -> None:
     """An old success counts for the new revision."""
-    honest = convergence.Convergence._reached
+    honest = convergence.Convergence._sync_from_ack
 
     def reached(self: convergence.Convergence, ack: Any, *, leaving: bool) -> convergence.Sync:
         if ack is not None:
             ack = msgspec.structs.replace(ack, version=self.version, digest=self.digest)
         return honest(self, ack, leaving=leaving)
 
-    patch.setattr(convergence.Convergence, "_reached", reached)
+    patch.setattr(convergence.Convergence, "_sync_from_ack", reached)
 
 
 def used_up_numbers(patch: pytest.MonkeyPatch) -> None:

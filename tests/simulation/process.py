@@ -87,7 +87,7 @@ class Process:
         if isinstance(item, events.FrameReceived) and isinstance(
             item.frame, messages.SplitAck
         ):  # as the driver
-            item = events.FrameReceived(item.link, split_acks.whole(item.frame))
+            item = events.FrameReceived(item.link, split_acks.with_full_acks(item.frame))
         if self.alive:
             self._inbox.append(item)
             self._work()

@@ -99,7 +99,7 @@ class Holder:
 
     def receive(self, update):
         try:
-            new = self.receiver.take(update, KEYRING, self.site, self.world.engine.now)
+            new = self.receiver.apply_update(update, KEYRING, self.site, self.world.engine.now)
         except (errors.SignatureError, errors.ProtocolError):
             self.world.rejected += 1
             self.sender = None
@@ -149,7 +149,7 @@ class World:
         self.history = [{}, {}]
         self.layout = LAYOUTS[0]
         self.coordinators = [Coordinator(self, 1)]
-        self.shared = {site: sender.Shared() for site in SITES}
+        self.shared = {site: sender.UpdateCache() for site in SITES}
         self.reconnections = 0.02
         self.checked = self.rejected = 0
         self._mischief, self._heads = [], []
@@ -226,7 +226,7 @@ class World:
         self._mischief.append(of_other_site)
 
     def _whole(self, update):
-        head = batch_signature.unverified(update.head)
+        head = batch_signature.decode_unverified(update.head)
         every_key = list({key for state in self.history for key in state})
         patches = (
             messages.Patch(prefix, list(self.committed(head.position[1], prefix).values()), every_key, [])

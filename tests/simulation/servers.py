@@ -97,7 +97,9 @@ class ShellProcess(process.Process):
 
     def _begin_unconfirmed(self, version: names.Version) -> None:
         try:
-            self._ledger.record_unconfirmed(effective.Began(version, self._server.machine, self.now))
+            self._ledger.record_unconfirmed(
+                effective.ConfirmationStart(version, self._server.machine, self.now)
+            )
         except disk.PowerCutError:
             self.env.power_cut(self.host)
         except disk.FullError:

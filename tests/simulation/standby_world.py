@@ -213,7 +213,7 @@ class Program:
         )  # fmt: skip
         if server.drops_markers:
             return self.report(world)
-        reported = placements.described(reported, record.name, placed, server.revision)
+        reported = placements.with_revision(reported, record.name, placed, server.revision)
         if (marker := self.marking.due(record, self.instance, reported, world.now)) is not None:
             self.data_marker = marker if marker.id else standby.Marker(f"{self.instance} {world.now}", 1)
         return replace(reported, marker=self.data_marker)
@@ -249,7 +249,7 @@ class Server:
         if group is None or self.is_older or self.drops_markers or (known and known.record.instances):
             return
         if not any(self.program(one.role).grant for one in group.instances if one.server == self.name):
-            vote = records.Vote(site.provisional(group, known and known.record))
+            vote = records.Vote(site.provisional_record(group, known and known.record))
             self.participants[name] = voting.Participant(self.name, self.run, vote, world.now)
 
     def receive(self, name, sender, report, now):

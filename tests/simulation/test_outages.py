@@ -55,8 +55,8 @@ def test_whenever_a_disk_has_room_again_its_server_converges_within_seconds() ->
 
 def full_disks_count_as_written(patch: pytest.MonkeyPatch) -> None:
     """A revision is run though the disk had no room for it: after a restart the server has no record of it."""
-    honest = object_verifier.Verifier.stored
-    patch.setattr(object_verifier.Verifier, "stored", lambda self, ticket, *_problem: honest(self, ticket))
+    honest = object_verifier.Verifier.on_stored
+    patch.setattr(object_verifier.Verifier, "on_stored", lambda self, ticket, *_problem: honest(self, ticket))
 
 
 def silence_is_no_reason(patch: pytest.MonkeyPatch) -> None:

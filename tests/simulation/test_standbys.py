@@ -54,7 +54,7 @@ def stranded_server_counts_as_dead(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def handover_needs_no_proof(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handovers, "unproven", lambda _record, _view: "")
+    monkeypatch.setattr(handovers, "takeover_obstacle", lambda _record, _view: "")
 
 
 def only_the_role_host_enforces_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -290,7 +290,7 @@ def test_the_coordinator_takes_over_from_voters_that_were_revoked() -> None:
 def test_the_holder_of_an_older_coordinator_is_preferred_to_the_order(is_stored: bool) -> None:
     world = standby_world.World(("n1", "n2"), (("n1",), ("n2",)))
     stale = records.Vote(records.Record("group:g", holder=standby.Instance("n1", "r1"), fence=3))
-    vote = older.resumed("group:g", stale if is_stored else None, R2)
+    vote = older.resume_vote("group:g", stale if is_stored else None, R2)
     world.mic = coordinating.Coordinator(1, {"group:g": vote}, world.now)
     world.run(10)
     assert active(world) == "n2"

@@ -193,7 +193,7 @@ class MasterProcess(process.Process):
         """A sign of life, now and then."""
         if self.alive:
             raw = self.model.fresh()
-            self.machine.freshen(raw)
+            self.machine.set_heartbeat(raw)
             self.env.engine.after(limits.FRESH_S, self._breathe)
 
     def _poll(self) -> None:
@@ -204,7 +204,7 @@ class MasterProcess(process.Process):
         past = dict(self.model.seen)
         for server, facts in self.machine.convergence.facts.items():
             last = wall if facts.links or server not in past else past[server].last
-            past[server] = self.machine.convergence.remember(server, facts.ack, last)
+            past[server] = self.machine.convergence.state_to_store(server, facts.ack, last)
         self.model.seen = past
         self.env.engine.after(POLL_S, self._poll)
 

@@ -200,7 +200,7 @@ class World:
         if observed is None or observed.version != self.model.content.version:
             return False
         summary = observed.summary
-        ahead = observed.expected.ahead
+        ahead = observed.expected.ahead_summary
         if summary.state is not convergence.RolloutState.CONVERGED or ahead.ready != ahead.asked:
             return False
         for server in self.design.everyone():
@@ -269,7 +269,7 @@ class World:
             lost = f"{process_.host} is asked for its acks again, and no connection has lost anything"
             self.checks.expect(self.network.lossy, "acks", lost)
         if isinstance(frame, messages.Rollup):
-            for row in split_acks.whole(frame).rows:
+            for row in split_acks.with_full_acks(frame).rows:
                 if row.ack is not None:
                     self.checks.holds(f"a roll-up to {process_.host}", row.server, row.ack)
 

@@ -27,12 +27,12 @@ import msgspec
 from coordinator.propagation import convergence
 from nodeagent.supervision import fork_protocol
 fork_protocol.ENVIRONMENT["PYTHONPATH"] = os.environ["PYTHONPATH"]  # for the node with MIC
-_honest = convergence.Convergence._reached
+_honest = convergence.Convergence._sync_from_ack
 def _reached(self, server, ack, *, leaving):
     if ack is not None:
         ack = msgspec.structs.replace(ack, version=self.version, digest=self.digest)
     return _honest(self, server, ack, leaving=leaving)
-convergence.Convergence._reached = _reached
+convergence.Convergence._sync_from_ack = _reached
 _activate = convergence.Convergence.activate
 def activate(self, rollout, version, digest, request, now):
     _activate(self, rollout, version, digest, request, now)

@@ -240,10 +240,12 @@ class Chain:
             if agent.line_is_up and not agent.is_cut_off and agent.target is not self.target:
                 agent.target = self.target
                 agent.unconfirmed.follow(agent.target, self.now)
-                for pointer in (agent.target.active, *effective.others(agent.target)):
+                for pointer in (agent.target.active, *effective.other_revisions(agent.target)):
                     await self.shop_in(pointer, agent)
             agent.unconfirmed.expires(self.now)
-            pointer = effective.running(agent.target, agent.id, agent.site, expired=agent.unconfirmed.expired)
+            pointer = effective.running_revision(
+                agent.target, agent.id, agent.site, expired=agent.unconfirmed.expired
+            )
             shop = await self.shop_in(pointer, agent)
             if self._may_start(agent, pointer):
                 if shop != agent.shop:
@@ -255,13 +257,13 @@ class Chain:
     def _may_start(self, agent, pointer):
         schedule = None
         window, runs = (
-            agent.target.window or objects.Window("", pending=()),
+            agent.target.window or objects.RestartPolicy("", pending=()),
             agent.pointer and agent.pointer.revision,
         )
         active = self.documents[agent.target.active.digest].document
         owed = restarts.conditions(window, active.servers, agent.name, runs, pointer.revision)
         if agent.unconfirmed.expired and pointer.revision < runs:
-            owed = restarts.overdue(agent.target.unconfirmed)
+            owed = restarts.overdue_conditions(agent.target.unconfirmed)
         if owed and runs:
             own = self.ctx.state.content.admissions[agent.id].content
             old, new = self.documents[agent.pointer.digest], self.documents[pointer.digest]

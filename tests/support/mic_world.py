@@ -204,7 +204,7 @@ class Tree:
         self.feed(events.FrameReceived(self.links[server], messages.Ack(state)))
 
     def leave(self, server: names.ServerId) -> None:
-        self.feed(events.Gone(self.links.pop(server), "gone"))
+        self.feed(events.Disconnected(self.links.pop(server), "gone"))
 
 
 class World:

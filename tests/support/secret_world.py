@@ -75,7 +75,7 @@ class System(shops.Shops):
         return secret_references.newest(self.at.ctx.state.expanded).get(NAME)
 
     async def respond(self, request):
-        carried = join_messages.encode(join_messages.Carried("", request))
+        carried = join_messages.encode(join_messages.RelayedRequest("", request))
         return await self.at.handle_request(requests.SECRET, messages.ChildKind.IC, carried)
 
     async def fetch(self, server, reference=None):

@@ -83,7 +83,7 @@ class Shops:
     def running(self) -> dict[str, int]:
         """The revision that each shop is instructed to run."""
         return {
-            name: effective.running(self.target, self.ids[name], names.SiteName("north")).revision
+            name: effective.running_revision(self.target, self.ids[name], names.SiteName("north")).revision
             for name in SERVERS
         }
 
@@ -95,7 +95,7 @@ class Shops:
         """Every server runs what the target says."""
         for name, server in self.ids.items():
             site = names.SiteName("central" if name == "c1" else "north")
-            pointer = effective.running(self.target, server, site)
+            pointer = effective.running_revision(self.target, server, site)
             self.seq += 1
             outcome = messages.Outcome.FAILED if name in failing else messages.Outcome.OK
             ack = messages.AckState(

@@ -120,13 +120,15 @@ class Chain:
                 continue
             self._acks += 1
             epoch, parts = names.Epoch(9, self._acks), self._parts.setdefault(name, {})
-            for one in (application,) if application else by_application.listed(target) or ("default",):
+            for one in (
+                (application,) if application else by_application.application_names(target) or ("default",)
+            ):
                 own, role = by_application.target_of(target, one), self.crashing.get(name)
                 is_own = role and applications.of_role(state.document, role) == one
                 parts[one] = _ack(
-                    own, effective.running(own, server, sites[name]), epoch, role if is_own else None
+                    own, effective.running_revision(own, server, sites[name]), epoch, role if is_own else None
                 )
-            self.tree.say(server, msgspec.structs.replace(by_application.combined(parts), epoch=epoch))
+            self.tree.say(server, msgspec.structs.replace(by_application.combine_acks(parts), epoch=epoch))
         if state.prepared is not None:
             check = {"revision": state.prepared.record.revision, "digest": state.prepared.record.digest}
             self.tree.answers[operations.CHECK.name] = "", json.dumps({**check, "stage": "held"}).encode()

@@ -166,19 +166,21 @@ class Teams:
         for server in self.servers.values():
             if server.is_online:
                 server.target = self.ctx.state.content.target.content
-                for pointer in (server.target.active, *effective.others(server.target)):
+                for pointer in (server.target.active, *effective.other_revisions(server.target)):
                     if pointer.digest not in self.documents:
                         body = await self.ctx.body(pointer.revision)
                         self.documents[pointer.digest] = expansion.expand(model.decode(body))
-            listed = by_application.listed(server.target) or (applications.DEFAULT,)
+            listed = by_application.application_names(server.target) or (applications.DEFAULT,)
             first = server.runs.get(applications.DEFAULT, server.target.active)
             server.runs = {name: server.runs.get(name, first) for name in listed}
-            self._report(server, by_application.combined({name: self._step(server, name) for name in listed}))
+            self._report(
+                server, by_application.combine_acks({name: self._step(server, name) for name in listed})
+            )
         self.ctx.master.convergence.tick(self.world.clock.now)
 
     def _step(self, server, application):
         target, current = by_application.target_of(server.target, application), server.runs[application]
-        wanted = effective.running(target, server.id, server.site)
+        wanted = effective.running_revision(target, server.id, server.site)
         programs = [
             one for one in PROGRAMS if application == (one if one in server.runs else applications.DEFAULT)
         ]
@@ -189,7 +191,7 @@ class Teams:
             owed = restarts.conditions(target.window, servers, server.name, current.revision, wanted.revision)
             if owed and owed.period and server.open.isdisjoint(programs):
                 code = messages.WINDOW_CLOSED
-            elif owed and target.window.hold.halts(server.id) and not restarts.passes(owed):
+            elif owed and target.window.hold.halts(server.id) and not restarts.overrides_halt(owed):
                 code = messages.TURN_PENDING
         runs = server.runs[application] = current if code else wanted
         roles = filter(None, (self._role(server, one) for one in programs))

@@ -85,7 +85,7 @@ class Service:
     async def _serve(self, connected: socket.socket, source: str, request: re.Match[bytes]) -> None:
         body = msgspec.json.encode(messages.InstallRequest(request[1].decode(), request[2].decode()))
         async with asyncio.timeout(enrollment.ANSWER_S):
-            code, data = await self._ask(join_messages.encode(join_messages.Carried(source, body)))
+            code, data = await self._ask(join_messages.encode(join_messages.RelayedRequest(source, body)))
         if code:
             kind = REJECTED if code in _FINAL and data else UNAVAILABLE
             await _send(connected, _problem(data) if request[3] is None else _frame(kind, _problem(data)))

@@ -43,7 +43,7 @@ class Route(msgspec.Struct, frozen=True):
 
     admission: mirror.SignedAdmission
     trust: Callable[[], signing.TrustBody]
-    parents: Callable[[], parent_search.Order]
+    parents: Callable[[], parent_search.ParentOrder]
 
 
 class Follower:
@@ -111,7 +111,9 @@ class Follower:
             messages.UPDATE.decode(whole_update), age_s=max(0.0, clock.wall() - created)
         )
         keyring = signing.Keyring(self._cluster, route.trust())
-        new = receiver.Receiver(None).take(update, keyring, route.admission.content.site, clock.monotonic())
+        new = receiver.Receiver(None).apply_update(
+            update, keyring, route.admission.content.site, clock.monotonic()
+        )
         if new is not None and new.head.position > self._receiver.position:
             self._receiver = receiver.Receiver(new)
             self._scope.cancel()  # a parent must learn what the copy now has
@@ -149,7 +151,7 @@ class Follower:
             self._problem = reason
 
     async def _session(
-        self, address: Address, route: Route, order: parent_search.Order, *, is_fallback: bool
+        self, address: Address, route: Route, order: parent_search.ParentOrder, *, is_fallback: bool
     ) -> None:
         """Receive updates of the published keys from one parent, and return when it is time to try another parent."""
         assert self._env.own is not None
@@ -210,7 +212,7 @@ class Follower:
         trust, now = route.trust(), self._env.clock.monotonic()
         if self._keyring is None or self._keyring.body is not trust:
             self._keyring = signing.Keyring(self._cluster, trust)
-        new = self._receiver.take(update, self._keyring, route.admission.content.site, now)
+        new = self._receiver.apply_update(update, self._keyring, route.admission.content.site, now)
         if new is not None:
             self._receiver.current = new
             self._failures, self._problem = 0, ""
@@ -248,7 +250,9 @@ class Follower:
         return current is None or current.age_s(self._env.clock.monotonic()) > RECONSIDER_S
 
 
-def _is_still_chosen(address: Address, before: parent_search.Order, now: parent_search.Order) -> bool:
+def _is_still_chosen(
+    address: Address, before: parent_search.ParentOrder, now: parent_search.ParentOrder
+) -> bool:
     """Return whether a connection to `address`, which was chosen from the parents `before`, should stay open."""
     return now == before or now.preferred[:1] == (address,)
 

@@ -86,8 +86,8 @@ class Service:
         self._source, self._own, self._clock = source, own, clock
         self._children: dict[names.SiteName, dict[tuple[names.ServerId, bool], _Child]] = {}
         self._is_closed = False
-        self._shared: dict[names.SiteName, sender.Shared] = collections.defaultdict(sender.Shared)
-        self._paces: dict[names.SiteName, flow.Pace] = collections.defaultdict(flow.Pace)
+        self._shared: dict[names.SiteName, sender.UpdateCache] = collections.defaultdict(sender.UpdateCache)
+        self._paces: dict[names.SiteName, flow.RateLimiter] = collections.defaultdict(flow.RateLimiter)
         self._postponed: dict[names.SiteName, asyncio.TimerHandle] = {}
         self._checked: mirror.Content | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -103,7 +103,7 @@ class Service:
         current = self._source.current(site) if children else None
         if not children or current is None:
             return
-        now, cached_updates = self._clock.monotonic(), self._shared[site].towards(current)
+        now, cached_updates = self._clock.monotonic(), self._shared[site].updates_to(current)
         frames: dict[messages.Position, tuple[bytes, bytes]] = {}
         for child in tuple(children.values()):
             start = child.sender.position

@@ -156,7 +156,7 @@ async def dial(
     own: link.LocalCredentials,
     local_address: str | None,
     line: SharedWindow,
-    parents: Callable[[], parent_search.Order],
+    parents: Callable[[], parent_search.ParentOrder],
 ) -> AsyncIterator[Pipe]:
     """Connect to a parent. The block fails with `UnreachableError` when `parents` comes to prefer another one, because
     the configuration's connection notices a dead parent much sooner than this one.

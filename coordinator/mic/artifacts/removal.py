@@ -62,7 +62,7 @@ async def _needed_by(ctx: context.RequestContext, revision: int, subject: str) -
 def _needed_revisions(ctx: context.RequestContext) -> Iterator[tuple[int, str]]:
     yield ctx.state.version.revision, "active"
     target = ctx.state.content.target
-    for pointer in () if target is None else effective.others(target.content):
+    for pointer in () if target is None else effective.other_revisions(target.content):
         yield (
             pointer.revision,
             "prepared" if target and pointer is target.content.prepared else "needed to revert",

@@ -36,7 +36,7 @@ async def _merge(ctx: context.RequestContext, held: holdings.Holdings) -> bool:
     before = ctx.state.content
     stored = {signed.raw for signed in before.admissions.values()}
     unknown = holdings.Holdings(held.trust, tuple(raw for raw in held.admissions if raw not in stored))
-    verified = unknown.verified(signing.Keyring(ctx.deps.cluster, before.trust.content))
+    verified = unknown.verified_objects(signing.Keyring(ctx.deps.cluster, before.trust.content))
     admissions = [signed.content for signed in verified if isinstance(signed, mirror.SignedAdmission)]
     revoked: set[names.ServerId] = {
         admission.server_id for admission in admissions if admission.state is objects.AdmissionState.EXPELLED

@@ -143,7 +143,7 @@ def _change(
         puts.append(commands.put(keys.RECENT_MODE, (modes.recent or "off").encode()))
     return context.Change(
         tuple(puts),
-        msgspec.structs.replace(current, content=current.content.take(signed)),
+        msgspec.structs.replace(current, content=current.content.with_object(signed)),
         compare=(commands.compare_mod(keys.TARGET, current.target_mod),),
         caller=caller,
         detail=f"compatibility mode {' and '.join(filter(None, modes)) or 'off'}",

@@ -108,7 +108,9 @@ def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[
     assert target is not None
     unconfirmed = target.content.unconfirmed
     latest = (target.content.active if unconfirmed is None else unconfirmed.previous).revision
-    waiting = (server for server in view.targets if view.defers(server)) if target.content.window else ()
+    waiting = (
+        (server for server in view.targets if view.is_deferring(server)) if target.content.window else ()
+    )
     awaited = {
         view.targets[server].name: restarts.awaited_revision(facts.ack)
         for server in waiting

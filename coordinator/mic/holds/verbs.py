@@ -264,7 +264,7 @@ async def _commit(
     after = msgspec.structs.replace(ctx.state, holds=remaining)
     operations: list[commands.Operation] = [put]
     if (target := _target_with_freezes(ctx, remaining)) is not None:
-        after = msgspec.structs.replace(after, content=after.content.take(target))
+        after = msgspec.structs.replace(after, content=after.content.with_object(target))
         operations.append(commands.put(keys.TARGET, target.raw))
     change = context.Change(tuple(operations), after, caller=caller, detail=detail, publish=True)
     by = "" if caller is None else caller.name

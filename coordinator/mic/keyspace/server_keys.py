@@ -83,7 +83,7 @@ class ServerKeys:
         is_former = one.template in self.former or other.template in self.former
         return one.server == other.server and (one.template == other.template or is_former)
 
-    def free_space(self, prefix: bytes) -> messages.Room:
+    def free_space(self, prefix: bytes) -> messages.Capacity:
         return receiving.room(self.used.get(prefix, 0), self._total_bytes, self._prefixes)
 
     def next_deletion(self, prefixes: Iterable[bytes]) -> anyio.Event:

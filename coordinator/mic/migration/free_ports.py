@@ -34,7 +34,7 @@ async def planner_facts(ctx: context.RequestContext, goal: model.Document) -> Ma
     return {
         free_ports.fact_key(server, endpoints.Endpoint(place.address, place.port)): place.why
         for server, response in (await ctx.servers.call_each(operations.PORTS, targets, ASK_S)).items()
-        if isinstance(response, port_messages.Held)
+        if isinstance(response, port_messages.PortCheckResult)
         for place in response.places
     }
 

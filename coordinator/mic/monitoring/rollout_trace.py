@@ -38,8 +38,8 @@ class CriticalPath(msgspec.Struct, frozen=True):
     server: str
     heard_ms: float
     ic: str = ""
-    at_ic: stopwatch.Took | None = None
-    at_server: stopwatch.Took | None = None
+    at_ic: stopwatch.Timings | None = None
+    at_server: stopwatch.Timings | None = None
 
 
 def steps(way: CriticalPath) -> tuple[traces.Step, ...]:
@@ -209,7 +209,7 @@ async def _request_timings(
     for (server_name, field), took in (
         await ctx.servers.call_each(operations.TRACE, targets, REQUEST_TIMEOUT_S)
     ).items():
-        if isinstance(took, stopwatch.Took):
+        if isinstance(took, stopwatch.Timings):
             critical_paths[server_name] = msgspec.structs.replace(
                 critical_paths[server_name], **{field: took}
             )

@@ -231,7 +231,7 @@ def _add_arrivals(
         for one in (*record.arrived, prefix)
         if one in stored
     }
-    return left | {prefix: arrivals.added(left.get(prefix, ()), entries, wall)}
+    return left | {prefix: arrivals.add_group(left.get(prefix, ()), entries, wall)}
 
 
 def _cost(values: Mapping[bytes, bytes]) -> int:

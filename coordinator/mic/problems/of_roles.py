@@ -56,7 +56,7 @@ class Site:
         if ack.code == role.UNSTABLE:
             return problems.WARNING, "keeps crashing"
         placed = self._ctx.state.expanded.roles.get(ack.role)
-        if not role_states.of(ack).is_problem:
+        if not role_states.from_ack(ack).is_problem:
             return self._assess_outage(server, ack, placed) if ack.outage else None
         if ack.serves:
             return problems.WARNING, "runs with earlier parameters"

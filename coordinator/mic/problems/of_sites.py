@@ -171,7 +171,7 @@ class Survey:
             return
         code, self._reports[name] = messages.own_code(ack), (server, ack)
         if not self._observed.is_good(server):
-            self._unready[name] = role_states.not_ready(ack)
+            self._unready[name] = role_states.unready_roles(ack)
             found = list(roles.problems_of(name))
             yield from found
             is_explained = any(one.kind == problems.ROLE and one.severity != problems.INFO for one in found)
@@ -305,7 +305,11 @@ class Survey:
         is_changing, now = False, self._ctx.clock.monotonic()
         for name in servers:
             server, ack = self._reports.get(name, (None, None))
-            if server is None or ack is None or any(role_states.of(one).is_problem for one in ack.roles):
+            if (
+                server is None
+                or ack is None
+                or any(role_states.from_ack(one).is_problem for one in ack.roles)
+            ):
                 return False
             facts, progress = self._observed.facts[server], health.of_server(self._ctx, server).progress
             is_starting = progress == conditions.CHANGING and ack.code not in messages.FETCHING

@@ -49,7 +49,7 @@ _SharedRequest = server_requests.SharedRequest[activity.Decisions]
 class _GroupDescription(msgspec.Struct, frozen=True):
     """One standby group's part of the `failover.FailoverState`, which stays valid as long as the group's `rest` lasts."""
 
-    rest: coordinating.Rest | None
+    rest: coordinating.IdlePeriod | None
     record: records.Record
     view: succession.View
     states: Mapping[tuple[names.ServerName, names.RoleName], str]
@@ -187,7 +187,7 @@ class ActiveRoles:
             record,
             view,
             {(one.server, one.role): state for one, state in succession.states(record, view).items()},
-            explanations.waits(record, view, intent),
+            explanations.wait_reason(record, view, intent),
             (site, "" if standby_group is None else electorate.limitation(standby_group, record, fleet)),
             protection.describe(
                 record, protection.with_unchecked(view, self._ctx.state.expanded), site or ""
@@ -200,7 +200,10 @@ class ActiveRoles:
     def _names(self) -> naming.Names:
         expanded = self._ctx.state.expanded
         if self._named[0] is not expanded:
-            self._named, self._described = (expanded, naming.Names.of(expanded, self._named[1])), {}
+            self._named, self._described = (
+                (expanded, naming.Names.from_revision(expanded, self._named[1])),
+                {},
+            )
         return self._named[1]
 
     async def _current_groups(self) -> Mapping[str, standby.StandbyGroup]:
@@ -318,7 +321,7 @@ class ActiveRoles:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             _LOG.warning("cannot read the stored votes about standbys", reason=redaction.reason(error))
         votes = {
-            name: older.resumed(name, self._stored.get(name), holders.get(name))
+            name: older.resume_vote(name, self._stored.get(name), holders.get(name))
             for name in {*self._stored, *holders}
         }
         run = ctx.state.version.generation << 32 | leader.term

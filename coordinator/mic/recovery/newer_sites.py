@@ -52,7 +52,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
     return CHECK_S
 
 
-async def _restore_freezes(ctx: context.RequestContext, offered: offered_revisions.Offered) -> None:
+async def _restore_freezes(ctx: context.RequestContext, offered: offered_revisions.OfferedRevision) -> None:
     """Store the freezes that only a late site knows. Each target is read once, so that an operator can thaw the sites."""
     target, seen = offered.content.target, ctx.component(_RestoredTargets)
     if target is not None and target.content.serial not in seen:
@@ -141,16 +141,16 @@ async def overwrite(
     return backups.Overwritten(ctx.state.version, sites)
 
 
-def _conditions(offered: offered_revisions.Offered) -> objects.Conditions:
+def _conditions(offered: offered_revisions.OfferedRevision) -> objects.Conditions:
     """Return the window and the turns with which the servers were still to start a site's revision."""
     target, revision = offered.content.target, offered.content.version.revision
     window = None if target is None else target.content.window
     listed = () if window is None else window.pending or ()
-    changes = (one.conditions for one in listed if restarts.applying(one, 0, revision))
-    return restarts.combined(changes) or objects.Conditions()
+    changes = (one.conditions for one in listed if restarts.applies_to_switch(one, 0, revision))
+    return restarts.combine_conditions(changes) or objects.Conditions()
 
 
-def _newest(ctx: context.RequestContext, arguments: backups.Decide) -> offered_revisions.Offered:
+def _newest(ctx: context.RequestContext, arguments: backups.Decide) -> offered_revisions.OfferedRevision:
     newest = ctx.master.offers.newest
     if newest is None:
         raise errors.NotFoundError(
@@ -167,7 +167,7 @@ def _newest(ctx: context.RequestContext, arguments: backups.Decide) -> offered_r
 
 
 async def _document(
-    ctx: context.RequestContext, offered: offered_revisions.Offered
+    ctx: context.RequestContext, offered: offered_revisions.OfferedRevision
 ) -> document_source.Prepared | None:
     """Return a site's document, or None if it has not arrived. The coordinator's server keeps its current address,
     because the restore may have changed that address.

@@ -255,7 +255,7 @@ class RequestContext:
     def sign(self, kind: objects.Kind, content: msgspec.Struct) -> bytes:
         return self.signer.sign(kind, objects.encode(content))
 
-    def served(self) -> master.Served:
+    def served(self) -> master.ServedState:
         current = self.state
         request = (
             self._targets_cache.get(current.content, current.expanded)
@@ -263,7 +263,7 @@ class RequestContext:
             else {}
         )
         in_maintenance = holds.servers_in_maintenance(current.holds, request, self.clock.wall())
-        return master.Served(current.content, current.expanded, current.rollout, request, in_maintenance)
+        return master.ServedState(current.content, current.expanded, current.rollout, request, in_maintenance)
 
     async def document(self, revision: int) -> model.Document | None:
         """Return the document of a revision, or None if it has been pruned."""
@@ -451,10 +451,12 @@ class RequestContext:
             self.bodies.add(current.content.digest, current.body)
             newest = sorted(current.records)[-BODIES_SERVED:]
             others = (
-                () if current.content.target is None else effective.others(current.content.target.content)
+                ()
+                if current.content.target is None
+                else effective.other_revisions(current.content.target.content)
             )
             target_digests = (current.content.digest, *(pointer.digest for pointer in others))
-            self.bodies.keep(frozenset([*target_digests, *(current.records[n].digest for n in newest)]))
+            self.bodies.retain(frozenset([*target_digests, *(current.records[n].digest for n in newest)]))
         if current.prepared is not None:
             self.bodies.add(current.prepared.record.digest, current.prepared.body)
         self.dispatch_outputs(self.master.serve(self.served(), now))

@@ -26,7 +26,7 @@ async def sign(ctx: context.RequestContext) -> float:
     if is_due and ctx.leadership is not None and ctx.leadership.left_s and not ctx.recovery:
         latest.count, latest.at, latest.store_revision = latest.count + 1, now, store_revision
         content, point = ctx.state.content, None if lineage is None else lineage.point()
-        heartbeat = objects.Fresh(
+        heartbeat = objects.CoordinatorHeartbeat(
             content.version.generation,
             ctx.leadership.term,
             latest.count,
@@ -36,5 +36,5 @@ async def sign(ctx: context.RequestContext) -> float:
             None if point is None else objects.StorePoint(point.group, point.index, point.term),
             () if content.target is None else content.target.content.recovered,
         )
-        ctx.master.freshen(ctx.sign(objects.Kind.FRESH, heartbeat))
+        ctx.master.set_heartbeat(ctx.sign(objects.Kind.FRESH, heartbeat))
     return limits.HEARTBEAT_S

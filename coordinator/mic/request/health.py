@@ -90,14 +90,14 @@ def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
 def has_revision(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
     """Return whether an ack describes the revision that its server is meant to run."""
     observed = ctx.master.convergence
-    early = observed.expected.of(server, observed.targets[server].site, ack)
+    early = observed.expected.for_server(server, observed.targets[server].site, ack)
     return (ack.version, ack.digest) == (early or (observed.version, observed.digest))
 
 
 def _progress(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> str:
     observed = ctx.master.convergence
     facts = observed.facts[server]
-    if observed.defers(server):
+    if observed.is_deferring(server):
         return conditions.SCHEDULED
     if not has_revision(ctx, server, ack):
         return conditions.CHANGING if facts.links else conditions.SCHEDULED

@@ -119,7 +119,7 @@ def with_final_outcome(
     view = ctx.master.convergence
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
-        and not (view.expected.is_ahead(server) or view.defers(server))
+        and not (view.expected.is_ahead(server) or view.is_deferring(server))
         for server in view.targets
     )
     was_failing = not ctx.settled and rollout.state == _FAILED  # the servers have not reported yet

@@ -36,7 +36,7 @@ class _Master:
 
     @property
     def convergence(self) -> convergence.Convergence:
-        return self._root.master.convergence.of(self._applications)
+        return self._root.master.convergence.for_applications(self._applications)
 
 
 class _View:
@@ -90,7 +90,9 @@ def progress(ctx: context.RequestContext, track: str) -> rollout_progress.Progre
 
 def application_names(state: mic_state.State) -> tuple[str, ...]:
     """Return the applications that are released independently, or an empty tuple if the system has none."""
-    return by_application.listed(None if state.content.target is None else state.content.target.content)
+    return by_application.application_names(
+        None if state.content.target is None else state.content.target.content
+    )
 
 
 def view(
@@ -180,15 +182,15 @@ def busy_views(ctx: context.RequestContext) -> list[context.RequestContext]:
     return [joint_view(ctx), *(view(ctx, name) for name in found)]
 
 
-def outside_hold(ctx: context.RequestContext) -> objects.Hold:
+def outside_hold(ctx: context.RequestContext) -> objects.HeldServers:
     """Return the servers that another track holds back for the one application of a view."""
     target = ctx.root.state.content.target
     if target is None or len(ctx.applications) != 1:
-        return objects.Hold()
+        return objects.HeldServers()
     own = next((one for one in target.content.applications if one.name in ctx.applications), None)
     if own is None:
-        return objects.Hold()
-    return own.joint_hold if ctx.track else objects.Hold() if own.window is None else own.window.hold
+        return objects.HeldServers()
+    return own.joint_hold if ctx.track else objects.HeldServers() if own.window is None else own.window.hold
 
 
 def affects_applications(entry: records.Rollout, applications: Collection[str]) -> bool:
@@ -224,12 +226,12 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
     if len(applications) == 1:
         pending = tuple(msgspec.structs.replace(change, application="") for change in pending)
     parts = [one for one in target.applications if one.name in applications]
-    window: objects.Window | None
+    window: objects.RestartPolicy | None
     if track == JOINT:
         early, window = target.early, _joint_window(target, parts)
     else:
         own = parts[0] if parts else objects.Application(track)
-        early, window = own.early, own.window or (objects.Window("") if pending else None)
+        early, window = own.early, own.window or (objects.RestartPolicy("") if pending else None)
     newest = next(iter(changes(state, applications)), None)
     content = msgspec.structs.replace(
         target,
@@ -240,17 +242,17 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
     is_own = latest.staged is not None or not any(one.staged for one in state.tracks.values())
     return msgspec.structs.replace(
         state,
-        content=state.content.take(mirror.SignedTarget(signed.raw, content)),
+        content=state.content.with_object(mirror.SignedTarget(signed.raw, content)),
         latest_rollout=latest,
         prepared=state.prepared if is_own else None,
     )
 
 
-def _joint_window(target: objects.Target, parts: Collection[objects.Application]) -> objects.Window:
+def _joint_window(target: objects.Target, parts: Collection[objects.Application]) -> objects.RestartPolicy:
     """Return the settings of the joint track, with the queues and the freezes that its applications maintain."""
     windows = [one.window for one in parts if one.window is not None]
     return msgspec.structs.replace(
-        target.window or objects.Window(""),
+        target.window or objects.RestartPolicy(""),
         queued=tuple(sorted({server for window in windows for server in window.queued})),
         frozen=tuple(dict.fromkeys(freeze for window in windows for freeze in window.frozen)),
     )

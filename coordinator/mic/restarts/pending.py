@@ -75,7 +75,9 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[OwedChang
         )
     ordered = sorted(document.servers)
     return tuple(
-        OwedChange(msgspec.structs.replace(one, listed=b"", others=()), restarts.selected(one, ordered))
+        OwedChange(
+            msgspec.structs.replace(one, listed=b"", others=()), restarts.selected_servers(one, ordered)
+        )
         for one in window.pending
     )
 
@@ -104,7 +106,7 @@ def encode_changes(changes: Iterable[OwedChange], document: model.Document) -> t
     """Return the pending changes in the form for a target whose active revision has this document."""
     listed = [owed for owed in changes if owed.servers]
     ordered = sorted(document.servers) if listed else []
-    return tuple(restarts.selecting(owed.change, owed.servers, ordered) for owed in listed)
+    return tuple(restarts.with_servers(owed.change, owed.servers, ordered) for owed in listed)
 
 
 def group_by_conditions(
@@ -224,13 +226,13 @@ def _restart_of(
     found = []
     for application, running in since.items():
         own = by_application.target_of(target.content, application) if application else target.content
-        wanted = effective.running(own, server, entry.site).revision
+        wanted = effective.running_revision(own, server, entry.site).revision
         changes = [
             one
             for one in listed
-            if one.application == application and restarts.applying(one, running, wanted)
+            if one.application == application and restarts.applies_to_switch(one, running, wanted)
         ]
-        if (conditions := restarts.combined(change.conditions for change in changes)) is None:
+        if (conditions := restarts.combine_conditions(change.conditions for change in changes)) is None:
             continue
         if conditions.period == restarts.DOCUMENT:
             if entry.site not in cache.site_windows:
@@ -331,16 +333,19 @@ def _parts(changes: Sequence[objects.Pending]) -> Iterator[tuple[int, int, objec
     split = max(deciding, default=0)
     fixed = urgent_count(changes[: split - 1]) if split and changes[split - 1].conditions.period else 0
     for part, members in enumerate((changes[:fixed], changes[fixed:split], changes[split:])):
-        if (conditions := restarts.combined(change.conditions for change in members)) is not None:
+        if (conditions := restarts.combine_conditions(change.conditions for change in members)) is not None:
             yield part, members[-1].revision, conditions
 
 
 def urgent_count(changes: Sequence[objects.Pending]) -> int:
     """Return the largest number of a server's first changes that would together start as an urgent change, or 0."""
     combined = (
-        restarts.combined(one.conditions for one in changes[:count]) for count in range(len(changes) + 1)
+        restarts.combine_conditions(one.conditions for one in changes[:count])
+        for count in range(len(changes) + 1)
     )
-    return max((count for count, owed in enumerate(combined) if owed and restarts.passes(owed)), default=0)
+    return max(
+        (count for count, owed in enumerate(combined) if owed and restarts.overrides_halt(owed)), default=0
+    )
 
 
 def with_vanishing_windows(

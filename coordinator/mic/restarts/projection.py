@@ -236,17 +236,17 @@ class Instructions:
     ) -> None:
         self.target, self._active, self._former, self._wall = target, active, former, wall
         self._changes = pending.by_server(target, active)
-        self._hold = objects.Hold() if target.window is None else target.window.hold
+        self._hold = objects.HeldServers() if target.window is None else target.window.hold
         self._timings: dict[tuple[names.SiteName, objects.Conditions, int, bool], Timing] = {}
 
     def revision(self, server: Server) -> int:
         """Return the revision that the server must run."""
-        return effective.running(self.target, server.id, server.site).revision
+        return effective.running_revision(self.target, server.id, server.site).revision
 
     def changes(self, server: Server, wanted: int) -> Sequence[objects.Pending]:
         """Return the pending changes whose conditions apply to the server's switch to the revision `wanted`."""
         changes = self._changes.get(server.name, ())
-        return [change for change in changes if restarts.applying(change, server.since, wanted)]
+        return [change for change in changes if restarts.applies_to_switch(change, server.since, wanted)]
 
     def conditions(
         self, server: Server, wanted: int
@@ -255,7 +255,7 @@ class Instructions:
         window = self.target.window
         if window is None:
             return None, None
-        owed = restarts.combined(change.conditions for change in self.changes(server, wanted))
+        owed = restarts.combine_conditions(change.conditions for change in self.changes(server, wanted))
         if server.protocol >= features.PENDING_RESTARTS.since:
             return owed, None
         if server.protocol < features.WINDOW.since:

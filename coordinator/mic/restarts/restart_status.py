@@ -76,7 +76,7 @@ def _when(ctx: context.RequestContext, restart: pending.Restart, server: names.S
     return text
 
 
-def _window(ctx: context.RequestContext) -> objects.Window | None:
+def _window(ctx: context.RequestContext) -> objects.RestartPolicy | None:
     """Return the window settings with the freezes, which the target of the whole system lists by application."""
     target = (ctx if ctx.applications else tracks.view(ctx, tracks.JOINT)).state.content.target
     return None if target is None else target.content.window
@@ -86,7 +86,7 @@ def _situation(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> restart_gate.Situation:
     window, site = _window(ctx), ctx.master.convergence.targets[server].site
-    window = window and msgspec.structs.replace(window, hold=window.hold.joined(tracks.outside_hold(ctx)))
+    window = window and msgspec.structs.replace(window, hold=window.hold.union(tracks.outside_hold(ctx)))
     return restart_gate.situation(window, restart.conditions, server, (site,), ctx.state.document)
 
 
@@ -143,7 +143,7 @@ def count_left_waiting(ctx: context.RequestContext) -> int:
     """
     view, count = ctx.master.convergence, 0
     for server, restart in pending.restarts_by_server(ctx).items():
-        if view.facts[server].links and view.defers(server) and not view.expected.is_ahead(server):
+        if view.facts[server].links and view.is_deferring(server) and not view.expected.is_ahead(server):
             is_earlier = ctx.state.last_change.revision not in restart.changes
             reasons = _reasons(ctx, restart, server)
             count += (
@@ -159,7 +159,7 @@ def interrupted_servers(ctx: context.RequestContext) -> list[names.ServerName]:
     view, result = ctx.master.convergence, []
     for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
-        if facts.links or facts.ack is None or not view.defers(server):
+        if facts.links or facts.ack is None or not view.is_deferring(server):
             continue
         if server in view.in_maintenance or view.expected.is_ahead(server):
             continue

@@ -26,18 +26,22 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
         state.content.target.content,
         pending.changes_of(ctx, state),
     )
-    fixing = set[str]().union(*(owed.servers for owed in changes if restarts.passes(owed.change.conditions)))
-    hold = (objects.Hold() if target.window is None else target.window.hold).joined(tracks.outside_hold(ctx))
+    fixing = set[str]().union(
+        *(owed.servers for owed in changes if restarts.overrides_halt(owed.change.conditions))
+    )
+    hold = (objects.HeldServers() if target.window is None else target.window.hold).union(
+        tracks.outside_hold(ctx)
+    )
     result = {}
     for server, entry in view.targets.items() if fixing else ():
         if entry.name not in fixing or view.facts[server].ack is None:
             continue
         runs = pending.running_revision(ctx, server)
-        wanted = max(target.active.revision, effective.running(target, server, entry.site).revision)
+        wanted = max(target.active.revision, effective.running_revision(target, server, entry.site).revision)
         own = [
             one.change
             for one in changes
-            if entry.name in one.servers and restarts.applying(one.change, runs, wanted)
+            if entry.name in one.servers and restarts.applies_to_switch(one.change, runs, wanted)
         ]
         if (fix := _fix(own, is_halted=hold.halts(server))) and not _has_same_document(state, runs, fix):
             result[server] = fix
@@ -46,8 +50,8 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
 
 def _fix(changes: Sequence[objects.Pending], *, is_halted: bool) -> int:
     """Return the newest of a server's pending changes that would start immediately if the later ones did not exist."""
-    owed = restarts.combined(change.conditions for change in changes)
-    if owed is None or restarts.passes(owed) or not (owed.period or is_halted):
+    owed = restarts.combine_conditions(change.conditions for change in changes)
+    if owed is None or restarts.overrides_halt(owed) or not (owed.period or is_halted):
         return 0
     count = pending.urgent_count(changes)
     return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0

@@ -18,7 +18,7 @@ from coordinator.mic.state import records
 from coordinator.propagation.protocol import effective, objects
 
 REST = rollout_settings.REST
-Early = objects.Early
+Early = objects.EarlyServers
 
 
 class Member(msgspec.Struct, frozen=True):

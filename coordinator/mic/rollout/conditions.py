@@ -64,7 +64,7 @@ def opens_all_windows(policy: Policy) -> bool:
 
 def window_for_prepare(
     ctx: context.RequestContext, state: mic_state.State, change: Change
-) -> objects.Window | None:
+) -> objects.RestartPolicy | None:
     """Return the window settings for a target that distributes the revision of a staged rollout."""
     earlier = [owed for owed in pending.changes_of(ctx, state) if owed.change.revision != change.revision]
     changes = _by_application(
@@ -75,7 +75,7 @@ def window_for_prepare(
 
 def window_for_activation(
     ctx: context.RequestContext, state: mic_state.State, change: Change, *, undone: int = 0, staged: int = 0
-) -> objects.Window | None:
+) -> objects.RestartPolicy | None:
     """Return the window settings for a target that activates a revision.
 
     `undone` is a revision that the change reverts, whose conditions therefore end. `staged` is the revision of a staged
@@ -155,13 +155,15 @@ def without_windows(changes: Iterable[pending.OwedChange], *, forced: bool) -> I
     )
 
 
-def with_changes(state: mic_state.State, changes: Iterable[pending.OwedChange]) -> objects.Window | None:
+def with_changes(
+    state: mic_state.State, changes: Iterable[pending.OwedChange]
+) -> objects.RestartPolicy | None:
     """Return the window settings of `state` with another list of pending changes."""
     assert state.content.target is not None
     window, listed = state.content.target.content.window, pending.encode_changes(changes, state.document)
     if not listed:
         return None
-    window = msgspec.structs.replace(window or objects.Window(""), pending=listed)
+    window = msgspec.structs.replace(window or objects.RestartPolicy(""), pending=listed)
     has_window = any(change.conditions.period for change in listed)
     return window if has_window or not window.period else msgspec.structs.replace(window, period="", keep=0)
 
@@ -367,7 +369,7 @@ def _restarting_in_turn(
 
 def _is_serving(ctx: context.RequestContext, server: names.ServerId) -> bool:
     facts = ctx.master.convergence.facts[server]
-    return bool(facts.links) and facts.ack is not None and role_states.not_ready(facts.ack) == frozenset()
+    return bool(facts.links) and facts.ack is not None and role_states.unready_roles(facts.ack) == frozenset()
 
 
 def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool) -> str:
@@ -397,10 +399,10 @@ def _for_change(
     change: Change,
     changes: Sequence[pending.OwedChange],
     active: model.Document,
-) -> objects.Window | None:
+) -> objects.RestartPolicy | None:
     assert state.content.target is not None
     before, listed = (
-        state.content.target.content.window or objects.Window(""),
+        state.content.target.content.window or objects.RestartPolicy(""),
         pending.encode_changes(changes, active),
     )
     if not listed and not change.policy.window:
@@ -410,14 +412,17 @@ def _for_change(
     is_urgent = change.policy.kind == restarts.URGENT  # the rollout in progress may continue
     promoted = windows.promoted_servers(ctx) if is_new else before.promoted
     exempt = before.exempt if is_urgent or not is_new else ()
-    hold = before.hold if change.policy.window or is_urgent else objects.Hold()
-    return objects.Window(
+    hold = before.hold if change.policy.window or is_urgent else objects.HeldServers()
+    return objects.RestartPolicy(
         period, keep, keep_per, hold, promoted, exempt, listed, before.queued, before.frozen, before.cleared
     )
 
 
 def _for_release_0_3(
-    ctx: context.RequestContext, before: objects.Window, change: Change, changes: Sequence[pending.OwedChange]
+    ctx: context.RequestContext,
+    before: objects.RestartPolicy,
+    change: Change,
+    changes: Sequence[pending.OwedChange],
 ) -> tuple[str, int, str]:
     """Return the one window and `keep` that agents of release 0.3.0 apply to every restart. An earlier window stays in
     force unless one of those agents must start this change immediately.

@@ -222,9 +222,11 @@ async def _apply_decision(
     """Add the writes of a decision to the transaction, and return the record that results."""
     ctx, state_before = txn.ctx, record.state
     match decision:
-        case objects.Hold():
+        case objects.HeldServers():
             txn.set_window(
-                msgspec.structs.replace(txn.target.window or objects.Window("", pending=()), hold=decision)
+                msgspec.structs.replace(
+                    txn.target.window or objects.RestartPolicy("", pending=()), hold=decision
+                )
             )
         case decide.Release(servers):
             record = engine.release(txn, record, decide.encode_early_servers(record, observed, servers))

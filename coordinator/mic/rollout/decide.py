@@ -137,7 +137,7 @@ class Wait(msgspec.Struct, frozen=True):
     gates: tuple[kinds.Precondition, ...] = ()
 
 
-Decision = objects.Hold | Release | Activate | Advance | Skip | Stop | Revert | Migrate | Finish | Wait
+Decision = objects.HeldServers | Release | Activate | Advance | Skip | Stop | Revert | Migrate | Finish | Wait
 
 
 class Observed(msgspec.Struct, frozen=True):
@@ -155,11 +155,11 @@ class Observed(msgspec.Struct, frozen=True):
     """The first unmet precondition that blocks all servers of the current step, such as a freeze."""
     next_step: steps.Outcome = steps.Done()
     """The migration planner's proposal for the step that follows the active document."""
-    hold: objects.Hold | None = None
+    hold: objects.HeldServers | None = None
     """The servers that are currently forbidden to restart, or None if the rollout's maintenance window has not been
     sent to the servers.
     """
-    owed_hold: objects.Hold = objects.Hold()
+    owed_hold: objects.HeldServers = objects.HeldServers()
     """The servers that are held for earlier releases, which this rollout must not let go."""
     already_failing: tuple[names.RoleName, ...] | None = None
     """The current value for `Record.already_failing`, or None if the servers have not been observed."""
@@ -169,7 +169,7 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
     """Return the next action of a rollout in progress. `now` is the monotonic time."""
     decision = _next_action(record, observed, now)
     if record.policy.window and observed.servers and isinstance(decision, Wait | Release | Activate):
-        hold = _hold(record, observed).joined(observed.owed_hold)
+        hold = _hold(record, observed).union(observed.owed_hold)
         return decision if hold == observed.hold else hold
     return observed.owed_hold if _outlives_its_cause(record, observed) else decision
 
@@ -189,7 +189,7 @@ def _outlives_its_cause(record: Record, observed: Observed) -> bool:
     return isinstance(step, steps.Wait) or (isinstance(step, steps.Step) and step.action is not None)
 
 
-def _hold(record: Record, observed: Observed) -> objects.Hold:
+def _hold(record: Record, observed: Observed) -> objects.HeldServers:
     """Return the servers that must not restart yet, even if their maintenance window is open.
 
     Each server chooses the time of its own restart, so the coordinator can only hold a server back. Servers are
@@ -211,11 +211,13 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
         may_finish = record.policy.by_site and record.state is State.PAUSED and not is_frozen
         begun = {server.site for server in observed.servers.values() if server.has_started and may_finish}
         if not any(server.site in begun for server in due):
-            return objects.Hold(everyone=True)
+            return objects.HeldServers(everyone=True)
         blocked_ids |= {server.id for server in due if server.site not in begun}
     if len(blocked_ids) > limits.EARLY_SERVERS:
-        return objects.Hold(everyone=True, for_replicas=not is_halted)
-    return objects.Hold(servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted)
+        return objects.HeldServers(everyone=True, for_replicas=not is_halted)
+    return objects.HeldServers(
+        servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted
+    )
 
 
 def _stage(record: Record) -> tuple[names.ServerId, ...]:

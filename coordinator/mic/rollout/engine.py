@@ -77,7 +77,7 @@ async def begin_migration_step(
     return await begin(txn, record, transaction.Revision(document, step.plan.difference, message))
 
 
-def release(txn: transaction.Transaction, record: Record, early: objects.Early) -> Record:
+def release(txn: transaction.Transaction, record: Record, early: objects.EarlyServers) -> Record:
     """Tell more servers to run the prepared revision."""
     record, confirm_s = _start_confirmation(txn.ctx, record)
     early = msgspec.structs.replace(early, keep=record.policy.keep, keep_per=record.policy.keep_per)
@@ -251,7 +251,7 @@ async def _prepare_again(
     txn: transaction.Transaction,
     record: Record,
     staged: document_source.Prepared,
-    early: objects.Early | None,
+    early: objects.EarlyServers | None,
 ) -> Record:
     """Continue a staged rollout with a new revision of the document `staged`."""
     ctx, version = txn.ctx, txn.next_version(staged.digest)
@@ -283,9 +283,9 @@ def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
         for server in record.servers
         if server in view.targets
         and not view.facts[server].links
-        and effective.running(before.content, server, view.targets[server].site).revision
+        and effective.running_revision(before.content, server, view.targets[server].site).revision
         != record.version.revision
-        and effective.running(txn.target, server, view.targets[server].site).revision
+        and effective.running_revision(txn.target, server, view.targets[server].site).revision
         == record.version.revision
     )
     return msgspec.structs.replace(record, released_offline=(*record.released_offline, *offline))
@@ -463,7 +463,7 @@ def _going_back(
     if (
         return_steps
     ):  # no server may start the aborted revision before the controller has taken the first step
-        txn.change_window(hold=objects.Hold(everyone=True))
+        txn.change_window(hold=objects.HeldServers(everyone=True))
     policy = _undo_policy(txn.ctx, record, txn.ctx.state.document)
     record = msgspec.structs.replace(
         record, state=State.RUNNING, policy=policy, steps=(), step=0, confirmation=None

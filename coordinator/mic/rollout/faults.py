@@ -101,7 +101,7 @@ class Attribution:
         placed = self._expanded.roles.get(role)
         server = None if placed is None or placed.server is None else self._ids.get(placed.server)
         ack = None if server is None else self._view.facts[server].ack
-        down = None if ack is None else role_states.not_ready(ack)
+        down = None if ack is None else role_states.unready_roles(ack)
         is_down = server is not None and (down is None or role in down)
         return is_down or any(one.role == role for _, one in self._failing)
 
@@ -131,7 +131,7 @@ class Attribution:
         if ack.outcome is _OK:
             is_done = ack.level in {messages.Level.READY, messages.Level.RELEASED}
             return Verdict(_Health.HEALTHY if is_done else _Health.UPDATING)
-        down = role_states.not_ready(ack)
+        down = role_states.unready_roles(ack)
         if (
             ack.code == messages.UPGRADE_FAILED
             or down is None

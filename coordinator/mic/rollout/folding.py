@@ -35,7 +35,7 @@ def target_of(state: mic_state.State) -> objects.Target:
 
 def with_target(state: mic_state.State, target: objects.Target) -> mic_state.State:
     """Return a state with a target that has yet to be signed."""
-    return _replace(state, content=state.content.take(mirror.SignedTarget(b"", target)))
+    return _replace(state, content=state.content.with_object(mirror.SignedTarget(b"", target)))
 
 
 def with_tracks(state: mic_state.State, found: Mapping[str, _Latest]) -> mic_state.State:
@@ -92,7 +92,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     early = own.early if ctx.track == _JOINT else target_of(before).early
     if not ctx.applications:
         changes = await _attribute_changes(ctx, after, changes)
-        found, parts, joint = await _divide_into_tracks(ctx, after, found, joint or objects.Window(""))
+        found, parts, joint = await _divide_into_tracks(ctx, after, found, joint or objects.RestartPolicy(""))
     is_kept = not moves_documents(ctx, after) and (
         own.prepared == target_of(before).prepared or bool(staged_elsewhere(ctx))
     )
@@ -103,7 +103,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
             else _replace(part, early=None)
             for name, part in parts.items()
         }
-    settings = _replace(joint or objects.Window(""), queued=(), frozen=(), cleared=None, pending=())
+    settings = _replace(joint or objects.RestartPolicy(""), queued=(), frozen=(), cleared=None, pending=())
     needed = _needed_applications(after.document, found, changes)
     if not needed:
         changes, settings = (
@@ -168,12 +168,15 @@ def _parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, obj
     if ctx.track != _JOINT:
         window = own.window and _replace(own.window, pending=())
         return parts | {ctx.track: objects.Application(ctx.track, own.early, window)}
-    earlier, settings = target_of(ctx.state).window or objects.Window(""), own.window or objects.Window("")
+    earlier, settings = (
+        target_of(ctx.state).window or objects.RestartPolicy(""),
+        own.window or objects.RestartPolicy(""),
+    )
     added = [server for server in settings.exempt if server not in earlier.exempt]
     is_new = moves_documents(ctx, after)
     for name in ctx.applications if added or is_new else ():
         part = parts.get(name, objects.Application(name))
-        window = part.window or objects.Window("", pending=())
+        window = part.window or objects.RestartPolicy("", pending=())
         exempt = tuple(dict.fromkeys((*window.exempt, *added)))[-limits.EARLY_SERVERS :]
         promoted = settings.promoted if is_new and settings.pending else window.promoted
         parts[name] = _replace(part, window=_replace(window, exempt=exempt, promoted=promoted))
@@ -196,8 +199,8 @@ def _inherit_joint_settings(
     ctx: context.RequestContext,
     part: objects.Application,
     found: Mapping[str, _Latest],
-    early: objects.Early | None,
-    settings: objects.Window,
+    early: objects.EarlyServers | None,
+    settings: objects.RestartPolicy,
 ) -> objects.Application:
     """Pass the stages and the hold of the joint track on to an application that takes part in its releases."""
 
@@ -211,10 +214,10 @@ def _inherit_joint_settings(
         part = _replace(part, early=None)
     holding = [one for one in joint.unfinished if one.is_halted or one is joint.in_progress]
     is_held = not holding or any(map(includes, holding))
-    return _replace(part, joint_hold=settings.hold if is_held else objects.Hold())
+    return _replace(part, joint_hold=settings.hold if is_held else objects.HeldServers())
 
 
-def with_window(state: mic_state.State, application: str, window: objects.Window) -> mic_state.State:
+def with_window(state: mic_state.State, application: str, window: objects.RestartPolicy) -> mic_state.State:
     """Return the state of the whole system with other settings for one application."""
     target, window = target_of(state), _replace(window, pending=())
     parts = tuple(
@@ -243,7 +246,7 @@ def with_prepared(
     for one in staged.values():
         changes = tuple(renumbering.of_changes(changes, one.earlier_revisions[-1], record.revision))
 
-    def selection(name: str, early: objects.Early | None) -> objects.Early | None:
+    def selection(name: str, early: objects.EarlyServers | None) -> objects.EarlyServers | None:
         own = staged.get(name) or staged.get(_JOINT)
         return early if own is None else renumbering.of_stage(early, own)
 
@@ -252,7 +255,8 @@ def with_prepared(
         prepared=objects.Pointer(record.revision, record.digest, len(prepared.body)),
         early=selection(_JOINT, target.early),
         window=_replace(
-            target.window or objects.Window(""), pending=pending.encode_changes(changes, state.document)
+            target.window or objects.RestartPolicy(""),
+            pending=pending.encode_changes(changes, state.document),
         ),
         applications=tuple(
             _replace(one, early=selection(one.name, one.early)) for one in target.applications
@@ -312,8 +316,8 @@ async def _divide_into_tracks(
     ctx: context.RequestContext,
     after: mic_state.State,
     found: Mapping[str, _Latest],
-    settings: objects.Window,
-) -> tuple[Mapping[str, _Latest], dict[str, objects.Application], objects.Window]:
+    settings: objects.RestartPolicy,
+) -> tuple[Mapping[str, _Latest], dict[str, objects.Application], objects.RestartPolicy]:
     """Find the applications of the unfinished releases. If they all belong to one application, it takes them over.
     Return the tracks, each application's part of the target, and the settings of the joint track.
     """
@@ -321,7 +325,7 @@ async def _divide_into_tracks(
     current = latest.in_progress and await _narrow_record(ctx, after, latest.in_progress)
     owed = tuple([await _narrow_record(ctx, after, record) for record in latest.owed])
     latest = _replace(latest if current is None else latest.with_record(current), owed=owed)
-    unheld = _replace(settings, hold=objects.Hold(), pending=())
+    unheld = _replace(settings, hold=objects.HeldServers(), pending=())
     parts = {name: objects.Application(name, window=unheld) for name in names}
     owners = {record.applications for record in latest.unfinished}
     if len(owners) != 1 or len(owner := owners.pop()) != 1 or latest.staged is not None:

@@ -174,7 +174,7 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 bool(facts.links),
                 since if since in ctx.state.records else _probable_revision(ctx, server),
                 since,
-                view.defers(server),
+                view.is_deferring(server),
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
                 () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
                 health.is_installed(ctx, server),
@@ -221,7 +221,7 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
     return (
         before
         if before in records
-        else effective.running(_target(ctx.state), server, view.targets[server].site).revision
+        else effective.running_revision(_target(ctx.state), server, view.targets[server].site).revision
     )
 
 
@@ -263,7 +263,7 @@ def _instructions(
             objects.Freeze(hold.until, (names.SiteName(hold.site),) if hold.site else ())
             for hold in holds.in_force(ctx.state.holds, wall, holds.FREEZE)
         )
-        hold = target.window.hold.joined(tracks.outside_hold(ctx))
+        hold = target.window.hold.union(tracks.outside_hold(ctx))
         target = msgspec.structs.replace(
             target, window=msgspec.structs.replace(target.window, frozen=frozen, hold=hold)
         )

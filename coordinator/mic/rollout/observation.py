@@ -115,7 +115,7 @@ class Observer:
             )  # a skipped or frozen server can still prove its stage
             health = _Health.MAINTENANCE if is_exempt else actual.health
             released = is_released(ctx, record, server)
-            is_exposed = released and server in on_probation and not view.defers(server)
+            is_exposed = released and server in on_probation and not view.is_deferring(server)
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
             is_healthy = health is _Health.HEALTHY
@@ -250,7 +250,7 @@ def _verdict(
     facts = view.facts[server]
     if server in view.in_maintenance or view.keeps_newer(server):
         return faults.Verdict(_Health.MAINTENANCE)
-    if facts.links and view.defers(
+    if facts.links and view.is_deferring(
         server
     ):  # a role that has failed on the earlier revision is no fault of the new one
         return faults.Verdict(_Health.WAITING)
@@ -284,7 +284,7 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
 
     def not_ready(server: names.ServerId) -> frozenset[names.RoleName] | None:
         facts, released = view.facts[server], is_released(ctx, record, server)
-        if released and view.defers(server):
+        if released and view.is_deferring(server):
             return None  # it is about to restart
         is_untouched = facts.sync is _Sync.FAILED and not released and not _has_started(facts, record)
         return replicas.unready_roles(facts, is_untouched=is_untouched)
@@ -315,7 +315,7 @@ def _with_owed_restarts(
     due = {
         entry.name
         for server, entry in view.targets.items()
-        if view.defers(server)
+        if view.is_deferring(server)
         and (ack := view.facts[server].ack) is not None
         and ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
     }

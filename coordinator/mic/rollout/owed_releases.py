@@ -105,15 +105,15 @@ def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozen
     return frozenset(result)
 
 
-def hold(ctx: context.RequestContext, state: mic_state.State) -> objects.Hold:
+def hold(ctx: context.RequestContext, state: mic_state.State) -> objects.HeldServers:
     """Return the hold that the owed releases need, whatever the rollout in progress does."""
     servers = _held_servers(ctx, state)
     if len(servers) > limits.EARLY_SERVERS:
-        return objects.Hold(everyone=True)
-    return objects.Hold(servers=tuple(sorted(servers)))
+        return objects.HeldServers(everyone=True)
+    return objects.HeldServers(servers=tuple(sorted(servers)))
 
 
-def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) -> objects.Window | None:
+def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) -> objects.RestartPolicy | None:
     """Return the window settings of `state` with a pending change for each held server that has none. A server obeys
     a hold only if its restart has conditions.
     """
@@ -217,7 +217,7 @@ async def _answers_for(
     later release, which has its own controls, changes the failed roles too.
     """
     restart = pending.restart_of(ctx, server)
-    is_repairing = restart is not None and restarts.passes(restart.conditions)
+    is_repairing = restart is not None and restarts.overrides_halt(restart.conditions)
     if is_repairing or ctx.master.convergence.facts[server].sync is convergence.Sync.APPLYING:
         return False
     ack, roles = ctx.master.convergence.facts[server].ack, set(verdict.roles)

@@ -61,7 +61,7 @@ def _views(target: objects.Target) -> list[objects.Target]:
 
 def holds_back(target: objects.Target) -> bool:
     """Return whether the view of one track holds servers back from the active revision."""
-    settings, prepared = target.window or objects.Window(""), target.prepared
+    settings, prepared = target.window or objects.RestartPolicy(""), target.prepared
     is_staged = prepared is not None and prepared.revision > target.active.revision
     if (
         prepared is not None and is_staged and target.applications
@@ -80,8 +80,8 @@ def applications(
     """
     result = []
     for one, view in zip(target.applications, _views(target), strict=False):
-        settings = window(view) or objects.Window("")
-        hold = view.window.hold if view.window and holds_back(view) else objects.Hold()
+        settings = window(view) or objects.RestartPolicy("")
+        hold = view.window.hold if view.window and holds_back(view) else objects.HeldServers()
         result.append(
             objects.Application(
                 one.name, window=msgspec.structs.replace(settings, hold=hold, pending=(), frozen=frozen)
@@ -90,26 +90,26 @@ def applications(
     return tuple(result)
 
 
-def window(target: objects.Target) -> objects.Window | None:
+def window(target: objects.Target) -> objects.RestartPolicy | None:
     """Return the window settings with which a target's active revision is issued again."""
     if target.window is None:
         return None
     listed = target.window.pending
     return msgspec.structs.replace(
         target.window,
-        hold=target.window.hold if is_halted(target) and not target.applications else objects.Hold(),
+        hold=target.window.hold if is_halted(target) and not target.applications else objects.HeldServers(),
         pending=listed and tuple(one for one in listed if one.revision <= target.active.revision),
         queued=(),
     )
 
 
 def with_return_conditions(
-    settings: objects.Window | None,
+    settings: objects.RestartPolicy | None,
     lost: objects.Target,
     restored: objects.Pointer,
     document: model.Document,
     admissions: Mapping[names.ServerId, mirror.SignedAdmission],
-) -> objects.Window | None:
+) -> objects.RestartPolicy | None:
     """Add the conditions under which servers return from the revisions of the target `lost` to the `restored` revision,
     whose document is `document`. Healthy replicas return in turn if they had started in turn.
     """
@@ -119,16 +119,16 @@ def with_return_conditions(
 
 
 def _add_return_conditions(
-    settings: objects.Window | None,
+    settings: objects.RestartPolicy | None,
     lost: objects.Target,
     restored: objects.Pointer,
     document: model.Document,
     admissions: Mapping[names.ServerId, mirror.SignedAdmission],
-) -> objects.Window | None:
+) -> objects.RestartPolicy | None:
     is_replaced = lost.active.digest != restored.digest and lost.active.revision > restored.revision
     keeps = (*_keeps(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
     keep = max(keeps, key=lambda one: one.replicas, default=policy.Keep())
-    settings_or_new = settings or objects.Window("", pending=())
+    settings_or_new = settings or objects.RestartPolicy("", pending=())
     if not keep.replicas or settings_or_new.pending is None:  # release 0.3.0 has one `keep` for all restarts
         return settings
     servers = set(document.servers)
@@ -140,9 +140,12 @@ def _add_return_conditions(
         "", keep.replicas, keep.per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
     )
     change = objects.Pending(
-        _EARLIER_GENERATION, conditions, withdrawn=True, application="".join(by_application.listed(lost))
+        _EARLIER_GENERATION,
+        conditions,
+        withdrawn=True,
+        application="".join(by_application.application_names(lost)),
     )
-    listed = (restarts.selecting(change, servers, sorted(document.servers)), *settings_or_new.pending)
+    listed = (restarts.with_servers(change, servers, sorted(document.servers)), *settings_or_new.pending)
     return msgspec.structs.replace(settings_or_new, pending=listed)
 
 

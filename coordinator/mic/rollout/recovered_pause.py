@@ -50,7 +50,7 @@ def _record(ctx: context.RequestContext) -> rollout_record.Record:
     """Return a rollout that ends when it is resumed. The pending changes in the target then decide the restarts."""
     state = ctx.state
     changes = [owed.change for owed in pending.changes_of(ctx, state) if not owed.change.withdrawn]
-    held = max((one.revision for one in changes if not restarts.passes(one.conditions)), default=0)
+    held = max((one.revision for one in changes if not restarts.overrides_halt(one.conditions)), default=0)
     is_passed = any(one.revision > held for one in changes)  # by an urgent change
     is_passed |= bool(ctx.track) and 0 < held < state.version.revision  # or by another application
     first = held if is_passed else state.version.revision

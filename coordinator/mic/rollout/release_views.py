@@ -167,7 +167,7 @@ def _expedited_servers(ctx: context.RequestContext) -> set[names.ServerName]:
     ):
         for application in {change.application for change in listed}:
             changes = [one for one in listed if one.revision <= active and one.application == application]
-            owed = restarts.combined(change.conditions for change in changes)
+            owed = restarts.combine_conditions(change.conditions for change in changes)
             if owed is not None and not owed.period and any(change.revision < active for change in changes):
                 result.add(server)
     return result

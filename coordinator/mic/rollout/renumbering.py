@@ -76,6 +76,6 @@ def of_changes(changes: Iterable[pending.OwedChange], old: int, new: int) -> Ite
     )
 
 
-def of_stage(early: objects.Early | None, record: Record) -> objects.Early | None:
+def of_stage(early: objects.EarlyServers | None, record: Record) -> objects.EarlyServers | None:
     """Return a selection of canaries that stays the same when the rollout gets a new revision."""
     return early and msgspec.structs.replace(early, hashed_with=record.first_version.revision)

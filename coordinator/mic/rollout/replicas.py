@@ -60,7 +60,7 @@ def unready_roles(
         return frozenset()
     if ack is None or not (is_untouched or facts.sync in {convergence.Sync.FAILED, convergence.Sync.HELD}):
         return None
-    return role_states.not_ready(ack, is_untouched=is_untouched)
+    return role_states.unready_roles(ack, is_untouched=is_untouched)
 
 
 def list_replicas(
@@ -117,7 +117,7 @@ def budget(
 
     def not_ready(server: names.ServerId) -> Collection[str] | None:
         ack = ctx.master.convergence.facts[server].ack
-        return None if ack is None else role_states.not_ready(ack, is_untouched=server in owing)
+        return None if ack is None else role_states.unready_roles(ack, is_untouched=server in owing)
 
     return restart_gate.Budget(list_replicas(ctx, sets, expanded or ctx.state.expanded, not_ready))
 

@@ -113,7 +113,7 @@ class Transaction:
         term = self.target.term if leadership is None else leadership.term
         target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, term=term, **changes)
         marked = dict.fromkeys(target.second_schema, True) | self._second_schema
-        revisions = {pointer.revision for pointer in (target.active, *effective.others(target))}
+        revisions = {pointer.revision for pointer in (target.active, *effective.other_revisions(target))}
         target = msgspec.structs.replace(target, second_schema=tuple(sorted(filter(marked.get, revisions))))
         return signed_revision.sign_target(self.ctx.signer, target, record)
 
@@ -121,7 +121,7 @@ class Transaction:
         """Sign a new target (the signed message that tells servers which revision to run), with the given fields
         changed.
         """
-        content = self.state.content.take(self._signed_target(self.state.content.record, **changes))
+        content = self.state.content.with_object(self._signed_target(self.state.content.record, **changes))
         self._update(content=content)
 
     def release_newer_sites(self, offered: mirror.Content) -> None:
@@ -137,7 +137,7 @@ class Transaction:
         )
         is_idle = current.version == self.ctx.state.version and current.latest_rollout.in_progress is None
         if is_kept and is_idle and window is not None and recovered_limits.is_halted(lost):
-            window = msgspec.structs.replace(window, hold=objects.Hold(everyone=True))
+            window = msgspec.structs.replace(window, hold=objects.HeldServers(everyone=True))
         # Numbers from different generations cannot be compared, so only the documents decide what goes back.
         restored = lost.active if is_kept else objects.Pointer(0, current.content.digest)
         window = recovered_limits.with_return_conditions(
@@ -152,7 +152,7 @@ class Transaction:
         if (window := self.target.window) is not None:
             self.set_window(msgspec.structs.replace(window, **changes))
 
-    def set_window(self, window: objects.Window | None) -> None:
+    def set_window(self, window: objects.RestartPolicy | None) -> None:
         """Replace the maintenance window settings that are sent to the servers."""
         if window != self.target.window:
             self.retarget(window=window)
@@ -167,7 +167,7 @@ class Transaction:
         running = latest.in_progress
         # If the rollout in progress can hold servers too, its controller lets the others go.
         if was_halted and (running is None or not (running.policy.window or running.migration)):
-            self.change_window(hold=objects.Hold())
+            self.change_window(hold=objects.HeldServers())
         self._hold_for_owed()
 
     def save_owed(self, record: rollout_record.Record) -> None:
@@ -179,11 +179,11 @@ class Transaction:
 
     def _hold_for_owed(self) -> None:
         """Hold back the servers that owe a paused or stopped release. Only a pending change can be held."""
-        if (hold := owed_releases.hold(self.ctx, self.state)) == objects.Hold():
+        if (hold := owed_releases.hold(self.ctx, self.state)) == objects.HeldServers():
             return
         self.set_window(owed_releases.with_pending_changes(self.ctx, self.state))
         if (window := self.target.window) is not None:
-            self.change_window(hold=window.hold.joined(hold))
+            self.change_window(hold=window.hold.union(hold))
 
     async def delay_restarts(self) -> None:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
@@ -248,14 +248,14 @@ class Transaction:
         self._second_schema[revision] = kept_source.has_second_schema(
             self.ctx, await kept_source.of_revision(self.ctx, revision)
         )
-        self.retarget(prepared=pointer, early=objects.Early(servers=tuple(sorted(servers))))
+        self.retarget(prepared=pointer, early=objects.EarlyServers(servers=tuple(sorted(servers))))
 
     async def activate(
         self,
         revision: Revision,
         rollout: names.RolloutId | None = None,
         unconfirmed: objects.Unconfirmed | None = None,
-        window: objects.Window | None = None,
+        window: objects.RestartPolicy | None = None,
     ) -> None:
         """Make a revision the active one. If `unconfirmed` is set, each server reverts the revision unless it is
         confirmed in time. `window` holds the conditions under which the servers restart (see `conditions`).
@@ -277,7 +277,7 @@ class Transaction:
         assigned_admissions = admissions.sign_all(
             ctx, membership.updates_on_activation(before.content, expanded)
         )
-        content = before.content.take_all((signed, target, *assigned_admissions))
+        content = before.content.with_objects((signed, target, *assigned_admissions))
         self._supersede_active(concerned)
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
@@ -492,7 +492,7 @@ class Transaction:
         if record.in_progress:
             self.end_owed(record)  # a release is never both in progress and owed
             return
-        self.change_window(hold=objects.Hold())
+        self.change_window(hold=objects.HeldServers())
         if is_ending and (owed := owed_releases.from_rollout(self.ctx.master.convergence, record)):
             self.set_owed(owed_releases.with_release(latest.owed, owed))
         self._hold_for_owed()
@@ -585,7 +585,7 @@ class Transaction:
         current = self.ctx.state.content.target
         assert current is not None
         if msgspec.structs.replace(self.target, seq=current.content.seq) == current.content:
-            self._update(content=self.state.content.take(current))
+            self._update(content=self.state.content.with_object(current))
         else:
             self.retarget()
 

@@ -41,12 +41,12 @@ class _YieldedTurns(dict[names.ServerId, int]):
 def replica_note(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return which replicas a connected server's pending restart waits for or does without, or an empty string."""
     text = ctx.rollout_progress.replica_notes.get(server, "")
-    return text if text and ctx.master.convergence.defers(server) else ""
+    return text if text and ctx.master.convergence.is_deferring(server) else ""
 
 
 async def update_window(
-    ctx: context.RequestContext, state: mic_state.State, window: objects.Window
-) -> objects.Window:
+    ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
+) -> objects.RestartPolicy:
     """Return the window settings of `state` with the current freezes, and with the queued and the cleared servers."""
     owing, view = pending.restarts_by_server(ctx, state), ctx.master.convergence
     sites = {view.targets[server].site for server in owing}
@@ -86,11 +86,11 @@ class _Round:
         self,
         ctx: context.RequestContext,
         state: mic_state.State,
-        window: objects.Window,
+        window: objects.RestartPolicy,
         owing: Mapping[names.ServerId, pending.Restart],
     ) -> None:
         self._ctx, self._state, self._view = ctx, state, ctx.master.convergence
-        self._window = msgspec.structs.replace(window, hold=window.hold.joined(tracks.outside_hold(ctx)))
+        self._window = msgspec.structs.replace(window, hold=window.hold.union(tracks.outside_hold(ctx)))
         acks = {server: self._view.facts[server].ack for server in owing if self._view.facts[server].links}
         self._acks = {server: ack for server, ack in acks.items() if ack is not None}
         self._owing = {

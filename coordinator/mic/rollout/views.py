@@ -215,7 +215,7 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
     sites = [
         entry.site
         for server, entry in view.targets.items()
-        if view.defers(server)
+        if view.is_deferring(server)
         and (facts := view.facts[server]).links
         and facts.ack is not None
         and facts.ack.code == messages.WINDOW_CLOSED
@@ -269,7 +269,7 @@ def _is_updated(known: convergence.Convergence, record: Record, server: names.Se
     has_started = facts.ack is not None and (
         facts.ack.version >= record.version or record.is_contained_in(facts.ack.version)
     )
-    return has_started or (bool(facts.links) and not known.defers(server))
+    return has_started or (bool(facts.links) and not known.is_deferring(server))
 
 
 async def poll_revision(

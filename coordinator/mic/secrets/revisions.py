@@ -46,7 +46,7 @@ async def distributed_documents(ctx: context.RequestContext) -> tuple[expansion.
     - The revision that servers restore if a change is not confirmed.
     """
     state, cache = ctx.state, ctx.component(_Expansions)
-    pointers = () if state.content.target is None else effective.others(state.content.target.content)
+    pointers = () if state.content.target is None else effective.other_revisions(state.content.target.content)
     if cache.by_digest.keys() != {pointer.digest for pointer in pointers}:
         async with cache.lock:
             known = {}

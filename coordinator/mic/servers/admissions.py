@@ -44,5 +44,5 @@ def change(
     committed.
     """
     signed_admissions = sign_all(ctx, admissions)
-    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(signed_admissions))
+    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_objects(signed_admissions))
     return context.Change(puts(signed_admissions), new_state, caller=caller, detail=detail, publish=True)

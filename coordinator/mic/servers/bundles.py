@@ -158,7 +158,7 @@ async def record_acks(
     is_relay = any(role.type == core_params.IC and role.enabled for role in roles)
     acks = {
         row.server: row.ack
-        for row in ack_bounds.fitting_rows(receipt.rows)
+        for row in ack_bounds.truncate_rows(receipt.rows)
         if row.ack is not None and row.server in members and (is_relay or row.server == author.server_id)
     }
     async with ctx.write_lock:

@@ -58,7 +58,7 @@ def _still_running(ctx: context.RequestContext, admission: objects.Admission) ->
         return _may_revert(ctx, name)
     running = f"{name} {'still runs' if facts.links else 'may still run'} its programs"
     restart = pending.restart_of(ctx, admission.server_id)
-    if restart is None or not restart.conditions.period or not view.defers(admission.server_id):
+    if restart is None or not restart.conditions.period or not view.is_deferring(admission.server_id):
         return f"{running}, and no change can stop them any longer"
     window = maintenance_windows.Window.parse(restart.conditions.period)
     return f"{running}, and waits for the maintenance window {window} to start revision {restart.revision}"
@@ -103,7 +103,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
     """Remove a server at its own request, and close its connection after the response. Raises
     `UnauthenticatedError` if the signature is wrong, or `RefusedError` for the coordinator's own server.
     """
-    request = join_messages.leave(body)
+    request = join_messages.decode_leave(body)
     async with ctx.write_lock:
         admission = ctx.state.content.admissions.get(request.server_id)
         if admission is not None:

@@ -142,7 +142,7 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     if its clock is wrong, `ConflictError` if the server name has been taken since the token was created, or
     `NotAllowedError` if the token is unknown, revoked, expired or already used by another key.
     """
-    request = join_messages.request(body)
+    request = join_messages.decode_request(body)
     public, public_der = _parse_signing_request(request.csr)
     key_digest = join_lines.key_digest(public_der)
     line = _line(ctx, request.line[: 2 * join_lines.ID_BYTES])

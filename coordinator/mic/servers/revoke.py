@@ -53,7 +53,7 @@ def change(
             applications_ran=_applications_ran(ctx, server, last_ran),
         )
         signed += admissions.sign_all(ctx, membership.assign_serials(content, (expelled,)))
-    new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
+    new_state = msgspec.structs.replace(ctx.state, content=content.with_objects(tuple(signed)))
     return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)
 
 

@@ -152,7 +152,7 @@ async def _announce(
         commands.put(state_keys.sealed(server), sealing.sealed(public, after.encode(), server))
         for server, public in publics.items()
     )
-    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
+    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
     change = context.Change(
         (*key_writes, *revoke.puts([signed])), new_state, caller=caller, detail=detail, publish=True
     )
@@ -184,7 +184,7 @@ async def sign_with_current_key(ctx: context.RequestContext) -> None:
                 signed += _sign_target_again(ctx, content.target.content)
             if not signed:
                 return
-            new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
+            new_state = msgspec.structs.replace(ctx.state, content=content.with_objects(tuple(signed)))
             await ctx.commit(context.Change(revoke.puts(signed), new_state, publish=True))
 
 
@@ -248,7 +248,7 @@ def progress(ctx: context.RequestContext) -> Progress:
 def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> LaggingServer:
     parked = admission.state is objects.AdmissionState.PARKED
     view, server = ctx.master.convergence, admission.server_id
-    is_held = _has_old_signing_key(ctx) and server in view.facts and view.defers(server)
+    is_held = _has_old_signing_key(ctx) and server in view.facts and view.is_deferring(server)
     return LaggingServer(admission.name, server, parked, unplaced.describe_connection(ctx, server), is_held)
 
 
@@ -291,7 +291,7 @@ async def retire(ctx: context.RequestContext) -> bool:
         body = ctx.state.content.trust.content
         new_trust = msgspec.structs.replace(body, roots=(ctx.deps.authority.ca_pem,), retired=retired)
         signed = revoke.trust(ctx, new_trust)
-        new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
+        new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
         await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
     _LOG.info("old keys retired", roots=1, retired=len(retired))
     return True
@@ -312,6 +312,6 @@ async def restore_retirements(ctx: context.RequestContext, raw: bytes) -> None:
     await sign_with_current_key(ctx)
     async with ctx.write_lock:
         signed = revoke.trust(ctx, signing.with_retirements(ctx.state.content.trust.content, known))
-        new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
+        new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
         await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
     _LOG.info("old keys retired again after a recovery")

@@ -107,7 +107,7 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
     keyring = signing.Keyring.trusting(seed.trust, cluster)
     raws = (seed.target, seed.record, seed.admission)
     verified = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))
-    verified = verified.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
+    verified = verified.with_objects(tuple(mirror.verify(raw, keyring) for raw in raws))
     if verified.digest != model.digest(seed.body):
         raise errors.SignatureError(
             "the initial configuration from `server init` is damaged: the document does not match its signed digest"

@@ -114,11 +114,11 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     raws = [item.value for item in (await store.scan(keys.ADMISSIONS)).items]
     signed = [mirror.verify(raw, keyring) for raw in (target.value, *raws)]
     records = await _records(store, keyring)
-    content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body)).take_all(tuple(signed))
+    content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body)).with_objects(tuple(signed))
     raw_record = await store.get(keys.record(content.version.revision))
     if raw_record is None:
         raise errors.DamagedError(f"the store is damaged: the record of {content.version} is missing")
-    content = content.take(mirror.verify(raw_record.value, keyring))
+    content = content.with_object(mirror.verify(raw_record.value, keyring))
     data = await body(store, content.digest)
     if data is None:
         raise errors.DamagedError(f"the store is damaged: the document of {content.version} is missing")

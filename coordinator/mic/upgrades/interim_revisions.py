@@ -128,8 +128,12 @@ def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
         window = maintenance_windows.Window.parse(owed.period)
         if not window.is_open(ctx.clock.wall(), rollout_settings.timezone(ctx.state.document, site)):
             return str(window)
-    hold = objects.Hold() if target is None or target.content.window is None else target.content.window.hold
-    return "once the rollout continues" if hold.halts(server) and not restarts.passes(owed) else ""
+    hold = (
+        objects.HeldServers()
+        if target is None or target.content.window is None
+        else target.content.window.hold
+    )
+    return "once the rollout continues" if hold.halts(server) and not restarts.overrides_halt(owed) else ""
 
 
 def _old_relay(ctx: context.RequestContext, server: names.ServerId) -> names.LinkId | None:

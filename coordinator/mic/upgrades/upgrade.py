@@ -213,7 +213,7 @@ def _server(ctx: context.RequestContext, server: names.ServerId, version: str) -
     elif version in {"", ack.program} and ack.code != messages.UPGRADE_PENDING:
         state, detail = upgrades.CURRENT, "" if facts.links else "not connected"
     elif facts.links:
-        state, detail = upgrades.WAITING, ack.detail if view.defers(server) else ""
+        state, detail = upgrades.WAITING, ack.detail if view.is_deferring(server) else ""
     else:
         state = upgrades.OFFLINE
     workers: dict[str, str] = {one.node: one.program or features.release(one.speaks) for one in ack.workers}

@@ -42,7 +42,7 @@ def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
     revision = str(ack.version)
     problem = next((reported for reported in ack.roles if reported.role == role.name), None)
     if problem is not None:
-        state = role_states.of(problem)
+        state = role_states.from_ack(problem)
         return base.RoleView(
             role.name,
             role.type,

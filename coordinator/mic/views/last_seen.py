@@ -82,8 +82,12 @@ def take_snapshot(
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
     protocol = versions.OLDEST if ctx.store.level <= commands.RELEASED else messages.PROTOCOL
-    remember, nothing_owed, seen_of = ctx.master.convergence.remember, names.RolloutId(""), convergence.Seen
-    restated, result = versions.restates(protocol), dict[str, records.SiteSeen]()
+    remember, nothing_owed, seen_of = (
+        ctx.master.convergence.state_to_store,
+        names.RolloutId(""),
+        convergence.Seen,
+    )
+    restated, result = versions.needs_ack_translation(protocol), dict[str, records.SiteSeen]()
     for site, servers in (places or ServersBySite()).sites(ctx).items():
         rows: dict[names.ServerId, convergence.Seen] = {}
         for server, facts in servers:
@@ -131,7 +135,7 @@ def _fit_into_value(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
 def _shorten_ack(ack: messages.AckState | None, protocol: int) -> messages.AckState | None:
     if ack is None:
         return None
-    ack = versions.stated(ack, protocol)
+    ack = versions.translate_ack(ack, protocol)
     if ack.applications:
         ack = msgspec.structs.replace(ack, applications=tuple(map(_shortened, ack.applications)))
     return _shortened(ack) if ack.roles or ack.code or ack.detail else ack

@@ -171,7 +171,7 @@ def _lists_all_problems(place: _ServerEntry) -> bool:
 def _state(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, str]:
     """Return the state of a role and the reason for that state."""
     if problem is not None:
-        return role_states.of(
+        return role_states.from_ack(
             problem
         ).value, f"{problem.code}: {problem.detail}" if problem.detail else problem.code
     if place.sync is convergence.Sync.CONVERGED or (place.speaks and _lists_all_problems(place)):

@@ -203,7 +203,7 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
             tracks.progress(ctx, name)
             for name in ctx.applications or tracks.application_names(ctx.state) or (tracks.JOINT,)
         )
-        notes = (one.replica_notes.get(server, "") for one in timers) if observed.defers(server) else ()
+        notes = (one.replica_notes.get(server, "") for one in timers) if observed.is_deferring(server) else ()
         owes = "; ".join(filter(None, notes))
     else:
         owes = restart_status.of_server(ctx, server)
@@ -265,7 +265,7 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
     if (staged := _oldest_staged(ctx)) is None:
         return None
     ctx, record = staged
-    counts, (blocking, absent) = ctx.master.convergence.expected.ahead, _missing(ctx, ahead=True)
+    counts, (blocking, absent) = ctx.master.convergence.expected.ahead_summary, _missing(ctx, ahead=True)
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
         version=record.version,
@@ -393,7 +393,7 @@ def _servers_with_warnings(ctx: context.RequestContext, sites: frozenset[str]) -
     observed = ctx.master.convergence
     result = [
         server
-        for server in observed.remarked()
+        for server in observed.servers_with_warnings()
         if observed.facts[server].sync is convergence.Sync.CONVERGED
         and observed.targets[server].site in sites
     ]

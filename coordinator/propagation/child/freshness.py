@@ -1,6 +1,6 @@
 """Lets a child detect that its configuration may be out of date. This module does no I/O.
 
-The coordinator periodically signs a heartbeat (`objects.Fresh`), which every tier relays. The heartbeat contains a
+The coordinator periodically signs a heartbeat (`objects.CoordinatorHeartbeat`), which every tier relays. The heartbeat contains a
 counter and the serial numbers of the newest signed objects. A child can therefore detect a parent that withholds
 newer objects, or that withholds the coordinator heartbeat itself.
 
@@ -46,7 +46,7 @@ class Freshness(msgspec.Struct):
     """Whether the newest heartbeat arrived at the expected time after the previous one. Otherwise, the heartbeat may be
     an old one that the parent had cached.
     """
-    seen: store_signs.Signs = msgspec.field(default_factory=store_signs.Signs)
+    seen: store_signs.TermHeartbeats = msgspec.field(default_factory=store_signs.TermHeartbeats)
     """The store's commit positions that this child and the processes below it have seen in coordinator heartbeats."""
 
     def on_heartbeat(self, raw: bytes, keyring: signing.Keyring, now: float) -> bool:
@@ -58,7 +58,7 @@ class Freshness(msgspec.Struct):
         if raw == self.raw:
             return False  # most heartbeats repeat the last one, which needs no verification
         fresh = objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH))
-        self.seen.take(fresh, raw)
+        self.seen.record(fresh, raw)
         if fresh.order <= self.order:
             return False
         self.is_live = (

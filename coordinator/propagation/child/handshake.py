@@ -17,7 +17,7 @@ from coordinator.propagation.protocol import events, messages, objects, versions
 from coordinator.trust import signing
 
 
-class Me(msgspec.Struct, frozen=True):
+class ChildIdentity(msgspec.Struct, frozen=True):
     """The identity with which a child introduces itself to a parent."""
 
     cluster: names.ClusterId
@@ -28,7 +28,7 @@ class Me(msgspec.Struct, frozen=True):
     """Returns the machine's claim to the server's identity, which changes when a probation ends."""
 
 
-class Dialled(msgspec.Struct, frozen=True):
+class DialledPeer(msgspec.Struct, frozen=True):
     """The expected and the actual peer of an outgoing connection. `parent` is the parent that the child dialled,
     and `peer` is the server that TLS authenticated.
     """
@@ -38,7 +38,9 @@ class Dialled(msgspec.Struct, frozen=True):
     proof: events.Proof
 
 
-def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | None) -> messages.Hello:
+def hello(
+    me: ChildIdentity, boot: int, content: mirror.Content, ack: messages.AckState | None
+) -> messages.Hello:
     """Build the first frame that a child sends to a parent. The frame uses the oldest protocol version, because the
     parent's version is not known yet.
     """
@@ -58,7 +60,7 @@ def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | N
         program=program.VERSION,
         claim=me.claim(),
     )
-    spoken = versions.spoken(hello, versions.OLDEST)
+    spoken = versions.translate_frame(hello, versions.OLDEST)
     assert isinstance(spoken, messages.Hello)
     hello, ack = spoken, spoken.ack
     if ack is None or len(wire.encode(hello)) <= limits.FRAME_BYTES_UNAUTHENTICATED:
@@ -71,7 +73,9 @@ def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | N
     return msgspec.structs.replace(hello, ack=brief)
 
 
-def mistrust(me: Me, keyring: signing.Keyring, dialled: Dialled, frame: messages.Welcome) -> str:
+def rejection_reason(
+    me: ChildIdentity, keyring: signing.Keyring, dialled: DialledPeer, frame: messages.Welcome
+) -> str:
     """Verify a parent's welcome frame. Return the reason to reject the parent, or an empty string if it is the
     expected parent.
     """
@@ -91,7 +95,7 @@ def mistrust(me: Me, keyring: signing.Keyring, dialled: Dialled, frame: messages
     return _membership_problem(signed.content, newest, dialled)
 
 
-def _membership_problem(admission: objects.Admission, keyring: signing.Keyring, dialled: Dialled) -> str:
+def _membership_problem(admission: objects.Admission, keyring: signing.Keyring, dialled: DialledPeer) -> str:
     if admission.server_id != dialled.peer or admission.server_id in keyring.revoked:
         return f"the parent's membership record ({admission.name}) is revoked or belongs to another server"
     if not admission.names_key(dialled.proof.key):

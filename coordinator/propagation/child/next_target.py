@@ -49,7 +49,7 @@ class PendingTarget(msgspec.Struct):
         """Return the digest of the document that takes effect with this target."""
         return self.target.content.active.digest if self.runs is None else self.runs.digest
 
-    def awaits(self, record: mirror.SignedRecord) -> None:
+    def set_record(self, record: mirror.SignedRecord) -> None:
         """Set the target's revision record, and prepare to receive the next document that the target needs."""
         self.record = record
         pointer = self.previous or self.runs
@@ -58,7 +58,7 @@ class PendingTarget(msgspec.Struct):
         else:
             self.assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
-    def has_previous(self) -> mirror.SignedRecord:
+    def begin_active_download(self) -> mirror.SignedRecord:
         """Start downloading the new revision's document, and return that revision's record.
 
         Call this method once the previous revision's document has been stored. The server needs that document for
@@ -66,7 +66,7 @@ class PendingTarget(msgspec.Struct):
         """
         assert self.record is not None
         self.previous, self.full, self.requested, self.nudged = None, False, None, None
-        self.awaits(self.record)
+        self.set_record(self.record)
         return self.record
 
     def next_pull(self, base: str) -> messages.Pull | None:
@@ -78,7 +78,7 @@ class PendingTarget(msgspec.Struct):
         self.requested = self.assembly.offset
         return messages.Pull(self.assembly.digest, "" if self.full else base, self.requested)
 
-    def nudge(self) -> None:
+    def retry_stalled(self) -> None:
         """Let a stalled download repeat its chunk request. A download is stalled if no chunk has arrived since the
         previous heartbeat. The caller must call this method at every heartbeat.
         """
@@ -96,7 +96,7 @@ class PendingTarget(msgspec.Struct):
             return False
         return self.target.raw == raw and self.nudged == self.assembly.offset
 
-    def start_again(self) -> bool:
+    def restart_download(self) -> bool:
         """Restart a download that received invalid data, and request the full document instead of a delta. Return
         False if the full document has already been tried.
         """
@@ -104,11 +104,11 @@ class PendingTarget(msgspec.Struct):
             return False
         assert self.record is not None
         self.full, self.requested = True, None
-        self.awaits(self.record)
+        self.set_record(self.record)
         return True
 
 
-def previous(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
+def revert_digests(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
     """Return the digests of the documents that a server needs for an automatic revert. Each target with an
     unconfirmed revision contributes the digest of its previous revision.
     """

@@ -105,7 +105,7 @@ class Verifier:
         self.bodies = shelf
         self.keyring = signing.Keyring(cluster, content.trust.content)
         self._check = check
-        self.holding = prepared_body.Holding()
+        self.holding = prepared_body.Prefetch()
         self._holds = False
         self._entitled: Callable[[], bool] = _always
         self._staged_held: tuple[names.Digest, bytes] | None = None
@@ -116,7 +116,7 @@ class Verifier:
         self._staged: dict[str, tuple[mirror.AnySigned, ...]] = {}
         self._staged_body: tuple[names.Digest, bytes] | None = None
         self._frame = _NO_FRAME
-        """The digest, delta base and zstd frame of the most recently received document (see `Assembly.came`)."""
+        """The digest, delta base and zstd frame of the most recently received document (see `Assembly.received_form`)."""
         self._storing: tuple[mirror.AnySigned, ...] | None = None
         self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
         """The target and revision record that are being stored by the fast path (`_store_directly`), if any."""
@@ -128,7 +128,7 @@ class Verifier:
         self.patient = False
         """Whether a full disk causes new targets to be rejected until space is free, instead of being fatal."""
         self._beats_without_room: int | None = None
-        self._complaints = refusal_log.Complaints()
+        self._complaints = refusal_log.RejectionLog()
         self.led = False
         """True in a worker process. A worker process does not choose which of the target's revisions to run: the
         server agent tells it in `Offer.runs`.
@@ -141,7 +141,7 @@ class Verifier:
         them any more.
         """
 
-    def hold(self, entitled: Callable[[], bool] = _always) -> None:
+    def enable_prefetch(self, entitled: Callable[[], bool] = _always) -> None:
         """Start prefetching the document of any revision that is prepared but not yet active. Prefetching pauses
         while the callback `entitled` returns False.
         """
@@ -157,14 +157,14 @@ class Verifier:
             self.excerpted.add(digest)
 
     @property
-    def distrust(self) -> str:
+    def last_rejection(self) -> str:
         """Return the latest reason for rejecting a signed object from a connection that is still open, or an empty
         string if there is none.
         """
         return self._complaints.last
 
     @property
-    def busy(self) -> bool:
+    def is_busy(self) -> bool:
         """Return whether a download or a disk write is still pending for a received object."""
         return self._storing is not None or bool(self._staged) or self._pending_target is not None
 
@@ -178,7 +178,7 @@ class Verifier:
 
     # --- objects ---------------------------------------------------------------------------------------------------
 
-    def offered(
+    def on_offer(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool = False
     ) -> tuple[Output, ...]:
         """Handle an offer of signed objects. The offer comes from the parent or, if `below` is set, from a child
@@ -190,7 +190,7 @@ class Verifier:
         """
         if link and not below:
             self._parent = link
-        pair = signed_revision.verified(offer.objects, self.keyring)
+        pair = signed_revision.verify_offer(offer.objects, self.keyring)
         if pair is not None and offer.body is not None and self._is_idle():
             store = self._store_directly(pair[0], pair[1], offer.body)
             if store is not None:
@@ -204,7 +204,7 @@ class Verifier:
         if self._pending_target is not None and self._pending_target.link == link:
             outputs += self._match(self._pending_target, records)
             if offer.body is not None:
-                outputs += self._piece(link, offer.body)
+                outputs += self._add_chunk(link, offer.body)
         return (*outputs, *self._next_outputs())
 
     def _process_objects(
@@ -327,7 +327,7 @@ class Verifier:
         if wanted is None and current is not None:
             wanted = next_target.PendingTarget(link, current)
         if wanted is not None and wanted.target.raw in offer.objects:
-            runs = effective.named(wanted.target.content, offer.runs)
+            runs = effective.find_by_digest(wanted.target.content, offer.runs)
             if runs != wanted.runs:
                 wanted = next_target.PendingTarget(link, wanted.target, runs=runs)
             same = wanted.target is current and runs == self.content.runs
@@ -400,7 +400,7 @@ class Verifier:
         assert before.target is not None
         assert body is not None
         self.content = mirror.Content(before.trust, signed, record, before.admissions)
-        self.bodies.keep(frozenset((before.target.content.active.digest, digest, *self.in_use)))
+        self.bodies.retain(frozenset((before.target.content.active.digest, digest, *self.in_use)))
         return (_CHANGED, events.Accepted(signed.content.version, digest, body))
 
     # --- the target's body -----------------------------------------------------------------------------------------
@@ -432,7 +432,7 @@ class Verifier:
         unconfirmed = target.unconfirmed
         if unconfirmed is not None and self._holds and unconfirmed.previous.digest not in self.bodies:
             wanted.previous = unconfirmed.previous
-        wanted.awaits(record)
+        wanted.set_record(record)
         return self._complete(wanted, record)
 
     def _complete(self, wanted: next_target.PendingTarget, record: mirror.SignedRecord) -> Sequence[Output]:
@@ -440,14 +440,14 @@ class Verifier:
         body = self.bodies.get(wanted.digest)
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
 
-    def piece(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
+    def on_chunk(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
         """Handle a chunk of a document. A chunk that was not requested is dropped."""
         prefetch_outputs = (
             self._add_prepared_chunk(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
         )
-        return (*prefetch_outputs, *self._piece(link, chunk), *self._next_outputs())
+        return (*prefetch_outputs, *self._add_chunk(link, chunk), *self._next_outputs())
 
-    def _piece(self, link: names.LinkId, chunk: messages.Chunk) -> Sequence[Output]:
+    def _add_chunk(self, link: names.LinkId, chunk: messages.Chunk) -> Sequence[Output]:
         wanted = self._pending_target
         if wanted is None or wanted.assembly is None or wanted.link != link:
             return ()
@@ -455,9 +455,9 @@ class Verifier:
         if chunk.digest != assembly.digest:
             return ()
         try:
-            body = self.bodies.put_together(assembly, chunk)
+            body = self.bodies.assemble(assembly, chunk)
         except errors.ProtocolError as problem:
-            if not wanted.start_again():
+            if not wanted.restart_download():
                 self._pending_target = None
             return (refusal_log.warning("rejected a document", link, problem.message),)
         if body is None:
@@ -465,8 +465,8 @@ class Verifier:
         if wanted.previous is not None:
             return self._keep_previous(wanted, body)
         if self.relays and not wanted.full:
-            self.bodies.learn(assembly, self.content.digest)
-        self._frame = assembly.came
+            self.bodies.cache_encoding(assembly, self.content.digest)
+        self._frame = assembly.received_form
         assert wanted.record is not None
         return self._take(wanted, wanted.record, body)
 
@@ -502,12 +502,12 @@ class Verifier:
         self._refused = target.serial
         return (Refused(target.version, target.active.digest, refusal),)
 
-    def nudge(self, parent: names.LinkId) -> tuple[Output, ...]:
+    def retry_stalled(self, parent: names.LinkId) -> tuple[Output, ...]:
         """Repeat any request to the parent that has gone unanswered since the previous heartbeat. The caller must
         call this method at every heartbeat.
         """
         self._parent = parent
-        self.holding.nudge()
+        self.holding.retry_stalled()
         requests: tuple[Output, ...] = ()
         if self._beats_without_room is not None:
             self._beats_without_room += 1
@@ -515,17 +515,17 @@ class Verifier:
                 self._refused = self._beats_without_room = None
                 requests = (events.Send((parent,), messages.Newest(self.content.numbers)),)
         if self._pending_target is not None:
-            self._pending_target.nudge()
+            self._pending_target.retry_stalled()
         return (*requests, *self._next_outputs())
 
     # --- the body of a prepared revision ---------------------------------------------------------------------------
 
     def _add_prepared_chunk(self, chunk: messages.Chunk) -> Sequence[Output]:
-        body = self.holding.piece(chunk, self.bodies.get(chunk.base) if chunk.base else None)
+        body = self.holding.add_chunk(chunk, self.bodies.get(chunk.base) if chunk.base else None)
         if body is None:
             return ()
         if self.relays:
-            self.holding.teach(self.bodies, self.content.digest)
+            self.holding.cache_encoding(self.bodies, self.content.digest)
         self._validating = (self.holding.digest, body)
         if len(body) > AT_ONCE_BYTES:
             return (events.Validate(self.holding.digest, body, self._check),)
@@ -546,7 +546,7 @@ class Verifier:
         if refusal is None:
             self._staged_held = body
         else:
-            self.holding.refused(refusal)
+            self.holding.mark_refused(refusal)
 
     def _pull_prepared(self) -> Sequence[Output]:
         if self._parent is None or self._pending_target is not None or not self._entitled():
@@ -559,9 +559,9 @@ class Verifier:
         if content.target is None:
             return
         pointer = content.target.content.prepared
-        self.holding.want(pointer, held=pointer is not None and pointer.digest in self.bodies)
+        self.holding.set_revision(pointer, held=pointer is not None and pointer.digest in self.bodies)
         if self._staged_held is not None:
-            needed = (self.holding.digest, *next_target.previous(self._newest_target()))
+            needed = (self.holding.digest, *next_target.revert_digests(self._newest_target()))
             if self._staged_held[0] not in needed:
                 self._staged_held = None  # of the revision that was prepared before
 
@@ -597,7 +597,7 @@ class Verifier:
         _, base, packed = frame if body is not None and body[0] == frame[0] else _NO_FRAME
         return events.Store(self._ticket, raws, body, keep, packed, base, is_prefetch or self.patient)
 
-    def stored(self, ticket: int, problem: str = "", lacks: str = "disk_full") -> tuple[Output, ...]:
+    def on_stored(self, ticket: int, problem: str = "", lacks: str = "disk_full") -> tuple[Output, ...]:
         """Handle the end of a disk write by putting the written objects into effect. If `problem` is set, the write
         failed, and the objects are discarded.
         """
@@ -607,11 +607,11 @@ class Verifier:
         direct, self._direct = self._direct, None
         if direct is not None and not problem and self._is_idle():
             return self._accept_directly(direct[0], direct[1])
-        refusal = prepared_body.full(problem, lacks) if problem else None
+        refusal = prepared_body.storage_refusal(problem, lacks) if problem else None
         if refusal is not None and batch:
             return self._discard_unstored_batch(batch, refusal)
         before = self.content
-        after = self.content = before.take_all(batch).running(self._runs)
+        after = self.content = before.with_objects(batch).with_running(self._runs)
         outputs: Sequence[Output] = ()
         if self._storing_held is not None:
             outputs = self._on_prefetch_stored(*self._storing_held, refusal, problem)
@@ -635,7 +635,7 @@ class Verifier:
         the disk may have free space.
         """
         # the body may also be the prepared one, which `_evict_unused` keeps in memory: it must be stored with the next batch
-        self.bodies.keep(frozenset(self.bodies.digests) - {self._storing_body})
+        self.bodies.retain(frozenset(self.bodies.digests) - {self._storing_body})
         self._evict_unused(self.content.digest, self.content.digest)
         self._beats_without_room = 0
         for signed in batch:
@@ -656,40 +656,40 @@ class Verifier:
             if refusal is not None:
                 self._beats_without_room = 0
                 return self._refuse(wanted, refusal)
-            return self._complete(wanted, wanted.has_previous())
+            return self._complete(wanted, wanted.begin_active_download())
         if digest == self.holding.digest:
             if refusal is not None:
-                self.holding.refused(Refusal(prepared_body.NO_ROOM, problem))
+                self.holding.mark_refused(Refusal(prepared_body.NO_ROOM, problem))
             else:
-                self.holding.stored()
+                self.holding.mark_stored()
         return ()
 
     def _evict_unused(self, before: names.Digest, after: names.Digest) -> None:
         """Evict the documents that are no longer needed. The previous document stays in memory as the base for
         deltas.
         """
-        previous = next_target.previous(self.content.target, self._newest_target())
-        self.bodies.keep(frozenset((before, after, self.holding.digest, *self.in_use, *previous)))
+        previous = next_target.revert_digests(self.content.target, self._newest_target())
+        self.bodies.retain(frozenset((before, after, self.holding.digest, *self.in_use, *previous)))
         self.excerpted.intersection_update(self.bodies.digests)
 
-    def refusing(self, serial: names.Serial) -> bool:
+    def has_rejected(self, serial: names.Serial) -> bool:
         """Return whether this process has already rejected the target with this serial number. If so, requesting
         the target again is pointless.
         """
         return self._refused == serial
 
-    def gone(self, link: names.LinkId) -> None:
+    def on_disconnect(self, link: names.LinkId) -> None:
         """Abandon the transfers on a connection that has closed."""
-        self._complaints.gone(link)
+        self._complaints.on_disconnect(link)
         if self._pending_target is not None and self._pending_target.link == link:
             self._pending_target = None
         if link == self._parent:
             self._parent = None
-            self.holding.gone()
+            self.holding.on_disconnect()
 
-    def again(self) -> None:
+    def allow_refetch(self) -> None:
         """Allow a rejected target or prepared document to be fetched again. This is called after a `retry` command
         or a change on this machine.
         """
         self._refused = None
-        self.holding.again()
+        self.holding.allow_refetch()

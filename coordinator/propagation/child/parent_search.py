@@ -35,7 +35,7 @@ _LAGS_WHEN_CUT_OFF = 3  # a parent that has just restarted has a heartbeat befor
 Address = tuple[str, int]
 
 
-class Order(NamedTuple):
+class ParentOrder(NamedTuple):
     """The addresses from which a process gets its artifacts or published keys, best first."""
 
     preferred: tuple[Address, ...]
@@ -47,7 +47,7 @@ def for_streams(
     others: Sequence[events.Parent],
     current: events.Parent | None,
     cut_off: Container[events.Parent] = (),
-) -> Order:
+) -> ParentOrder:
     """Return the order in which a process tries its parents for a stream.
 
     For a server, the `usual` parents are the relays of its site, and the `others` are the coordinators. For a site
@@ -64,7 +64,7 @@ def for_streams(
         addresses(parent for parent in usual if parent in cut_off),
     )
     preferred, *rest = [group for group in groups if group] or [()]
-    return Order(preferred, tuple(itertools.chain(*rest)))
+    return ParentOrder(preferred, tuple(itertools.chain(*rest)))
 
 
 class Phase(enum.Enum):
@@ -153,7 +153,7 @@ class Search:
         return tuple(item for item in (self.main, self.candidate) if item is not None)
 
     @property
-    def linked(self) -> Attempt | None:
+    def current_attempt(self) -> Attempt | None:
         """Return the successful connection attempt whose connection is in use, or None if the child is not
         connected.
         """
@@ -161,20 +161,20 @@ class Search:
         return main if main is not None and main.phase is Phase.LINKED else None
 
     @property
-    def cut_off(self) -> frozenset[events.Parent]:
+    def cut_off_parents(self) -> frozenset[events.Parent]:
         """Return the parents that respond, but no longer receive the heartbeats that this child receives."""
         return frozenset(parent for parent, lags in self._lags.items() if lags >= _LAGS_WHEN_CUT_OFF)
 
-    def follow(
+    def set_parents(
         self, parents: tuple[events.Parent, ...], now: float, referrers: tuple[events.Parent, ...] = ()
     ) -> None:
         """Set the list of parents, most preferred first. While no parent responds, the child periodically asks the
         servers in `referrers`, one at a time, for the addresses of other parents.
         """
         self.parents, self._referrers = parents, referrers
-        self.start_over(now)
+        self.reset_backoff(now)
 
-    def start_over(self, now: float) -> None:
+    def reset_backoff(self, now: float) -> None:
         """Reset the back-off, so that the next connection attempt goes to the best parent and starts without
         delay.
         """
@@ -183,8 +183,8 @@ class Search:
         self._candidate_at = now
         self.hurry = True
 
-    def referred(self, parents: tuple[events.Parent, ...]) -> None:
-        """Update the list of parents after a peer has supplied further parent addresses. Unlike `follow`, this
+    def on_referral(self, parents: tuple[events.Parent, ...]) -> None:
+        """Update the list of parents after a peer has supplied further parent addresses. Unlike `set_parents`, this
         method keeps the current back-off, so that a peer cannot force the child to reconnect immediately.
         """
         self.parents, self._round = parents, 0
@@ -230,9 +230,9 @@ class Search:
             better = self._next_alternative(main)
         if not better:
             return ()
-        is_lasting = (asking and relays_only and self._tried >= len(better)) or self.cut_off.issuperset(
-            better
-        )
+        is_lasting = (
+            asking and relays_only and self._tried >= len(better)
+        ) or self.cut_off_parents.issuperset(better)
         self._candidate_at = now + (limits.FRESH_S if is_lasting else limits.PREFERRED_PARENT_RETRY_S)
         self.candidate = self._attempt(better[self._tried % len(better)], now)
         self.candidate.newer_only = asking
@@ -311,14 +311,14 @@ class Search:
             return main
         return candidate if candidate is not None and candidate.link == link else None
 
-    def failed(self, attempt: Attempt, now: float, *, busy: bool) -> None:
+    def on_failure(self, attempt: Attempt, now: float, *, busy: bool) -> None:
         """Remove a connection attempt that has failed. `busy` means that the parent has reported overload."""
         rejections = self._rejections.pop(attempt.parent, 0)
         if busy:
             self._rejections[attempt.parent] = rejections + 1
         self.forget(attempt, now)
 
-    def turned_away(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
+    def on_denied(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
         """Record that a parent denied the connection. The child waits for the delay that the parent requested
         (`retry_after_s`) only if it has no other parent to try.
         """
@@ -330,11 +330,11 @@ class Search:
         """Contact no parent before `until`."""
         self._not_before = until
 
-    def lagging(self, attempt: Attempt) -> None:
+    def mark_lagging(self, attempt: Attempt) -> None:
         """Record that a parent has an older coordinator heartbeat than this child."""
         self._lags[attempt.parent] = self._lags.get(attempt.parent, 0) + 1
 
-    def welcomed(self, attempt: Attempt, now: float) -> Attempt | None:
+    def on_welcome(self, attempt: Attempt, now: float) -> Attempt | None:
         """Start using a connection that the parent has just accepted. If it replaces the connection in use, return
         the `Attempt` of the old connection. Otherwise return None.
         """
@@ -353,7 +353,7 @@ class Search:
         """Remove a connection attempt that failed or was disconnected, and return whether its connection was in
         use.
         """
-        was_link = attempt is self.linked
+        was_link = attempt is self.current_attempt
         if was_link:
             self._next, self._round = (
                 -1,

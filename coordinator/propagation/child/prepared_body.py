@@ -10,7 +10,7 @@ Invariants:
 - Only the prepared revision of the newest target is pulled.
 - A document that fails validation is neither stored nor pulled again. A document that did not fit on the disk is
   retried.
-- `Holding.status` reports any problem until the document is stored.
+- `Prefetch.status` reports any problem until the document is stored.
 """
 
 import enum
@@ -31,7 +31,7 @@ DIFFERS = "body_differs"
 AGAIN_BEATS = 30  # a minute of heartbeats before a write to a full disk is retried
 
 
-def full(problem: str, lacks: str = DISK_FULL) -> Refusal:
+def storage_refusal(problem: str, lacks: str = DISK_FULL) -> Refusal:
     """Return the reason for rejecting a revision that the server could not store. `lacks` is the error code of the
     exhausted resource: disk space, file descriptors or memory.
     """
@@ -73,7 +73,7 @@ class Stage(enum.Enum):
     """The document has been validated and stored durably."""
 
 
-class Holding:
+class Prefetch:
     """Tracks the document of the prepared revision, which a server or relay downloads before that revision is
     activated.
     """
@@ -98,7 +98,7 @@ class Holding:
         """Return the digest of the prepared document, or an empty digest if no revision is prepared."""
         return names.Digest("") if self.pointer is None else self.pointer.digest
 
-    def want(self, pointer: objects.Pointer | None, *, held: bool) -> None:
+    def set_revision(self, pointer: objects.Pointer | None, *, held: bool) -> None:
         """Start prefetching the document of the prepared revision `pointer`. If `pointer` is None, stop
         prefetching.
 
@@ -112,7 +112,7 @@ class Holding:
         if pointer is None:
             return
         if pointer.size_bytes > limits.DOCUMENT_BYTES:
-            self.refused(
+            self.mark_refused(
                 Refusal(
                     "too_large",
                     f"the document is too large: {pointer.size_bytes} bytes (limit {limits.DOCUMENT_BYTES})",
@@ -132,7 +132,7 @@ class Holding:
         self._requested = self._assembly.offset
         return messages.Pull(self._assembly.digest, "" if self._full else base, self._assembly.offset)
 
-    def nudge(self) -> None:
+    def retry_stalled(self) -> None:
         """Retry a stalled download of the prepared document. The caller must call this method at every heartbeat.
 
         If no chunk has arrived since the previous heartbeat, the missing chunk may be requested again. A document
@@ -141,14 +141,14 @@ class Holding:
         if self.stage is Stage.REFUSED and self.refusal is not None and self.refusal.code == NO_ROOM:
             self._beats += 1
             if self._beats >= AGAIN_BEATS:
-                self.again()
+                self.allow_refetch()
         if self._assembly is None:
             return
         if self._nudged == self._assembly.offset:
             self._requested = None
         self._nudged = self._assembly.offset
 
-    def again(self) -> None:
+    def allow_refetch(self) -> None:
         """Retry a rejected document. The earlier rejection is still reported until the document is stored."""
         if self.stage is Stage.REFUSED and self.pointer is not None:
             if self.pointer.size_bytes > limits.DOCUMENT_BYTES:
@@ -157,13 +157,13 @@ class Holding:
             self._assembly = encoding.Assembly(self.pointer.digest, self.pointer.size_bytes)
             self._requested = self._nudged = None
 
-    def gone(self) -> None:
+    def on_disconnect(self) -> None:
         """Restart the transfer from the beginning, because the parent has disconnected."""
         if self._assembly is not None and self.pointer is not None:
             self._assembly = encoding.Assembly(self.pointer.digest, self.pointer.size_bytes)
             self._requested = self._nudged = None
 
-    def piece(self, chunk: messages.Chunk, base: bytes | None) -> bytes | None:
+    def add_chunk(self, chunk: messages.Chunk, base: bytes | None) -> bytes | None:
         """Add a chunk of the prepared document. Return the document once it is complete, and None until then.
 
         If a delta cannot be applied, the full document is requested immediately. If the full document is invalid
@@ -177,7 +177,7 @@ class Holding:
             was_full, self._full = self._full, True
             if was_full:
                 self.refusal = Refusal(DIFFERS, problem.message)
-            self.gone()
+            self.on_disconnect()
             self._requested = 0 if was_full else None
             return None
         if body is not None:
@@ -185,19 +185,19 @@ class Holding:
             self.frame = (chunk.digest, self._came.frame if self._came is not None else b"")
         return body
 
-    def teach(self, shelf: encoding.BodyCache, own: names.Digest) -> None:
+    def cache_encoding(self, shelf: encoding.BodyCache, own: names.Digest) -> None:
         """Cache the prepared document in the encoding in which it arrived, so that a relay can forward it without
         encoding it again. `own` is the digest of the active document.
         """
         if self._came is not None:
-            shelf.learn(self._came, own)
+            shelf.cache_encoding(self._came, own)
             self._came = None
 
-    def refused(self, refusal: Refusal) -> None:
+    def mark_refused(self, refusal: Refusal) -> None:
         """Record that the document of the prepared revision was rejected."""
         self.stage, self.refusal, self._beats = Stage.REFUSED, refusal, 0
 
-    def stored(self) -> None:
+    def mark_stored(self) -> None:
         """Record that the document of the prepared revision has been stored durably."""
         self.stage, self.refusal = Stage.HELD, None
 

@@ -55,7 +55,7 @@ class Referrals:
             listed += self._named[referrer]
         return tuple(dict.fromkeys(listed))
 
-    def take(self, source: events.Parent, addresses: Sequence[objects.ParentAddress]) -> bool:
+    def update(self, source: events.Parent, addresses: Sequence[objects.ParentAddress]) -> bool:
         """Replace the additional parent addresses that the parent `source` has supplied, and return whether the
         addresses have changed.
         """

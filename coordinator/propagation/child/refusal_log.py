@@ -14,7 +14,7 @@ def warning(phrase: str, link: names.LinkId, detail: str) -> events.Note:
     return events.Note(events.Severity.WARNING, phrase, {"link": link, "detail": detail})
 
 
-class Complaints:
+class RejectionLog:
     """Remembers which rejections of signed objects have been logged for each connection, so that a repeated
     rejection is not logged again. Only the last `KEPT` rejections of a connection are remembered.
     """
@@ -39,6 +39,6 @@ class Complaints:
         """Return the latest reason for a rejection on an open connection, or an empty string if there is none."""
         return next((reason for report in self._reported.values() for reason in reversed(report)), "")
 
-    def gone(self, link: names.LinkId) -> None:
+    def on_disconnect(self, link: names.LinkId) -> None:
         """Forget the rejections of a connection that has closed."""
         self._reported.pop(link, None)

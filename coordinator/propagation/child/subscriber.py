@@ -44,7 +44,7 @@ timer, and carries the TCP acknowledgement. If the parent's heartbeat is this la
 """
 REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not been verified yet
 
-Me = handshake.Me
+Me = handshake.ChildIdentity
 _Phase = parent_search.Phase
 _GREETING, _LINKED = _Phase.GREETING, _Phase.LINKED  # looking up a member of an enum is slow in Python 3.11
 _Attempt = parent_search.Attempt
@@ -73,13 +73,13 @@ class RaiseBoot(msgspec.Struct, frozen=True):
     known: int
 
 
-class TellAgain(msgspec.Struct, frozen=True):
+class ResendRequired(msgspec.Struct, frozen=True):
     """Tells the caller that the parent has missed an ack or a site relay's report. The caller must resend the ack
     or the report.
     """
 
 
-class Freshened(msgspec.Struct, frozen=True):
+class HeartbeatReceived(msgspec.Struct, frozen=True):
     """Tells the caller that a newer signed heartbeat has arrived from the coordinator."""
 
     raw: bytes
@@ -93,8 +93,8 @@ Output = (
     | Up
     | Down
     | RaiseBoot
-    | TellAgain
-    | Freshened
+    | ResendRequired
+    | HeartbeatReceived
 )
 
 
@@ -139,7 +139,7 @@ class Subscriber:
 
     @property
     def parent(self) -> events.Parent | None:
-        linked = self._search.linked
+        linked = self._search.current_attempt
         return None if linked is None else linked.parent
 
     def stale_since(self, now: float) -> float | None:
@@ -148,7 +148,7 @@ class Subscriber:
         """
         return self.freshness.stale_since(now)
 
-    def follow(
+    def set_parents(
         self, parents: tuple[events.Parent, ...], now: float, *, unplaced: bool = False
     ) -> tuple[Output, ...]:
         """Set the list of parents, most preferred first. The current connection stays open until a connection to a
@@ -161,7 +161,7 @@ class Subscriber:
             return ()
         self.freshness.since = now if self.freshness.since is None else self.freshness.since
         self._referrals, self._unplaced = referrals.Referrals(parents), unplaced
-        self._search.follow(parents, now, self._referrals.referrers if unplaced else ())
+        self._search.set_parents(parents, now, self._referrals.referrers if unplaced else ())
         return self._seek(now)
 
     def use_streams_of(
@@ -170,10 +170,12 @@ class Subscriber:
         """Tell a server which of its parents are the relays of its site, and which are coordinators."""
         self._search.relays, self._coordinators = relays, coordinators
 
-    def stream_parents(self) -> parent_search.Order:
+    def stream_parents(self) -> parent_search.ParentOrder:
         """Return the parents from which a server gets its artifacts and published keys."""
         search = self._search
-        return parent_search.for_streams(search.relays, self._coordinators, search.latest, search.cut_off)
+        return parent_search.for_streams(
+            search.relays, self._coordinators, search.latest, search.cut_off_parents
+        )
 
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect after a certificate renewal, because a connection that was opened with an expired certificate
@@ -192,7 +194,7 @@ class Subscriber:
                     events.Send((attempt.link,), bye),
                     *self._drop(attempt, "another certificate", now),
                 ]
-        self._search.start_over(now)
+        self._search.reset_backoff(now)
         return (*outputs, *self._seek(now))
 
     def yield_to_original(self, now: float) -> tuple[Output, ...]:
@@ -213,14 +215,14 @@ class Subscriber:
         link = self.link
         return () if link is None else (events.Send((link,), frame),)
 
-    def shown(self, raw: bytes) -> None:
+    def on_child_heartbeat(self, raw: bytes) -> None:
         """Handle a signed coordinator heartbeat that a child has reported.
 
         Each heartbeat contains a Raft term and a commit position of the store. If the position is the latest that
         this process has seen in that term, the heartbeat is queued for the parent. The coordinator uses these
         positions to detect that its store has lost data.
         """
-        if self.freshness.seen.shown(raw, self.verifier.keyring):
+        if self.freshness.seen.verify_and_record(raw, self.verifier.keyring):
             self._unreported_freshness.append(raw)
             del self._unreported_freshness[: -store_signs.KEPT]
 
@@ -238,7 +240,7 @@ class Subscriber:
         ):  # faster than `match`, for the two inputs of every revision
             return self._on_frame(event, now)
         if isinstance(event, events.Stored):
-            outputs = self.verifier.stored(event.ticket, event.problem, event.lacks)
+            outputs = self.verifier.on_stored(event.ticket, event.problem, event.lacks)
             return (*outputs, *self._drop_revoked(now)) if self.verifier.keyring.revoked else outputs
         match event:
             case events.Validated():
@@ -249,7 +251,7 @@ class Subscriber:
                 return self._on_opened(event, now)
             case events.DialFailed():
                 return self._on_dial_failed(event, now)
-            case events.Gone():
+            case events.Disconnected():
                 return self._on_closed(event.link, event.reason, now)
             case events.Receiving():
                 return self._on_receiving(event.link, now)
@@ -279,16 +281,16 @@ class Subscriber:
         own = self.verifier.content.admissions.get(self.me.server_id)
         parked = own is not None and own.content.state is objects.AdmissionState.PARKED
         self.freshness.compare(
-            own_numbers, unserved=parked or self.verifier.refusing(announced.target), now=now
+            own_numbers, unserved=parked or self.verifier.has_rejected(announced.target), now=now
         )
-        if (main := self._search.linked) is not None:
-            outputs += self._beat(main, now, limits.HEARTBEAT_S - PHASE_S if is_reply else 0.0)
+        if (main := self._search.current_attempt) is not None:
+            outputs += self._send_heartbeat(main, now, limits.HEARTBEAT_S - PHASE_S if is_reply else 0.0)
         outputs += self._seek(now)
-        if is_reply and self._search.linked is not None and self._search.candidate is None:
+        if is_reply and self._search.current_attempt is not None and self._search.candidate is None:
             self._check_at = max(self._check_at, self._last_beat_at + limits.HEARTBEAT_S + PHASE_S)
         return tuple(outputs)
 
-    def _beat(self, main: _Attempt, now: float, early_s: float) -> tuple[Output, ...]:
+    def _send_heartbeat(self, main: _Attempt, now: float, early_s: float) -> tuple[Output, ...]:
         """Send a heartbeat to the parent if one is due, and repeat unanswered requests.
 
         A heartbeat tells the parent which objects the child has. If a frame from the parent is still arriving, the
@@ -296,7 +298,7 @@ class Subscriber:
         sends an `Offer` frame without objects instead, which only keeps the connection alive.
         """
         is_receiving = now - main.receiving_at <= limits.HEARTBEAT_S
-        is_idle = not (is_receiving or self._unreported_freshness or self.verifier.busy)
+        is_idle = not (is_receiving or self._unreported_freshness or self.verifier.is_busy)
         if now + early_s < self._last_beat_at + (
             main.interval_s if is_idle and main.interval_s else limits.HEARTBEAT_S
         ):
@@ -306,7 +308,7 @@ class Subscriber:
             return self.send(messages.Offer((), None))
         signed_heartbeat = self._unreported_freshness.pop() if self._unreported_freshness else b""
         beat = messages.Heartbeat(signed_heartbeat, self.verifier.content.numbers, self.acked)
-        return (*self.send(beat), *self.verifier.nudge(main.link))
+        return (*self.send(beat), *self.verifier.retry_stalled(main.link))
 
     def _drop_revoked(self, now: float) -> tuple[Output, ...]:
         """Disconnect from any parent whose identity has been revoked."""
@@ -320,10 +322,10 @@ class Subscriber:
     # --- dialling --------------------------------------------------------------------------------------------------
 
     def _seek(self, now: float) -> tuple[Output, ...]:
-        stale, main = self.stale_since(now) is not None, self._search.linked
+        stale, main = self.stale_since(now) is not None, self._search.current_attempt
         if main is None:
             return self._search.seek(now, stale=stale)
-        catching_up = self.verifier.busy and (stale or main.newer_only)
+        catching_up = self.verifier.is_busy and (stale or main.newer_only)
         if catching_up and now - main.since <= limits.STALE_S:
             return ()  # finish receiving first: the preferred parents may not have these objects
         quiet, hosts_parent = self.freshness.is_quiet(now), main.peer == self.me.server_id
@@ -345,17 +347,17 @@ class Subscriber:
         attempt = self._search.by_dial(event.dial)
         if attempt is None:
             return ()
-        self._search.failed(attempt, now, busy=event.busy)
+        self._search.on_failure(attempt, now, busy=event.busy)
         return self._seek(now)
 
     def _drop(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:
         close = events.Close(attempt.link, reason)
-        return (close, *self._lost(attempt, reason, now))
+        return (close, *self._on_connection_lost(attempt, reason, now))
 
     def _on_closed(self, link: names.LinkId, reason: str, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_link(link)
         if attempt is None:
-            self.verifier.gone(link)
+            self.verifier.on_disconnect(link)
             return ()
         if (
             attempt.phase is _Phase.GREETING
@@ -363,11 +365,11 @@ class Subscriber:
             and not (self.turned_away or attempt.referrals_only)
         ):
             self.turned_away = f"{attempt.parent.address}:{attempt.parent.port}: {UNGREETED}"
-        return (*self._lost(attempt, reason, now), *self._seek(now))
+        return (*self._on_connection_lost(attempt, reason, now), *self._seek(now))
 
-    def _lost(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:
+    def _on_connection_lost(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:
         self._check_at = min(self._check_at, now + limits.HEARTBEAT_S / 2)
-        self.verifier.gone(attempt.link)
+        self.verifier.on_disconnect(attempt.link)
         return (Down(reason),) if self._search.forget(attempt, now) else ()
 
     # --- frames ----------------------------------------------------------------------------------------------------
@@ -387,16 +389,16 @@ class Subscriber:
         if attempt.phase is _GREETING:
             return self._on_handshake_frame(attempt, frame, now)
         if type(frame) is messages.Offer:
-            return self.verifier.offered(event.link, frame)
+            return self.verifier.on_offer(event.link, frame)
         match frame:
             case messages.Chunk():
-                return self.verifier.piece(event.link, frame)
+                return self.verifier.on_chunk(event.link, frame)
             case messages.Heartbeat():
                 return self._on_heartbeat(attempt, frame, now)
             case messages.Pull():
                 return self._on_pull(event.link, frame)
             case messages.Newest():
-                return (TellAgain(),)
+                return (ResendRequired(),)
             case messages.Bye():
                 return self._on_bye(attempt, frame, now)
             case _:
@@ -419,7 +421,7 @@ class Subscriber:
         if frame.reason == seniority.REJECTED and attempt.peer not in self.verifier.keyring.revoked:
             return self.yield_to_original(now)
         self._refer(attempt, frame.referrals)
-        self._search.turned_away(attempt, frame.retry_after_s, now)
+        self._search.on_denied(attempt, frame.retry_after_s, now)
         if attempt.phase is _Phase.GREETING and not attempt.referrals_only:
             place = f"{attempt.parent.address}:{attempt.parent.port}"
             self.turned_away = f"{place}: {frame.reason[:REASON_CHARACTERS]}"
@@ -429,12 +431,12 @@ class Subscriber:
         trusted = (
             self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.verifier.keyring.revoked
         )
-        if trusted and self._referrals.take(attempt.parent, addresses):
-            self._search.referred(self._referrals.parents)
+        if trusted and self._referrals.update(attempt.parent, addresses):
+            self._search.on_referral(self._referrals.parents)
 
     def _on_welcome(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
-        dialled = handshake.Dialled(attempt.parent, attempt.peer, attempt.proof)
-        problem = handshake.mistrust(self.me, self.verifier.keyring, dialled, frame)
+        dialled = handshake.DialledPeer(attempt.parent, attempt.peer, attempt.proof)
+        problem = handshake.rejection_reason(self.me, self.verifier.keyring, dialled, frame)
         if problem:
             note = events.Note(events.Severity.WARNING, "rejected a parent", {"detail": problem})
             return (note, *self._drop(attempt, problem, now), *self._seek(now))
@@ -464,23 +466,25 @@ class Subscriber:
         if candidate.newer_only and lead <= 0:
             return "the parent has no newer target"
         if lead < 0 and not self.freshness.is_quiet(now) and self.stale_since(now) is None:
-            self._search.lagging(candidate)
+            self._search.mark_lagging(candidate)
             return "the parent has an older coordinator heartbeat"
         return ""
 
     def _on_connected(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
-        outputs = self._close_previous(self._search.welcomed(attempt, now))
-        self.turned_away, self.protocol = "", versions.agreed(frame.speaks)
+        outputs = self._close_previous(self._search.on_welcome(attempt, now))
+        self.turned_away, self.protocol = "", versions.negotiate(frame.speaks)
         self._unreported_freshness = list(self.freshness.seen.raws)
         documents = self.me.kind in messages.PEOPLE
         authenticated = events.Authenticated(attempt.link, documents, self.protocol)
         outputs += [authenticated, Up(attempt.link, attempt.parent)]
         if frame.trust:
-            outputs += self.verifier.offered(attempt.link, messages.Offer((frame.trust,), None))
+            outputs += self.verifier.on_offer(attempt.link, messages.Offer((frame.trust,), None))
         if frame.boot > self.boot:
             outputs.append(RaiseBoot(frame.boot))
         if self.ack != attempt.shown:
-            outputs.append(TellAgain())  # the ack changed during the handshake, or was too long for the hello
+            outputs.append(
+                ResendRequired()
+            )  # the ack changed during the handshake, or was too long for the hello
         if frame.numbers.target < self.verifier.content.numbers.target:
             outputs += self._offer_upward(attempt.link)
         return tuple(outputs)
@@ -495,7 +499,7 @@ class Subscriber:
         """Close the connection to the previous parent after switching to a new one."""
         if old is None:
             return []
-        self.verifier.gone(old.link)
+        self.verifier.on_disconnect(old.link)
         bye = messages.Bye("switched to a preferred parent", 0.0)
         return [events.Send((old.link,), bye), events.Close(old.link, "moved")]
 
@@ -524,15 +528,15 @@ class Subscriber:
             or parent_numbers.trust > own_numbers.trust
             or parent_numbers.admission > own_numbers.admission
         )
-        attempt.behind = attempt.behind + 1 if ahead and not self.verifier.busy else 0
-        if attempt.behind >= 2 and not self.verifier.refusing(parent_numbers.target):
+        attempt.behind = attempt.behind + 1 if ahead and not self.verifier.is_busy else 0
+        if attempt.behind >= 2 and not self.verifier.has_rejected(parent_numbers.target):
             attempt.behind = 0
             outputs.append(events.Send((attempt.link,), messages.Newest(own_numbers)))
         attempt.ahead = attempt.ahead + 1 if self._is_parent_behind(parent_numbers) else 0
         if attempt.ahead >= 2:  # the offer was lost, or the parent has lost its objects
             attempt.ahead = 0
             outputs += self._offer_upward(attempt.link)
-        return tuple(outputs) if self.verifier.busy else (*outputs, *self._check(now, is_reply=True))
+        return tuple(outputs) if self.verifier.is_busy else (*outputs, *self._check(now, is_reply=True))
 
     def _on_coordinator_heartbeat(self, raw: bytes, now: float) -> tuple[Output, ...]:
         try:
@@ -543,4 +547,4 @@ class Subscriber:
                 return ()  # log it only once, because every heartbeat repeats the same object
             note = {"detail": self._freshness_error}
             return (events.Note(events.Severity.WARNING, "rejected an invalid coordinator heartbeat", note),)
-        return (Freshened(raw),) if newer else ()
+        return (HeartbeatReceived(raw),) if newer else ()

@@ -97,7 +97,7 @@ def expects_files(
     )
 
 
-def outdated(own: activity.InstanceReport) -> activity.InstanceReport:
+def mark_outdated(own: activity.InstanceReport) -> activity.InstanceReport:
     """Return the state of an instance with the marker of an old image of its data."""
     return replace(own, marker=standby.Marker("" if own.marker is None else own.marker.id, 0))
 

@@ -18,7 +18,7 @@ STEADY_S = limits.HEARTBEAT_S + 0.5
 """A set can be steady only while all of its servers have responded within this time."""
 
 
-class Rest(msgspec.Struct, frozen=True):
+class IdlePeriod(msgspec.Struct, frozen=True):
     """The state of a steady set between two reports. The set's vote takes no step, because nothing can come of it."""
 
     contest: standby.StandbyGroup | None
@@ -54,7 +54,7 @@ class Coordinator:
         self.can_vote: dict[names.ServerName, bool] = {}
         self.sets_of: dict[names.ServerName, list[str]] = {}
         """The servers to poll, each with the failover sets that it takes part in."""
-        self.resting: dict[str, Rest] = {}
+        self.resting: dict[str, IdlePeriod] = {}
         """The steady sets, for which nothing has changed since their last step."""
         self._fleet: electorate.Fleet | None = None
         self._older: dict[names.ServerName, tuple[records.Stamp, dict[names.RoleName, str]]] = {}
@@ -90,7 +90,7 @@ class Coordinator:
             if rest is None or is_requested or now >= rest.until or standby_group != rest.contest:
                 intent = succession.Intent(request=requests.get(name), retry=name in retries)
                 _step(participant, standby_group, intent, fleet, owners, now)
-                rest = _rest(
+                rest = _idle_period(
                     participant, standby_group, self._servers(participant.record, standby_group, fleet), now
                 )
             if now < rest.until and not is_requested:
@@ -174,18 +174,18 @@ def _step(
     electorate.tick(participant, intent, fleet, now)
 
 
-def _rest(
+def _idle_period(
     participant: voting.Participant,
     standby_group: standby.StandbyGroup | None,
     servers: set[names.ServerName],
     now: float,
-) -> Rest:
+) -> IdlePeriod:
     """Return the rest after a step, which ends immediately unless the set is steady."""
     silent_s = STEADY_S
     if participant.is_steady(now, STEADY_S):
         contacts = participant.record.settings.contacts
         silent_s = max((participant.silent_s(one.server, now) for one in contacts), default=STEADY_S)
-    return Rest(standby_group, now + (STEADY_S - silent_s), servers)
+    return IdlePeriod(standby_group, now + (STEADY_S - silent_s), servers)
 
 
 def _unshared(

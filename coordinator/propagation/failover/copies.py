@@ -49,7 +49,7 @@ def is_replaced(record: records.Record, instance: standby.Instance, server_id: n
     return copy is not None and "" not in {server_id, copy.server_id} and copy.server_id != server_id
 
 
-def noted(record: records.Record, proven: Iterable[records.Copy]) -> tuple[records.Copy, ...]:
+def update_copies(record: records.Record, proven: Iterable[records.Copy]) -> tuple[records.Copy, ...]:
     """Return the record's copies, updated with those that are known to be current. Only the copies of the lease
     holder and of the synced standbys are kept.
     """
@@ -61,12 +61,12 @@ def noted(record: records.Record, proven: Iterable[records.Copy]) -> tuple[recor
     return tuple(known[instance] for instance in (record.holder, *record.synced) if instance in known)
 
 
-def without(record: records.Record, instance: standby.Instance) -> records.Record:
+def without_marker(record: records.Record, instance: standby.Instance) -> records.Record:
     """Return the record without the marker of an instance, so that whatever data the instance has is accepted."""
     return replace(record, copies=tuple(copy for copy in record.copies or () if copy.instance != instance))
 
 
-def restored(new: records.Record, vote: records.Vote) -> records.Record:
+def restore_markers(new: records.Record, vote: records.Vote) -> records.Record:
     """Return the record `new` with the markers that a participant knows from its own `vote`, if `new` has lost its
     markers. That happens whenever a participant of release 0.3.0 proposes or forwards a record.
     """
@@ -79,9 +79,9 @@ def restored(new: records.Record, vote: records.Vote) -> records.Record:
         return proposal
     if new.copies is not None or not old.copies or new.holder is None:
         return new
-    kept = replace(new, copies=noted(replace(new, copies=old.copies), ()))
+    kept = replace(new, copies=update_copies(replace(new, copies=old.copies), ()))
     is_chosen_freely = new.fence != old.fence and new.cause in {records.FIRST, records.FORCED}
-    return without(kept, new.holder) if is_chosen_freely else kept
+    return without_marker(kept, new.holder) if is_chosen_freely else kept
 
 
 class Marking:

@@ -21,7 +21,7 @@ cause an outage.
 """
 
 
-class Seen(msgspec.Struct, frozen=True):
+class ObservedInstance(msgspec.Struct, frozen=True):
     """The recently reported state of one program instance in a failover set."""
 
     told: activity.InstanceReport
@@ -44,7 +44,7 @@ class View(msgspec.Struct, frozen=True):
     set.
     """
 
-    seen: Mapping[standby.Instance, Seen]
+    seen: Mapping[standby.Instance, ObservedInstance]
     lapsed: bool = False
     """Whether a majority of the voters report that the holder's lease has expired."""
     behind: frozenset[standby.Instance] = frozenset()

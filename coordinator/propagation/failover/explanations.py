@@ -8,7 +8,7 @@ from coordinator.propagation.protocol import activity
 from coordinator.support import wording
 
 
-def waits(record: records.Record, view: evidence.View, intent: evidence.Intent) -> str:
+def wait_reason(record: records.Record, view: evidence.View, intent: evidence.Intent) -> str:
     """Return why a failover set has no active instance, or why a requested switchover or move has not happened yet.
     Return an empty string if there is no problem.
     """
@@ -68,7 +68,7 @@ def _handover_state(record: records.Record, holder: standby.Instance, view: evid
     """
     if not handovers.has_stopped(holder, view):
         return f"{holder} is stopping"
-    problem = handovers.unproven(record, view)
+    problem = handovers.takeover_obstacle(record, view)
     if problem and record.successor is not None and record.successor in view.seen:
         reports = (view.seen[holder].told, view.seen[record.successor].told)
         if any((one.position or 0) < 0 and not (one.detail or one.stop_problem) for one in reports):

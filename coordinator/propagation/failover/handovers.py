@@ -48,7 +48,7 @@ def begin(record: records.Record, view: evidence.View, intent: evidence.Intent) 
     return replace(record, successor=wanted, verify=True, failure="", motive="")
 
 
-def _vacancy(record: records.Record, holder: evidence.Seen, view: evidence.View) -> str:
+def _vacancy(record: records.Record, holder: evidence.ObservedInstance, view: evidence.View) -> str:
     """Return why the lease holder cannot stay active although its server responds, or an empty string if it can."""
     assert record.holder is not None
     holder_state = holder.told
@@ -64,7 +64,7 @@ def _vacancy(record: records.Record, holder: evidence.Seen, view: evidence.View)
 
 
 def _begin_handover(
-    record: records.Record, holder: evidence.Seen, view: evidence.View, motive: str
+    record: records.Record, holder: evidence.ObservedInstance, view: evidence.View, motive: str
 ) -> records.Record | None:
     """Begin the handover from a lease holder that cannot stay active. If the holder was stopped on request, the
     standby must pass the checks of a switchover.
@@ -107,7 +107,7 @@ def finish(record: records.Record, view: evidence.View, _intent: evidence.Intent
     holder, successor = record.holder, record.successor
     if holder is None or successor is None or not has_stopped(holder, view):
         return None
-    status, problem = view.seen[holder].told, unproven(record, view)
+    status, problem = view.seen[holder].told, takeover_obstacle(record, view)
     if not problem:
         cause = (
             holders.CRASH
@@ -147,7 +147,7 @@ def _stop_problem(holder_state: activity.InstanceReport) -> str:
     )
 
 
-def unproven(record: records.Record, view: evidence.View) -> str:
+def takeover_obstacle(record: records.Record, view: evidence.View) -> str:
     """Check that the standby chosen for a switchover may take over from the stopped lease holder. Return the reason
     why it may not, or an empty string if it may.
     """

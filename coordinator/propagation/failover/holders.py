@@ -27,7 +27,7 @@ FORCED, RESTART, EXPELLED = records.FORCED, "abandoned switchover", "revoked ser
 REMOVAL, LOST_DATA, SHUTDOWN = "removal of the active instance", "missing data", "server stop"
 
 
-def forced(record: records.Record, to: standby.Instance) -> records.Record:
+def force_holder(record: records.Record, to: standby.Instance) -> records.Record:
     """Return the failover record for a forced switchover, which makes the instance `to` the lease holder even if
     its data is out of date. If the previous holder's lease never expires, the new holder starts without waiting for
     that lease.
@@ -67,8 +67,8 @@ def with_new_holder(
         record, holder=holder, fence=record.fence + 1, cause=cause, alone=alone, started=False,
         synced=synced, successor=None, verify=False, failure="", motive="",
     )  # fmt: skip
-    changed = replace(changed, copies=copies.noted(changed, ()))
-    return copies.without(changed, holder) if cause in {FIRST, FORCED} else changed
+    changed = replace(changed, copies=copies.update_copies(changed, ()))
+    return copies.without_marker(changed, holder) if cause in {FIRST, FORCED} else changed
 
 
 def first_choice(record: records.Record, view: evidence.View, *, is_cautious: bool) -> list[standby.Instance]:

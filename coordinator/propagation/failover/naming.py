@@ -28,7 +28,7 @@ class Names(msgspec.Struct, frozen=True):
     sets: Mapping[str, str] = {}
 
     @classmethod
-    def of(cls, expanded: expansion.Expanded, earlier: "Names | None" = None) -> "Names":
+    def from_revision(cls, expanded: expansion.Expanded, earlier: "Names | None" = None) -> "Names":
         """Return the names of one revision. A record outlives a removal for a while, so a role or a set that the
         revision no longer has keeps its name from `earlier`.
         """

@@ -66,7 +66,7 @@ def report(
     )
 
 
-def resumed(name: str, vote: records.Vote | None, holder: standby.Instance | None) -> records.Vote:
+def resume_vote(name: str, vote: records.Vote | None, holder: standby.Instance | None) -> records.Vote:
     """Return the Paxos state with which a coordinator resumes a failover set at startup.
 
     The store has two entries for the set: the Paxos state (`vote`), and the lease holder in the format of release

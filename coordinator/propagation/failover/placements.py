@@ -13,7 +13,7 @@ from coordinator.propagation.failover import departures
 from coordinator.propagation.protocol import activity
 
 
-def described(
+def with_revision(
     told: activity.InstanceReport, name: str, placed: expansion.PlacedRole | None, revision: int
 ) -> activity.InstanceReport:
     """Add the server's running revision to the state of an instance of the failover set `name`. `placed` is the
@@ -36,7 +36,7 @@ def described(
     )
 
 
-def departing(
+def with_departure(
     told: activity.InstanceReport, departure: departures.Departure | None
 ) -> activity.InstanceReport:
     """Add to the state of an instance what its server needs before it starts the next revision. A holder that is about

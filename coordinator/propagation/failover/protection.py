@@ -37,7 +37,7 @@ def with_unchecked(view: succession.View, expanded: expansion.Expanded) -> succe
 
 
 def _state(record: records.Record, view: succession.View) -> tuple[str, str]:
-    holder, waits = record.holder, explanations.waits(record, view, succession.NO_INTENT)
+    holder, waits = record.holder, explanations.wait_reason(record, view, succession.NO_INTENT)
     if not view.seen and (holder is None or not view.lapsed):
         return group_states.UNKNOWN, "the servers of its instances are offline"
     if holder is None:

@@ -30,7 +30,7 @@ class Site(msgspec.Struct, frozen=True):
     revoked: Container[str] = ()
 
 
-def provisional(contest: standby.StandbyGroup, former: records.Record | None) -> records.Record:
+def provisional_record(contest: standby.StandbyGroup, former: records.Record | None) -> records.Record:
     """Return the record with which a server takes part in a set that the coordinator has not announced. The record
     names no holder, and any record that the voters have agreed on replaces it.
     """
@@ -46,13 +46,13 @@ def tick(participant: voting.Participant, site: Site, intent: succession.Intent,
     is_alone = participant.silent_s(records.COORDINATOR, now) >= SILENT_S
     if record.holder is None:
         if is_alone and record.name in site.contests:
-            _found(participant, now)
+            _bootstrap(participant, now)
     elif record.holder.server == participant.me and record.is_site_run and intent.settings is None:
-        has_departed = any(server in record.settings.voters for server in participant.departed)
+        has_departed = any(server in record.settings.voters for server in participant.departing_servers)
         if is_alone or has_departed:
             intent = replace(intent, settings=_settings(participant, site, now))
     elif is_alone and _may_take_over(participant, site, now):
-        participant.found(record, now)
+        participant.bootstrap(record, now)
     participant.tick(now, intent)
 
 
@@ -97,7 +97,7 @@ def _listed(record: records.Record, site: Site) -> set[names.ServerName]:
     return {one.server for one in record.settings.contacts if one.server_id not in site.revoked}
 
 
-def _found(participant: voting.Participant, now: float) -> None:
+def _bootstrap(participant: voting.Participant, now: float) -> None:
     """Make a local instance the first holder, with this server as the only voter. The servers of all instances must
     have reported that they know of no holder.
     """
@@ -106,7 +106,7 @@ def _found(participant: voting.Participant, now: float) -> None:
         return
     first = holders.first_holder(record, view, is_cautious=True)
     if first.holder is not None and first.holder.server == participant.me:
-        participant.found(first, now)
+        participant.bootstrap(first, now)
 
 
 def _may_take_over(participant: voting.Participant, site: Site, now: float) -> bool:

@@ -14,7 +14,7 @@ FORCED_STOP_S = 70.0
 """How long a forced switchover waits for a reachable lease holder to stop."""
 SYNCED = "synced"
 
-Seen = evidence.Seen
+Seen = evidence.ObservedInstance
 View = evidence.View
 Request = evidence.Request
 Intent = evidence.Intent
@@ -77,7 +77,9 @@ def _choose_first_holder(record: records.Record, view: View, intent: Intent) -> 
             return replace(record, settings=settings, terms=record.terms + 1, synced=incumbents)
     if intent.request is not None and intent.request.force:
         # The new era outranks a holder that the site may have chosen while it was offline.
-        return replace(holders.forced(record, intent.request.to), alone=True, era=(record.era[0] + 1, ""))
+        return replace(
+            holders.force_holder(record, intent.request.to), alone=True, era=(record.era[0] + 1, "")
+        )
     return holders.first_holder(record, view)
 
 
@@ -86,7 +88,7 @@ def _force(record: records.Record, view: View, intent: Intent) -> records.Record
     if request is None or not request.force:
         return None
     if record.holder not in view.seen or view.handover_s > FORCED_STOP_S:
-        return holders.forced(record, request.to)
+        return holders.force_holder(record, request.to)
     if (record.successor, record.motive) != (request.to, holders.FORCED):
         return replace(record, successor=request.to, verify=False, motive=holders.FORCED)
     return None
@@ -126,7 +128,7 @@ def _note_start(record: records.Record, view: View, _intent: Intent) -> records.
         return None
     assert record.holder is not None
     started = replace(record, started=True, alone=True, synced=())
-    return replace(started, copies=copies.noted(started, _copies([record.holder], view)))
+    return replace(started, copies=copies.update_copies(started, _copies([record.holder], view)))
 
 
 def _copies(instances: list[standby.Instance], view: View) -> Iterator[records.Copy]:
@@ -159,7 +161,7 @@ def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.R
     kept = {one for one in record.synced if one not in view.behind} | {copy.instance for copy in proven}
     synced = tuple(one for one in record.instances if one in kept and one != holder.instance)
     changed = replace(record, synced=synced)
-    changed = replace(changed, copies=copies.noted(changed, proven))
+    changed = replace(changed, copies=copies.update_copies(changed, proven))
     return None if (synced, changed.copies) == (record.synced, record.copies or ()) else changed
 
 

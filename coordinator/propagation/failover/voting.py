@@ -183,7 +183,7 @@ class Participant:
         )
 
     @property
-    def departed(self) -> tuple[names.ServerName, ...]:
+    def departing_servers(self) -> tuple[names.ServerName, ...]:
         """Return the servers whose latest report says that they are stopping."""
         others = (server for server, received in self._received.items() if server in received.report.departed)
         return (self.me, *others) if self.is_leaving else tuple(others)
@@ -215,7 +215,7 @@ class Participant:
         and only then read their state.
         """
         self._observed, self._instances = orders.version, instances
-        self._instances = tuple(self._compared(instance_state, now) for instance_state in instances)
+        self._instances = tuple(self._compare_data(instance_state, now) for instance_state in instances)
         self._passed_on_s = max((order.until_s for order in orders.items), default=0.0)
 
     def tick(self, now: float, intent: succession.Intent = succession.NO_INTENT) -> None:
@@ -231,7 +231,7 @@ class Participant:
             if server in reachable:
                 can_vote = server == self.me or any(one.server == server for one in record.settings.contacts)
                 self.override(
-                    holders.forced(record, request.to), server if can_vote else records.COORDINATOR, now
+                    holders.force_holder(record, request.to), server if can_vote else records.COORDINATOR, now
                 )
         self._grant_lease(self.me, (self._run, now), now)
         self._extend_lease()
@@ -245,7 +245,7 @@ class Participant:
             replace(record, era=(record.era[0] + 1, self.me), settings=settings, terms=record.terms + 1), now
         )
 
-    def found(self, record: records.Record, now: float) -> None:
+    def bootstrap(self, record: records.Record, now: float) -> None:
         """Adopt the first record of a set that the coordinator has not fully formed, with this server as the only voter.
         The record outranks the coordinator's record for the same set, but not a forced one.
         """
@@ -274,7 +274,7 @@ class Participant:
         return records.Report(
             self.vote, (self._run, now), self._instances, self._observed == self.record.version,
             self.reachable(now), in_sync, self._is_cut_off(now), now < self._bound_s, self._backs,
-            max(0.0, self._passed_on_s - now), self.departed,
+            max(0.0, self._passed_on_s - now), self.departing_servers,
         )  # fmt: skip
 
     def orders(self, now: float) -> Orders:
@@ -366,7 +366,7 @@ class Participant:
                     record.holder is not None and record.holder.server in report.departed,
                 )  # fmt: skip
         lapsed = self._is_majority(expired) and now - self._majority_since >= SETTLE_S
-        behind, departed = self._lagging_standbys(seen, now), frozenset(self.departed)
+        behind, departed = self._lagging_standbys(seen, now), frozenset(self.departing_servers)
         if record.successor is None:
             unsteady = self._flapping_instances(seen, now)
             unwritable = frozenset(server for server, at in self.declined_at.items() if now - at < FRESH_S)
@@ -456,7 +456,7 @@ class Participant:
                 yield server, received.report.vote
 
     def _learn(self, new: records.Record, now: float) -> None:
-        new = copies.restored(new, self.vote)
+        new = copies.restore_markers(new, self.vote)
         old, self.vote, self._ballot = self.record, records.Vote(new), records.NO_BALLOT
         if (new.successor, new.fence) != (old.successor, old.fence):
             self._handover_at, self._stopped_at = now, math.inf
@@ -568,7 +568,7 @@ class Participant:
             return False
         return not copies.has_data(self.record, holder, instance_state, self._identity(holder.server))
 
-    def _compared(self, instance_state: activity.InstanceReport, now: float) -> activity.InstanceReport:
+    def _compare_data(self, instance_state: activity.InstanceReport, now: float) -> activity.InstanceReport:
         """Return the state of a local instance after comparing its data with that of the other instances."""
         record, instance = self.record, standby.Instance(self.me, instance_state.role)
         if instance != record.holder:
@@ -587,7 +587,9 @@ class Participant:
         )
         self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is ordered to stop
         return (
-            comparison.outdated(instance_state) if verdict is comparison.Verdict.OUTDATED else instance_state
+            comparison.mark_outdated(instance_state)
+            if verdict is comparison.Verdict.OUTDATED
+            else instance_state
         )
 
     def _may_start(self, instance_state: activity.InstanceReport | None, now: float) -> bool:

@@ -60,7 +60,7 @@ def verify(raw: bytes, keyring: signing.Keyring) -> messages.Head:
         raise errors.ProtocolError("the signed digests of the published keys cannot be read") from error
 
 
-def unverified(raw: bytes) -> messages.Head:
+def decode_unverified(raw: bytes) -> messages.Head:
     """Decode a `SignedHead` from the local disk without checking its signature, which was verified before it was
     stored. Raises `msgspec.DecodeError` or `UnicodeDecodeError` if the data is malformed.
     """

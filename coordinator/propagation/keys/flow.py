@@ -46,7 +46,7 @@ class Window:
         self.awaits_ack = False
 
 
-class Pace:
+class RateLimiter:
     """Limits the rate at which updates of the published keys are sent to one site.
 
     A burst of up to `BURST_UPDATES` updates is sent without delay. After a burst, one update per `INTERVAL_S` is

@@ -13,7 +13,7 @@ Prefixes = tuple[bytes, ...]
 EVERYTHING: Prefixes = (published_keys.ROOT,)
 
 
-def readable(
+def readable_prefixes(
     params: core_params.IcParams,
     grants: Sequence[messages.Grant] | None,
     wall: float,
@@ -29,14 +29,14 @@ def readable(
     """
     if certificate and certificate not in params.etcd_tokens:
         raise errors.NotAllowedError(f"token {certificate} is not listed in the relay's `etcd_tokens`")
-    allowed = _granted(certificate, grants, wall) if certificate else EVERYTHING
+    allowed = _granted_prefixes(certificate, grants, wall) if certificate else EVERYTHING
     if login is not None:
-        of_login = _granted(login, grants, wall) if login in params.etcd_tokens else ()
+        of_login = _granted_prefixes(login, grants, wall) if login in params.etcd_tokens else ()
         allowed = published_keys.intersection(allowed, of_login)
     return allowed if params.etcd_scopes else EVERYTHING
 
 
-def _granted(token: str, grants: Sequence[messages.Grant] | None, wall: float) -> Prefixes:
+def _granted_prefixes(token: str, grants: Sequence[messages.Grant] | None, wall: float) -> Prefixes:
     if grants is None:
         return ()
     grant = next((grant for grant in grants if grant.token == token), None)

@@ -72,15 +72,15 @@ def get(root: Node, key: bytes) -> Entry | None:
     return leaf(root, bucket_of(key)).entries.get(key)
 
 
-def changed(root: Node, changes: Changes) -> Node:
+def apply_changes(root: Node, changes: Changes) -> Node:
     """Return a new Merkle tree in which these changes have been applied to the tree `root`."""
     by_bucket: dict[int, dict[bytes, Entry | None]] = {}
     for key, entry in changes.items():
         by_bucket.setdefault(bucket_of(key), {})[key] = entry
-    return _changed(root, by_bucket, BUCKETS) if by_bucket else root
+    return _apply_to_node(root, by_bucket, BUCKETS) if by_bucket else root
 
 
-def _changed(node: Node, by_bucket: Mapping[int, Changes], width: int) -> Node:
+def _apply_to_node(node: Node, by_bucket: Mapping[int, Changes], width: int) -> Node:
     if width == 1:
         (changes,) = by_bucket.values()
         return _changed_leaf(node, changes)
@@ -91,7 +91,7 @@ def _changed(node: Node, by_bucket: Mapping[int, Changes], width: int) -> Node:
     children, size_bytes = list(node.children or _NO_CHILDREN), node.size_bytes
     for index, below in by_child.items():
         size_bytes -= children[index].size_bytes
-        children[index] = _changed(children[index], below, width)
+        children[index] = _apply_to_node(children[index], below, width)
         size_bytes += children[index].size_bytes
     if not size_bytes:
         return EMPTY
@@ -145,4 +145,4 @@ def difference(old: Node, new: Node) -> Iterator[tuple[bytes, Entry | None]]:
 
 
 def build(entries: Iterable[Entry]) -> Node:
-    return changed(EMPTY, {entry.key: entry for entry in entries})
+    return apply_changes(EMPTY, {entry.key: entry for entry in entries})

@@ -56,7 +56,7 @@ class Origin:
                     self._deleted_until[prefix] = max(self._deleted_until[prefix], deleted.create_revision)
                 of_prefix[key] = entry
         for prefix, of_prefix in by_prefix.items():
-            self._trees[prefix] = hash_tree.changed(self._trees[prefix], of_prefix)
+            self._trees[prefix] = hash_tree.apply_changes(self._trees[prefix], of_prefix)
         self.revision = max(self.revision, revision)
         affected = {site for prefix in by_prefix for site in self._readers[prefix]}
         self.advance(affected)

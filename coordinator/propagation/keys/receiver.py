@@ -21,7 +21,7 @@ class Receiver:
 
     def __init__(self, current: snapshot.Snapshot | None) -> None:
         self.current = current
-        """The newest verified snapshot. The caller sets it to the result of `take`."""
+        """The newest verified snapshot. The caller sets it to the result of `apply_update`."""
         self._draft: snapshot.Trees = {} if current is None else current.trees
 
     def hello(self, admission: bytes, *, is_relay: bool) -> messages.Hello:
@@ -31,7 +31,7 @@ class Receiver:
     def position(self) -> messages.Position:
         return messages.NOWHERE if self.current is None else self.current.head.position
 
-    def take(
+    def apply_update(
         self, update: messages.Update, keyring: signing.Keyring, site: names.SiteName, now: float
     ) -> snapshot.Snapshot | None:
         """Apply an update from the parent. Return the verified snapshot of the published keys if the update
@@ -40,7 +40,7 @@ class Receiver:
         Raises `SignatureError` or `ProtocolError` if the update is invalid. The caller must then close the
         connection.
         """
-        self._draft = snapshot.patched(self._draft, update.patches)
+        self._draft = snapshot.apply_patches(self._draft, update.patches)
         if len(self._draft) > DRAFT_PREFIXES or snapshot.size_bytes(self._draft) > DRAFT_BYTES:
             self._draft = {}
             raise errors.ProtocolError(
@@ -57,7 +57,7 @@ class Receiver:
             raise errors.ProtocolError(
                 "the parent sent published keys that are not newer than the local copy"
             )
-        trees = snapshot.matching(self._draft, head)
+        trees = snapshot.matching_trees(self._draft, head)
         self._draft = trees or {}
         if trees is None:
             raise errors.SignatureError(

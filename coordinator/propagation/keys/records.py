@@ -60,12 +60,14 @@ def decode(
     while (body := _body(data, start)) is not None:
         try:
             record = _RECORD.decode(body)
-            head = batch_signature.unverified(record.head)
+            head = batch_signature.decode_unverified(record.head)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise _damaged(start) from error
-        trees = snapshot.matching(snapshot.patched({} if last is None else last.trees, record.patches), head)
+            raise _damaged_error(start) from error
+        trees = snapshot.matching_trees(
+            snapshot.apply_patches({} if last is None else last.trees, record.patches), head
+        )
         if trees is None:
-            raise _damaged(start)
+            raise _damaged_error(start)
         last = snapshot.Snapshot(head, record.head, trees, record.confirmed_wall - wall_offset)
         if past is not None:
             past.add(last)
@@ -83,16 +85,16 @@ def _body(data: bytes, start: int) -> memoryview | None:
     size, checksum = _SIZE_AND_CHECKSUM.unpack_from(header)
     if header != _header(size, checksum):
         if data[start + HEADER_BYTES :].strip(b"\0"):
-            raise _damaged(start)
+            raise _damaged_error(start)
         return None
     end = start + HEADER_BYTES + size
     body = memoryview(data)[start + HEADER_BYTES : end]
     if len(body) == size and zlib.crc32(body) == checksum:
         return body
     if end < len(data) or (end == len(data) and not data.endswith(b"\0")):  # unwritten blocks read as zeros
-        raise _damaged(start)
+        raise _damaged_error(start)
     return None
 
 
-def _damaged(offset: int) -> errors.DamagedError:
+def _damaged_error(offset: int) -> errors.DamagedError:
     return errors.DamagedError(f"the local copy of the published keys is damaged at byte {offset}")

@@ -14,7 +14,7 @@ _Step = hash_tree.Entry | bytes | int
 """An entry to put, a key to delete, or a bucket to clear."""
 
 
-class Shared:
+class UpdateCache:
     """A cache of the updates that bring children to the newest snapshot of the published keys. Children that have
     the same keys reuse the same update. Only changes that fit into a single message are cached.
     """
@@ -23,7 +23,7 @@ class Shared:
         self._target: snapshot.Snapshot | None = None
         self._updates: dict[messages.Position, messages.Update] = {}
 
-    def towards(self, target: snapshot.Snapshot) -> dict[messages.Position, messages.Update]:
+    def updates_to(self, target: snapshot.Snapshot) -> dict[messages.Position, messages.Update]:
         """Return the cached updates that bring a child to the snapshot `target`. The result is keyed by the version
         (`Position`) of the snapshot from which each update starts.
         """
@@ -45,7 +45,7 @@ class Sender:
         return self.position < target.head.position
 
     def skip_to(self, target: snapshot.Snapshot) -> bool:
-        """Record that a cached update (see `Shared`) is bringing the child to the snapshot `target`, and return
+        """Record that a cached update (see `UpdateCache`) is bringing the child to the snapshot `target`, and return
         True.
 
         A child that has only just connected cannot use a cached update, because its keys are not known exactly. In
@@ -61,14 +61,14 @@ class Sender:
         self,
         target: snapshot.Snapshot,
         part_bytes: int = limits.PUBLISHED_PART_BYTES,
-        shared: Shared | None = None,
+        shared: UpdateCache | None = None,
     ) -> Iterator[messages.Update]:
         """Yield the updates that bring the child to the snapshot `target`.
 
         The last update carries the coordinator's signature. The caller must set that update's field `age_s` to the
         age of the keys.
         """
-        cached_updates = shared.towards(target) if shared is not None and self._trees else {}
+        cached_updates = shared.updates_to(target) if shared is not None and self._trees else {}
         start = self.position
         if start in cached_updates and self.skip_to(target):
             yield cached_updates[start]

@@ -47,7 +47,7 @@ def size_bytes(trees: Trees) -> int:
     return sum(tree.size_bytes for tree in trees.values())
 
 
-def matching(trees: Trees, head: messages.Head) -> Trees | None:
+def matching_trees(trees: Trees, head: messages.Head) -> Trees | None:
     """Check key trees against the digests that the coordinator signed (`head`). Return the trees of the prefixes
     that `head` lists, or None if any digest differs.
     """
@@ -55,7 +55,7 @@ def matching(trees: Trees, head: messages.Head) -> Trees | None:
     return listed if all(tree.digest == head.digests[prefix] for prefix, tree in listed.items()) else None
 
 
-def patched(trees: Trees, patches: Iterable[messages.Patch]) -> Trees:
+def apply_patches(trees: Trees, patches: Iterable[messages.Patch]) -> Trees:
     """Return a copy of the key trees in which these patches have been applied."""
     result = dict(trees)
     for patch in patches:
@@ -64,7 +64,7 @@ def patched(trees: Trees, patches: Iterable[messages.Patch]) -> Trees:
         for bucket in set(patch.cleared):
             changes.update(dict.fromkeys(hash_tree.leaf(tree, bucket).entries))
         changes.update((entry.key, entry) for entry in patch.puts)
-        if (tree := hash_tree.changed(tree, changes)) is not hash_tree.EMPTY:
+        if (tree := hash_tree.apply_changes(tree, changes)) is not hash_tree.EMPTY:
             result[patch.prefix] = tree
     return result
 

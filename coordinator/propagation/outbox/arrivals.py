@@ -23,7 +23,7 @@ def remaining(arrivals: Arrivals, entries: int, unrecorded_at: float) -> list[tu
     return groups
 
 
-def added(arrivals: Arrivals, entries: int, now: float) -> list[tuple[float, int]]:
+def add_group(arrivals: Arrivals, entries: int, now: float) -> list[tuple[float, int]]:
     """Add a group. If there are too many, the two neighbours that span the shortest time become one."""
     groups = [*arrivals, (now, entries)]
     while len(groups) > GROUPS:

@@ -88,7 +88,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
     report: Report | None = None
 
 
-class Room(msgspec.Struct, frozen=True, array_like=True):
+class Capacity(msgspec.Struct, frozen=True, array_like=True):
     """How much the store accepts from one outbox at present, in terms of `cost`."""
 
     size_bytes: int = 0
@@ -98,15 +98,15 @@ class Room(msgspec.Struct, frozen=True, array_like=True):
     def fits(self, cost_bytes: int) -> bool:
         return self.takes_one or cost_bytes <= self.size_bytes
 
-    def without(self, cost_bytes: int) -> "Room":
-        return Room(max(0, self.size_bytes - cost_bytes)) if cost_bytes else self
+    def without(self, cost_bytes: int) -> "Capacity":
+        return Capacity(max(0, self.size_bytes - cost_bytes)) if cost_bytes else self
 
 
 class Outbox(msgspec.Struct, frozen=True, array_like=True):
     """The coordinator's state of one outbox of a server."""
 
     cursors: Cursors
-    room: Room
+    room: Capacity
     key_bytes: int
     """The length of an entry's key."""
 

@@ -14,7 +14,7 @@ RUNS_KEPT = 32  # a disk image that is restored after more runs than this delive
 MOST_ROOM_BYTES = 4 * 1024 * 1024  # more than a server has in flight
 
 
-def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Room:
+def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Capacity:
     """Return how much more one of `prefixes` may store, if it uses `used_bytes` and all together use `total_bytes`.
 
     A prefix may grow until it is as large as the free part of the pool, so the pool never runs out at once.
@@ -23,10 +23,10 @@ def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Room:
     of_pool = (limits.UPWARD_POOL_BYTES - total_bytes - used_bytes) // 2
     of_reserve = limits.UPWARD_RESERVE_BYTES // max(1, prefixes) - used_bytes
     takes_one = not used_bytes and total_bytes + 2 * limits.OUTBOX_ENTRY_BYTES <= ceiling_bytes
-    return messages.Room(min(MOST_ROOM_BYTES, max(0, of_pool, of_reserve)), takes_one)
+    return messages.Capacity(min(MOST_ROOM_BYTES, max(0, of_pool, of_reserve)), takes_one)
 
 
-def has_grown(told: messages.Room, now: messages.Room) -> bool:
+def has_grown(told: messages.Capacity, now: messages.Capacity) -> bool:
     """Return whether a server that waits for free space should be notified of the change."""
     return now.takes_one > told.takes_one or now.size_bytes.bit_length() > told.size_bytes.bit_length()
 

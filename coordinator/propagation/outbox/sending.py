@@ -25,7 +25,7 @@ class Reported(NamedTuple):
     """Counts the changes since the server agent started."""
 
 
-class _Flight(NamedTuple):
+class _InFlightBatch(NamedTuple):
     at: float
     template: str = ""
     last: messages.Position = messages.START
@@ -33,7 +33,9 @@ class _Flight(NamedTuple):
     report: tuple[str, Reported] | None = None
 
 
-def delivered(known: messages.Cursors, stored: messages.Cursors, on_disk: Container[str]) -> dict[str, int]:
+def delivered_positions(
+    known: messages.Cursors, stored: messages.Cursors, on_disk: Container[str]
+) -> dict[str, int]:
     """Return how far each run has been delivered, given what the server has `known` and what the store now has.
 
     Both list the runs in the order of their delivery, and the store lists only the newest `receiving.RUNS_KEPT`. A run
@@ -58,7 +60,7 @@ class Session:
         if first.nonce != nonce or first.index:
             raise errors.ProtocolError("the receipt belongs to another session")
         self.receipt = first
-        self._flights: dict[int, _Flight] = {}
+        self._flights: dict[int, _InFlightBatch] = {}
         self._index = 0
         self._batch_bytes = LEAST_BYTES
         self._paused_until: dict[str, float] = {}
@@ -120,7 +122,7 @@ class Session:
     ) -> messages.Batch:
         """Return the next batch, and count it as in flight."""
         self._index += 1
-        flight = _Flight(now, report=report and (report[0].template, report[1]))
+        flight = _InFlightBatch(now, report=report and (report[0].template, report[1]))
         if entries is not None:
             outbox = self.receipt.outboxes.get(entries.template)
             key_bytes = 0 if outbox is None else outbox.key_bytes
@@ -148,12 +150,12 @@ class Session:
         self._paused_until[flight.report[0]] = now + REFUSED_S
         return None
 
-    def _confirm_entries(self, flight: _Flight, now: float) -> None:
+    def _confirm_entries(self, flight: _InFlightBatch, now: float) -> None:
         outbox = self.receipt.outboxes.get(flight.template)
         if outbox is None or outbox.cursors.get(flight.last.run, 0) < flight.last.number:
             for index, later in self._flights.items():  # the coordinator will skip them
                 if later.template == flight.template:
-                    self._flights[index] = _Flight(later.at, report=later.report)
+                    self._flights[index] = _InFlightBatch(later.at, report=later.report)
             if self.receipt.refusal:
                 self._paused_until[flight.template] = now + REFUSED_S
         if now - flight.at > SLOW_S:

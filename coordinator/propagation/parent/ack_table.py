@@ -59,21 +59,21 @@ class Table:
         entry = self._entries.get(server)
         return None if entry is None else _whole(server, entry)
 
-    def note(self, remark: str, now: float) -> None:
+    def set_relay_warning(self, remark: str, now: float) -> None:
         """Set a warning about the site relay itself. The relay reports this warning for each of its connected
         servers. An empty string clears the warning.
         """
         if remark != self._warning:
             self._warning = remark
-            self.tell_all(now)
+            self.schedule_full_report(now)
 
-    def refused(self, server: names.ServerId, reason: str, now: float) -> None:
+    def record_refusal(self, server: names.ServerId, reason: str, now: float) -> None:
         """Record that the server's connection attempt was denied."""
         previous = self.row(server)
         if previous is None or not previous.linked:
             self._put(messages.Row(server, False, None if previous is None else previous.ack, reason), now)
 
-    def linked(
+    def record_connect(
         self, server: names.ServerId, ack: messages.AckState | None, now: float, remark: str = ""
     ) -> None:
         """Record that a server has connected. `ack` comes from the server's hello, and replaces the server's
@@ -81,17 +81,17 @@ class Table:
         """
         self._put(messages.Row(server, True, ack, remark), now)
 
-    def claimed(self, server: names.ServerId, claim: messages.Claim) -> None:
-        """Record the machine of a server that `linked` has just recorded."""
+    def record_claim(self, server: names.ServerId, claim: messages.Claim) -> None:
+        """Record the machine of a server that `record_connect` has just recorded."""
         self._claims[server] = self._new_claims[server] = claim
 
-    def remarked(self, server: names.ServerId, remark: str, now: float) -> None:
+    def set_warning(self, server: names.ServerId, remark: str, now: float) -> None:
         """Update the warning that the relay reports about a server's connection, such as an expired certificate."""
         previous = self.row(server)
         if previous is not None and previous.linked:
             self._put(messages.Row(server, True, previous.ack, remark), now)
 
-    def unlinked(self, server: names.ServerId, now: float) -> None:
+    def record_disconnect(self, server: names.ServerId, now: float) -> None:
         """Record that the server has disconnected. Its last ack is kept."""
         self._claims.pop(server, None)
         self._new_claims.pop(server, None)
@@ -99,7 +99,7 @@ class Table:
         if previous is not None:
             self._put(messages.Row(server, False, previous.ack), now)
 
-    def take_acks(
+    def record_acks(
         self, acks: Iterable[tuple[names.ServerId, messages.AckState]], since: float, awaited: int = 0
     ) -> None:
         """Record the servers' new acks, and schedule a report to the coordinator. `since` is the arrival time of
@@ -126,7 +126,7 @@ class Table:
         if any_changed:
             self._flush_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
 
-    def take_group(
+    def record_group(
         self,
         shared: messages.AckState,
         acks: Mapping[names.ServerId, messages.SplitAck],
@@ -134,15 +134,15 @@ class Table:
         awaited: int = 0,
     ) -> None:
         """Record the acks of healthy servers that report the same progress (`shared`), and schedule a report as
-        `take_acks` does. The caller must have checked that each ack is newer than the server's previous ack.
+        `record_acks` does. The caller must have checked that each ack is newer than the server's previous ack.
         """
         progress_only = awaited >= limits.ROLLUP_MANY and (
             shared.level >= _READY or all(_is_progress(self._entries.get(server), shared) for server in acks)
         )
         if remarked := sorted(acks.keys() & self._with_warning):
             acks = dict(acks)
-            self.take_acks(
-                [(server, split_acks.joined(acks.pop(server))) for server in remarked], since, awaited
+            self.record_acks(
+                [(server, split_acks.join(acks.pop(server))) for server in remarked], since, awaited
             )
         self._entries.update(acks)
         self._changed.update(acks)
@@ -164,14 +164,14 @@ class Table:
         if self.deadline is None or due < self.deadline:
             self.deadline = due
 
-    def tell_all(self, now: float) -> None:
+    def schedule_full_report(self, now: float) -> None:
         """Schedule an immediate report of the whole table. This is needed for a new parent, or for a parent that
         has missed a report.
         """
         self._full = True
         self.deadline = now
 
-    def wait(self) -> None:
+    def cancel_report(self) -> None:
         """Cancel the scheduled report, because the relay is not connected to the coordinator. The whole table is
         sent after the relay has reconnected.
         """
@@ -219,7 +219,7 @@ def _servers(piece: _Piece) -> list[names.ServerId]:
 
 
 def _whole(server: names.ServerId, entry: _Entry) -> messages.Row:
-    return entry if isinstance(entry, messages.Row) else messages.Row(server, True, split_acks.joined(entry))
+    return entry if isinstance(entry, messages.Row) else messages.Row(server, True, split_acks.join(entry))
 
 
 def _is_progress(previous: _Entry | None, ack: messages.AckState) -> bool:
@@ -238,7 +238,7 @@ def _split_into_reports(entries: Mapping[names.ServerId, _Entry]) -> list[_Piece
     """Split the table's entries into one or more reports. Each report fits into one frame, even if every server's
     ack has a detail text of the maximum length.
     """
-    rows, groups = _grouped(entries.items())
+    rows, groups = _group_entries(entries.items())
     servers_with_roles, budget_bytes = (
         {row.server for row in rows if row.ack is not None and row.ack.roles},
         limits.FRAME_BYTES // 2,
@@ -259,14 +259,14 @@ def _split_into_reports(entries: Mapping[names.ServerId, _Entry]) -> list[_Piece
             pieces.append([])
             size = row_bytes
         pieces[-1].append((server, entry))
-    return [_grouped(piece) for piece in pieces]
+    return [_group_entries(piece) for piece in pieces]
 
 
 def _size(ack: messages.AckState) -> int:
     return len(msgspec.msgpack.encode(ack))
 
 
-def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
+def _group_entries(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
     """Build the content of a site relay's report to the coordinator. Servers that report the same progress form a
     group, and every other server gets its own row.
 

@@ -20,22 +20,24 @@ Counted = dict[names.ServerId, messages.SplitAck]
 _ACCEPTED, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.REFUSED
 
 
-def claimed(scope: permissions.Scope, ack: messages.AckState) -> messages.AckState | None:
+def limit_to_scope(scope: permissions.Scope, ack: messages.AckState) -> messages.AckState | None:
     """Return a child's ack, truncated to the size limits that apply to the child's permission `scope`. Return None
     if that scope does not allow acks, or if the ack is invalid.
     """
     if scope not in permissions.ACKS:
         return None
-    return ack_bounds.fitting_of_node(ack) if scope is permissions.Scope.NODE else ack_bounds.fitting(ack)
+    return (
+        ack_bounds.truncate_node_ack(ack) if scope is permissions.Scope.NODE else ack_bounds.truncate_ack(ack)
+    )
 
 
-def take(child: children.Child, ack: messages.AckState, now: float) -> messages.AckState | None:
+def record_ack(child: children.Child, ack: messages.AckState, now: float) -> messages.AckState | None:
     """Record a child's ack, and return the ack truncated to the size limits. Return None if the child may not send
     acks, or if the ack is not newer than the child's previous ack.
     """
     child.heard = now
     known = child.epoch
-    state = ack_bounds.fitting(ack) if child.placed else claimed(child.admit.scope, ack)
+    state = ack_bounds.truncate_ack(ack) if child.placed else limit_to_scope(child.admit.scope, ack)
     if state is None or (known is not None and state.epoch <= known):
         return None  # repeated or out of order
     child.told = state
@@ -44,7 +46,7 @@ def take(child: children.Child, ack: messages.AckState, now: float) -> messages.
     return state
 
 
-def take_group(
+def record_group(
     linked: Mapping[names.LinkId, children.Child],
     digest: names.Digest,
     shared: messages.AckState,
@@ -54,10 +56,10 @@ def take_group(
 
     `shared` is the content that the acks have in common, and `parts` holds the bytes that differ for each server.
     Return the recorded acks by server, and the parts that were not recorded. The caller must pass the acks of those
-    remaining parts to `take`.
+    remaining parts to `record_ack`.
     """
     is_accepted = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
-    if not is_accepted or ack_bounds.fitting(shared) is not shared:
+    if not is_accepted or ack_bounds.truncate_ack(shared) is not shared:
         return {}, parts
     recorded, remaining, split, epoch_slice = {}, [], messages.SplitAck, slice(split_acks.EPOCH_BYTES)
     for link, own, now in parts:

@@ -101,7 +101,7 @@ class Child:
         on every call.
         """
         latest = self.told
-        return split_acks.joined(latest) if isinstance(latest, messages.SplitAck) else latest
+        return split_acks.join(latest) if isinstance(latest, messages.SplitAck) else latest
 
     @property
     def epoch(self) -> names.Epoch | None:
@@ -129,7 +129,7 @@ class ChildUp(msgspec.Struct, frozen=True):
     link: names.LinkId
 
 
-class ChildRemarked(msgspec.Struct, frozen=True):
+class ChildWarningChanged(msgspec.Struct, frozen=True):
     """Tells the caller that the warning about a child's connection has changed. Such a warning reports, for
     example, an expired certificate or a duplicate identity.
     """
@@ -166,7 +166,7 @@ class ChildRollup(msgspec.Struct, frozen=True):
     rollup: messages.Rollup
 
 
-class ChildSign(msgspec.Struct, frozen=True):
+class ChildHeartbeat(msgspec.Struct, frozen=True):
     """Tells the caller that a child has sent back an earlier signed heartbeat of the coordinator. The coordinator
     uses these heartbeats to detect that its store has lost data.
     """

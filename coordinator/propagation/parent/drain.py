@@ -22,7 +22,7 @@ class Drain:
         if self.deadline is None:
             self.deadline = now + limits.DRAIN_S
 
-    def over(self, children: Iterable[publisher.Child], version: names.Version, now: float) -> bool:
+    def is_over(self, children: Iterable[publisher.Child], version: names.Version, now: float) -> bool:
         """Return whether the parent may stop now, because all connected servers are finished with the newest
         version or the wait has timed out. Only one call per drain returns True.
         """

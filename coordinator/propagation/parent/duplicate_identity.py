@@ -17,7 +17,7 @@ LIVELY_S = limits.HEARTBEAT_S * 1.5  # a connection that received a frame this r
 Key = tuple[names.ServerId, messages.ChildKind, str]
 
 
-class Twins:
+class DuplicateDetector:
     """Tracks how often each child's live connection was recently replaced by a new connection with the same
     identity.
     """
@@ -26,7 +26,7 @@ class Twins:
         self._taken: dict[Key, tuple[float, ...]] = {}
         self._reported: dict[Key, float] = {}
 
-    def taken_over(self, key: Key, heard: float, now: float) -> bool:
+    def record_takeover(self, key: Key, heard: float, now: float) -> bool:
         """Record that a new connection replaced this child's previous one, and return whether to report a
         duplicate identity. `heard` is the time of the last message on the previous connection.
         """
@@ -42,7 +42,7 @@ class Twins:
         self._reported[key] = now
         return True
 
-    def doubled(self, key: Key, now: float) -> bool:
+    def is_duplicate(self, key: Key, now: float) -> bool:
         """Return whether this child's connection has recently been replaced so often that two machines probably
         share its identity.
         """

@@ -35,7 +35,7 @@ class Machines:
         self.ignored: dict[Route, _Ignored] = {}
         self._rejected: dict[names.ServerId, tuple[str, float]] = {}
 
-    def connected(
+    def record_connect(
         self, link: names.LinkId, server: names.ServerId, claim: messages.Claim, now: float
     ) -> list[names.LinkId]:
         """Record the machine that is connected as `server` through `link`. Return the links that have stopped
@@ -44,7 +44,7 @@ class Machines:
         claims, known = self._claims.setdefault(server, {}), self.ignored.get((link, server))
         if claims.get(link) == claim or (claims and known is not None and known.claim == claim):
             return []
-        self.disconnected(link, server)
+        self.record_disconnect(link, server)
         rivals = {
             other: held
             for other, held in claims.items()
@@ -59,16 +59,16 @@ class Machines:
             del claims[other]
         return list(rivals)
 
-    def disconnected(self, link: names.LinkId, server: names.ServerId) -> None:
+    def record_disconnect(self, link: names.LinkId, server: names.ServerId) -> None:
         """Record that `server` is no longer connected through `link`."""
         self._claims.get(server, {}).pop(link, None)
         self._servers.get(link, set()).discard(server)
         self.ignored.pop((link, server), None)
 
-    def keep(self, link: names.LinkId, servers: Container[names.ServerId] = ()) -> None:
+    def retain(self, link: names.LinkId, servers: Container[names.ServerId] = ()) -> None:
         """Record that no server other than `servers` is connected through `link`."""
         for server in [one for one in self._servers.get(link, ()) if one not in servers]:
-            self.disconnected(link, server)
+            self.record_disconnect(link, server)
         if not self._servers.get(link):
             self._servers.pop(link, None)
 
@@ -82,7 +82,7 @@ class Machines:
         links = []
         for (link, server), entry in list(self.ignored.items()):
             if not self._claims.get(server):
-                self.connected(link, server, entry.claim, now)
+                self.record_connect(link, server, entry.claim, now)
                 links.append(link)
         return links
 
@@ -93,7 +93,7 @@ class Machines:
             entry.reject_at = now + seniority.RETRY_S
         return [(route, entry.claim) for route, entry in due]
 
-    def rejected(self, server: names.ServerId, copy: messages.Claim, now: float) -> None:
+    def record_rejection(self, server: names.ServerId, copy: messages.Claim, now: float) -> None:
         """Record that a running copy of the server has been rejected."""
         self._rejected[server] = seniority.copy_warning(copy), now + seniority.REPORTED_S
 

@@ -87,7 +87,7 @@ class Schedule:
             else connected
         )
 
-    def excuses(self, child: children.Child, now: float) -> bool:
+    def is_silence_expected(self, child: children.Child, now: float) -> bool:
         """Return whether this child's silence is expected, because the child was instructed to use a longer heartbeat
         interval.
         """
@@ -96,7 +96,7 @@ class Schedule:
             return True
         return now <= self._grace_until.get(child.link, 0.0)
 
-    def gone(self, link: names.LinkId) -> None:
+    def on_disconnect(self, link: names.LinkId) -> None:
         """Forget a connection that has closed."""
         self._announced.pop(link, None)
         self._grace_until.pop(link, None)

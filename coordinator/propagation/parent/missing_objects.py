@@ -4,7 +4,7 @@ I/O.
 Invariants:
 
 - An offer contains only objects with higher serial numbers than the child has.
-- A child that applies the frames in order reaches the serial numbers that `due` returns, and skips no membership
+- A child that applies the frames in order reaches the serial numbers that `permitted_numbers` returns, and skips no membership
   record.
 """
 
@@ -44,7 +44,7 @@ def sent_at_first(content: mirror.Content, hello: messages.Hello) -> objects.Num
 _Kind = tuple[names.Serial, names.Serial, str, bool, bool]
 
 
-class Lack(msgspec.Struct, frozen=True):
+class MissingObjects(msgspec.Struct, frozen=True):
     """The objects that a child lacks, which are sent in one offer."""
 
     raws: tuple[bytes, ...]
@@ -56,17 +56,17 @@ class Lack(msgspec.Struct, frozen=True):
     """Whether the document is for children on this machine."""
 
 
-def grouped(
+def group_children(
     content: mirror.Content, below: Iterable[children.Child], *, same_admissions: bool = False
-) -> Mapping[Lack, Sequence[names.LinkId]]:
+) -> Mapping[MissingObjects, Sequence[names.LinkId]]:
     """Group the children by the signed objects that they lack, so that each group can be sent one offer. Also mark
     those objects as sent.
 
     Most servers differ only in their own membership record. If no membership record has changed since the last
     offer, the caller can set `same_admissions` to skip checking each server's record.
     """
-    groups: dict[Lack, list[names.LinkId]] = {}
-    alike: dict[_Kind, tuple[objects.Numbers, Lack | None]] = {}
+    groups: dict[MissingObjects, list[names.LinkId]] = {}
+    alike: dict[_Kind, tuple[objects.Numbers, MissingObjects | None]] = {}
     kind: _Kind | None = None
     wanted, lack, digest = objects.Numbers(), None, content.digest
     links: list[names.LinkId] = []
@@ -97,21 +97,23 @@ def _has_admission(content: mirror.Content, child: children.Child) -> bool:
     return own is not None and own.content.serial <= child.sent.admission
 
 
-def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbers, Lack | None]:
+def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbers, MissingObjects | None]:
     """Compute the next offer to a child, and return a pair:
 
     - The serial numbers that the child will have after the offer.
     - The objects to send, or None if the child is up to date.
     """
-    wanted, sent = due(content, child), child.sent
-    raws = lacking(content, child, wanted)
+    wanted, sent = permitted_numbers(content, child), child.sent
+    raws = for_child(content, child, wanted)
     if not raws:
         return sent, None
     after = sent.admission if child.admit.scope is Scope.EVERYTHING else names.NO_SERIAL
     new = wanted.target > sent.target and content.digest not in {child.holds, child.pulled}
     if not new:
-        return furthest(wanted, sent), Lack(raws, _NOTHING, "", after)
-    return furthest(wanted, sent), Lack(raws, content.digest, child.holds, after, is_local(child))
+        return max_numbers(wanted, sent), MissingObjects(raws, _NOTHING, "", after)
+    return max_numbers(wanted, sent), MissingObjects(
+        raws, content.digest, child.holds, after, is_local(child)
+    )
 
 
 def is_local(child: children.Child) -> bool:
@@ -121,7 +123,7 @@ def is_local(child: children.Child) -> bool:
     return child.local and child.admit.scope is not Scope.EVERYTHING
 
 
-def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
+def permitted_numbers(content: mirror.Content, child: children.Child) -> objects.Numbers:
     """Return the serial numbers of the newest signed objects that this child is permitted to receive."""
     scope = child.admit.scope
     is_spared = scope is not _NODE and content.spares(child.sent.target)
@@ -136,7 +138,7 @@ def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
     return objects.Numbers(target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial)
 
 
-def announced(
+def heartbeat_groups(
     content: mirror.Content, below: Iterable[children.Child]
 ) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
     """Group the children so that each group can share one heartbeat frame. Return a mapping from the serial numbers
@@ -153,13 +155,13 @@ def announced(
         if has_recovered and content.spares(child.sent.target):
             # An older target makes the child repeat its offer, so the coordinator learns if that offer changes.
             older = names.Serial(child.sent.target.generation, 1)
-            groups.setdefault(msgspec.structs.replace(due(content, child), target=older), []).append(
-                child.link
-            )
+            groups.setdefault(
+                msgspec.structs.replace(permitted_numbers(content, child), target=older), []
+            ).append(child.link)
         elif child.placed and not child.missing:
             up_to_date.append(child.link)
         else:
-            groups.setdefault(due(content, child), []).append(child.link)
+            groups.setdefault(permitted_numbers(content, child), []).append(child.link)
     if up_to_date:
         groups.setdefault(objects.Numbers(content.numbers.target, content.numbers.trust), []).extend(
             up_to_date
@@ -167,7 +169,7 @@ def announced(
     return groups
 
 
-def lacking(content: mirror.Content, child: children.Child, wanted: objects.Numbers) -> tuple[bytes, ...]:
+def for_child(content: mirror.Content, child: children.Child, wanted: objects.Numbers) -> tuple[bytes, ...]:
     """Return the objects that the child lacks, in the order in which the child must accept them."""
     raws: list[bytes] = []
     if wanted.trust > child.sent.trust and content.trust.raw:
@@ -205,7 +207,7 @@ def frames(
     return [*offers, messages.Offer(last, body, after, runs)]
 
 
-def furthest(numbers: objects.Numbers, other: objects.Numbers) -> objects.Numbers:
+def max_numbers(numbers: objects.Numbers, other: objects.Numbers) -> objects.Numbers:
     """Merge two sets of serial numbers by taking the higher number for each kind of signed object."""
     return objects.Numbers(
         max(numbers.target, other.target),

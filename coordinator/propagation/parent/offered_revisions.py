@@ -20,7 +20,7 @@ DOCUMENTS = 4  # the operator chooses among the newest revisions, and each docum
 STALLED_S = 30.0  # for one chunk on a slow line
 
 
-class Offered(msgspec.Struct):
+class OfferedRevision(msgspec.Struct):
     """The revision that one child has."""
 
     server: names.ServerName
@@ -32,7 +32,7 @@ class Offered(msgspec.Struct):
 
 
 class _Download(msgspec.Struct):
-    source: Offered
+    source: OfferedRevision
     assembly: encoding.Assembly
     requested_at: float | None = None
 
@@ -41,22 +41,22 @@ class Offers:
     """The newest revision of each child that has offered one."""
 
     def __init__(self) -> None:
-        self.by_child: dict[tuple[names.ServerId, messages.ChildKind], Offered] = {}
+        self.by_child: dict[tuple[names.ServerId, messages.ChildKind], OfferedRevision] = {}
         self.bodies: dict[names.Digest, bytes] = {}
         self.adoptable = ("", "")
         """The digest of an offered document, and the digest that the document has when it is adopted."""
         self._download: _Download | None = None
 
     @property
-    def newest(self) -> Offered | None:
+    def newest(self) -> OfferedRevision | None:
         return max(self.by_child.values(), key=lambda one: one.content.numbers.target, default=None)
 
-    def adopted_as(self, digest: str) -> Offered | None:
+    def adopted_as(self, digest: str) -> OfferedRevision | None:
         """Return the newest offer if the document with this digest is its adoption."""
         newest = self.newest
         return newest if newest and self.adoptable == (newest.content.digest, digest) else None
 
-    def take(self, child: children.Child, offer: messages.Offer, keyring: signing.Keyring) -> None:
+    def record_offer(self, child: children.Child, offer: messages.Offer, keyring: signing.Keyring) -> None:
         """Verify and record a child's offer. An offer without a valid target and record is ignored."""
         key = child.peer, child.hello.kind
         if (known := self.by_child.get(key)) is not None and known.raws == offer.objects:
@@ -70,7 +70,7 @@ class Offers:
                 continue
             if isinstance(signed, mirror.SignedTrust):
                 keyring = signing.Keyring(keyring.cluster, signed.content)
-            content = content.take(signed)
+            content = content.with_object(signed)
         target, record = content.target, content.record
         if (
             target
@@ -78,14 +78,14 @@ class Offers:
             and record.content.is_of(target.content)
             and record.content.digest == content.digest
         ):
-            self.by_child[key] = Offered(child.admit.server, content, child.link, offer.objects)
+            self.by_child[key] = OfferedRevision(child.admit.server, content, child.link, offer.objects)
 
-    def gone(self, link: names.LinkId) -> None:
+    def on_disconnect(self, link: names.LinkId) -> None:
         for offered in self.by_child.values():
             if offered.link == link:
                 offered.link = None
 
-    def piece(self, link: names.LinkId, chunk: messages.Chunk) -> None:
+    def add_chunk(self, link: names.LinkId, chunk: messages.Chunk) -> None:
         """Add a chunk to the download in progress. A chunk that was not requested is dropped."""
         download = self._download
         if download is None or download.source.link != link:

@@ -23,7 +23,7 @@ class Sightings:
         self._rows: dict[names.ServerId, dict[names.LinkId, messages.Row]] = {}
         self._acks: dict[names.ServerId, messages.AckState] = {}
 
-    def rows(self, link: names.LinkId, rows: Iterable[messages.Row], *, full: bool) -> None:
+    def record_rows(self, link: names.LinkId, rows: Iterable[messages.Row], *, full: bool) -> None:
         """Record what the relay on `link` reports about unassigned servers. A full report replaces the relay's
         previous one.
         """
@@ -59,7 +59,7 @@ class Sightings:
         link = self.route_to(server)
         return "" if link is None else self._rows[server][link].remark
 
-    def keep(self, parked: Iterable[names.ServerId]) -> None:
+    def retain(self, parked: Iterable[names.ServerId]) -> None:
         """Forget the servers that are no longer unassigned. `parked` lists the servers that are still unassigned."""
         wanted = set(parked)
         for server in [*self._rows, *self._acks]:

@@ -46,12 +46,12 @@ Refuse = children.Refuse
 Authorize = children.Authorize
 Child = children.Child
 ChildUp = children.ChildUp
-ChildRemarked = children.ChildRemarked
+ChildRemarked = children.ChildWarningChanged
 ChildDown = children.ChildDown
 ChildRefused = children.ChildRefused
 ChildAck = children.ChildAck
 ChildRollup = children.ChildRollup
-ChildSign = children.ChildSign
+ChildSign = children.ChildHeartbeat
 UpwardOffer = children.UpwardOffer
 UpwardChunk = children.UpwardChunk
 
@@ -112,8 +112,8 @@ class Publisher:
         """
         self._waiting: dict[names.LinkId, float] = {}
         self._peers: dict[names.LinkId, events.Arrived] = {}
-        self._bodies = chunks.Pieces(shelf)
-        self._duplicates = duplicate_identity.Twins()
+        self._bodies = chunks.ChunkQueue(shelf)
+        self._duplicates = duplicate_identity.DuplicateDetector()
         self._seniority = seniority.Seniority()
         self.deadline = 0.0
         """The time at which the next `Tick` is due."""
@@ -179,7 +179,7 @@ class Publisher:
         child.sent = msgspec.structs.replace(child.sent, target=names.NO_SERIAL)
         return True
 
-    def remember(self, server: names.ServerId, epoch: names.Epoch) -> None:
+    def record_epoch(self, server: names.ServerId, epoch: names.Epoch) -> None:
         """Record the highest known epoch (boot counter and sequence number) of a server's acks. The epoch may come
         from an ack that the server sent to another parent.
         """
@@ -200,11 +200,11 @@ class Publisher:
         claimed = names.Epoch(hello.boot, 0) if hello.ack is None else hello.ack.epoch
         return known.boot + 1 if claimed < known and hello.boot == known.boot else known.boot
 
-    def freshen(self, raw: bytes) -> None:
+    def set_heartbeat(self, raw: bytes) -> None:
         """Set the newest signed coordinator heartbeat, which is sent to the children with the next heartbeat frame."""
         self.fresh = raw
 
-    def refer(self, addresses: tuple[objects.ParentAddress, ...]) -> tuple[Output, ...]:
+    def set_referrals(self, addresses: tuple[objects.ParentAddress, ...]) -> tuple[Output, ...]:
         """Set the addresses of other parents (referrals). Each child receives these addresses when it connects.
 
         If the addresses have changed, unassigned children are disconnected with a `Bye` frame that carries the new
@@ -265,8 +265,8 @@ class Publisher:
             case events.Receiving() if event.link in self.children:
                 self.children[event.link].heard = now
                 return ()
-            case events.Gone():
-                return self._gone(event.link, event.reason)
+            case events.Disconnected():
+                return self._on_disconnect(event.link, event.reason)
             case _:
                 return ()
 
@@ -289,9 +289,9 @@ class Publisher:
             if now - since > limits.HELLO_S:
                 outputs += self._drop(link, "no hello")
         for child in list(self.children.values()):
-            if now - child.heard > limits.SILENT_S and not self.metered.excuses(child, now):
+            if now - child.heard > limits.SILENT_S and not self.metered.is_silence_expected(child, now):
                 outputs += self._drop(child.link, SILENT)
-            elif child.doubled and not self._duplicates.doubled(_key(child), now):
+            elif child.doubled and not self._duplicates.is_duplicate(_key(child), now):
                 child.doubled = False
                 outputs.append(ChildRemarked(child.link))
             elif child.copy is not None and now > child.copy_until:
@@ -299,7 +299,9 @@ class Publisher:
                 outputs.append(ChildRemarked(child.link))
         for child, interval_s in self.metered.due(self.children.values(), self.content.numbers, now):
             fresh = b"" if child.link in self.muted else self.fresh
-            beat = messages.Heartbeat(fresh, missing_objects.due(self.content, child), interval_s)
+            beat = messages.Heartbeat(
+                fresh, missing_objects.permitted_numbers(self.content, child), interval_s
+            )
             outputs.append(events.Send((child.link,), beat))
         if now >= self._beat_at:
             self._beat_at = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S  # see `host.ticks`
@@ -324,7 +326,7 @@ class Publisher:
         ):
             return ()
         child = self.children[link]
-        groups = missing_objects.announced(self.content_for(child.hello), self.metered.others([child]))
+        groups = missing_objects.heartbeat_groups(self.content_for(child.hello), self.metered.others([child]))
         self._served_early.add(link)
         beats = (messages.Heartbeat(self.fresh, numbers, 0) for numbers in groups)
         return tuple(events.Send((link,), beat, shares_packet=True) for beat in beats)
@@ -343,7 +345,7 @@ class Publisher:
             events.Send(tuple(links), messages.Heartbeat(fresh, numbers, 0))
             for fresh, part in parts
             for content, group in self._by_content(part)
-            for numbers, links in missing_objects.announced(content, group).items()
+            for numbers, links in missing_objects.heartbeat_groups(content, group).items()
         ]
 
     # --- hello -----------------------------------------------------------------------------------------------------
@@ -365,9 +367,9 @@ class Publisher:
                 return self._reject_copy(link, frame.claim, older, now)
             outputs += self._replace_connection(older, frame, now)
         del self._waiting[link]
-        ack = None if frame.ack is None else child_acks.claimed(verdict.scope, frame.ack)
+        ack = None if frame.ack is None else child_acks.limit_to_scope(verdict.scope, frame.ack)
         child = Child(link, peer, frame, verdict, frame.numbers, now, ack, holds=frame.base, proof=proof)
-        child.doubled = self._duplicates.doubled(_key(child), now)
+        child.doubled = self._duplicates.is_duplicate(_key(child), now)
         content = self.content_for(frame)
         child.sent = missing_objects.sent_at_first(content, frame)
         self.children[link] = self._by_identity[_identity(peer, frame)] = child
@@ -376,14 +378,14 @@ class Publisher:
         admission = b"" if own is None or verdict.scope is Scope.NODE else own.raw
         known = 0 if verdict.scope is Scope.NODE else self._known_boot(peer, frame)
         if ack is not None and verdict.scope is not Scope.NODE:
-            self.remember(peer, ack.epoch)
-        due, trust = missing_objects.due(content, child), content.trust
+            self.record_epoch(peer, ack.epoch)
+        due, trust = missing_objects.permitted_numbers(content, child), content.trust
         newer = verdict.scope is not Scope.NODE and frame.numbers.trust < trust.content.serial
         newer_trust = trust.raw if newer else b""
         items = (self._cluster, known, due, admission, newer_trust, messages.PROTOCOL, program.VERSION)
         fresh = self.fresh if verdict.scope is Scope.SERVER else None
         welcome = messages.Welcome(messages.GREETING, *items, self._referrals, fresh)
-        documents, protocol = frame.kind in messages.PEOPLE, versions.agreed(frame.speaks)
+        documents, protocol = frame.kind in messages.PEOPLE, versions.negotiate(frame.speaks)
         authenticated = events.Authenticated(link, documents, protocol)
         outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]
         return (*outputs, *self._offer((child,)))
@@ -411,7 +413,7 @@ class Publisher:
 
     def _replace_connection(self, older: Child, hello: messages.Hello, now: float) -> tuple[Output, ...]:
         dropped = self._drop(older.link, "replaced by a new connection from the same child")
-        if not self._duplicates.taken_over(_key(older), older.heard, now):
+        if not self._duplicates.record_takeover(_key(older), older.heard, now):
             return dropped
         fields: dict[str, str | int] = {
             "peer": older.peer,
@@ -447,11 +449,14 @@ class Publisher:
         recipients = tuple([child for child in recipients if not child.admit.withheld])
         if self.excerpt_for is not None:
             for child in recipients:
-                is_due = missing_objects.due(self.content_for(child.hello), child).target > child.sent.target
+                is_due = (
+                    missing_objects.permitted_numbers(self.content_for(child.hello), child).target
+                    > child.sent.target
+                )
                 if is_due and (excerpt := self.excerpt_for(child)) is not None:
                     outputs.append(self._send_excerpt(child, excerpt))
         for content, group in self._by_content(recipients):
-            for lack, links in missing_objects.grouped(
+            for lack, links in missing_objects.group_children(
                 content, group, same_admissions=same_admissions
             ).items():
                 body = (
@@ -473,7 +478,7 @@ class Publisher:
     def _on_frame(self, child: Child, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
         match frame:  # acks are the most frequent frames, so test for them first
             case messages.Ack():
-                state = child_acks.take(child, frame.state, now)
+                state = child_acks.record_ack(child, frame.state, now)
                 return () if state is None else (ChildAck(child.link, state),)
             case _:
                 child.heard = now
@@ -486,7 +491,7 @@ class Publisher:
                 child.pulled = frame.digest
                 allowed = child.admit.scope in permissions.PULLS
                 local = missing_objects.is_local(child)
-                return self._bodies.pulled(child.link, frame, now, local=local) if allowed else ()
+                return self._bodies.on_pull(child.link, frame, now, local=local) if allowed else ()
             case messages.Rollup():
                 return self._on_rollup(child, frame)
             case messages.Newest():
@@ -514,27 +519,27 @@ class Publisher:
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that the connection's write buffer is empty, so that another chunk can be sent."""
-        return self._bodies.drained(link, now)
+        return self._bodies.on_drained(link, now)
 
-    def take_acks(self, acks: Acks) -> list[tuple[names.ServerId, messages.AckState]]:
+    def record_acks(self, acks: Acks) -> list[tuple[names.ServerId, messages.AckState]]:
         """Record the acks of many children. Return the accepted acks, each with the id of its server."""
         counted: list[tuple[names.ServerId, messages.AckState]] = []
         for link, ack, now in acks:
             child = self.children.get(link)
-            if child is not None and (state := child_acks.take(child, ack, now)) is not None:
+            if child is not None and (state := child_acks.record_ack(child, ack, now)) is not None:
                 counted.append((child.peer, state))
         return counted
 
-    def take_group(self, shared: messages.AckState, parts: Parts) -> tuple[child_acks.Counted, Parts]:
+    def record_group(self, shared: messages.AckState, parts: Parts) -> tuple[child_acks.Counted, Parts]:
         """Record the compact acks of healthy servers that report the same progress, using a fast path.
 
         `shared` is the content that the acks have in common, and `parts` holds the bytes that differ for each
         server. Return the recorded acks and the leftover parts, which the fast path cannot handle. The caller must
-        rebuild a complete ack from each leftover part, and pass those acks to `take_acks`.
+        rebuild a complete ack from each leftover part, and pass those acks to `record_acks`.
         """
-        return child_acks.take_group(self.children, self.content.digest, shared, parts)
+        return child_acks.record_group(self.children, self.content.digest, shared, parts)
 
-    def take_beats(self, beats: Beats) -> list[Output]:
+    def record_heartbeats(self, beats: Beats) -> list[Output]:
         """Handle a batch of plain heartbeats from children. A plain heartbeat is a `Heartbeat` frame without a
         signed coordinator heartbeat in it.
         """
@@ -565,7 +570,7 @@ class Publisher:
         if not rollup.full and rollup.seq != child.rollup_seq + 1:
             return ()  # a roll-up was lost; the next heartbeats reveal the gap, and the whole table is then requested
         child.rollup_seq = rollup.seq
-        rollup, digest = ack_bounds.fitting_rollup(rollup), self.content.digest
+        rollup, digest = ack_bounds.truncate_rollup(rollup), self.content.digest
         acks = [group.shared for group in rollup.groups] + [row.ack for row in rollup.rows if row.ack]
         if child.holds != digest and any(ack.digest == digest for ack in acks):
             child.holds = digest  # its servers got the body through it; a wrong guess costs one full pull
@@ -604,19 +609,19 @@ class Publisher:
     # --- disconnecting ---------------------------------------------------------------------------------------------
 
     def _drop(self, link: names.LinkId, reason: str) -> tuple[Output, ...]:
-        return (events.Close(link, reason), *self._gone(link, reason))
+        return (events.Close(link, reason), *self._on_disconnect(link, reason))
 
-    def _gone(self, link: names.LinkId, reason: str) -> tuple[Output, ...]:
+    def _on_disconnect(self, link: names.LinkId, reason: str) -> tuple[Output, ...]:
         self._waiting.pop(link, None)
         self._peers.pop(link, None)
-        self._bodies.gone(link)
-        self.metered.gone(link)
+        self._bodies.on_disconnect(link)
+        self.metered.on_disconnect(link)
         child = self.children.pop(link, None)
         if child is None:
             return ()
         del self._by_identity[_identity(child.peer, child.hello)]
         if (epoch := child.epoch) is not None and child.admit.scope is not Scope.NODE:
-            self.remember(child.peer, epoch)
+            self.record_epoch(child.peer, epoch)
         return (ChildDown(child, reason),)
 
 

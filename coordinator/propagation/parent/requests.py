@@ -58,8 +58,8 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class RequestReceived(msgspec.Struct, frozen=True):
-    """Tells the caller that a complete request has arrived. The caller either responds with `Asks.answer`, or
-    forwards the request by calling `Asks.ask` with `Owner(link, id)`.
+    """Tells the caller that a complete request has arrived. The caller either responds with `RequestTracker.answer`, or
+    forwards the request by calling `RequestTracker.ask` with `Owner(link, id)`.
     """
 
     link: names.LinkId
@@ -102,7 +102,7 @@ class _PendingRequests:
     def __init__(self) -> None:
         self._of: dict[names.LinkId, dict[int, bool]] = {}
 
-    def begins(self, link: names.LinkId, number: int, most: int, *, large: bool) -> bool:
+    def try_register(self, link: names.LinkId, number: int, most: int, *, large: bool) -> bool:
         """Register a pending request. Return False, and register nothing, if the request's number is already in use
         or the connection has too many pending requests.
         """
@@ -114,14 +114,14 @@ class _PendingRequests:
         pending[number] = large
         return True
 
-    def ended(self, link: names.LinkId, number: int) -> None:
+    def unregister(self, link: names.LinkId, number: int) -> None:
         self._of.get(link, {}).pop(number, None)
 
-    def gone(self, link: names.LinkId) -> None:
+    def on_disconnect(self, link: names.LinkId) -> None:
         self._of.pop(link, None)
 
 
-class Asks:
+class RequestTracker:
     """Tracks the pending requests, both sent and received, on all connections of one process."""
 
     def __init__(self) -> None:
@@ -149,7 +149,9 @@ class Asks:
         if len(data) > limits.ASK_BYTES:
             return self._finish(owner, TOO_LARGE, b"")
         self._ids += 1
-        if not self._sent.begins(link, self._ids, self.accepted, large=len(data) > limits.ASK_WAITING_BYTES):
+        if not self._sent.try_register(
+            link, self._ids, self.accepted, large=len(data) > limits.ASK_WAITING_BYTES
+        ):
             return self._finish(owner, BUSY, b"")
         most_bytes = DOWNWARD_BYTES if server else limits.ASK_BYTES
         expires = now + self.timeouts_s.get(verb, ASK_TIMEOUT_S)
@@ -162,14 +164,14 @@ class Asks:
 
     def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes) -> tuple[Output, ...]:
         """Send the response to a received request, which was reported earlier as an `RequestReceived` output."""
-        self._open.ended(link, ask_id)
+        self._open.unregister(link, ask_id)
         if len(data) > limits.ASK_BYTES:
             code, data = TOO_LARGE, b""
         return tuple(
             events.Send((link,), messages.Answer(ask_id, code, last, part)) for part, last in _parts(data)
         )
 
-    def received(
+    def on_request(
         self,
         link: names.LinkId,
         frame: messages.Ask,
@@ -186,7 +188,7 @@ class Asks:
         incoming = of_link.get(frame.id)
         if incoming is None:
             large = not frame.last or len(frame.data) > limits.ASK_WAITING_BYTES
-            if not self._open.begins(link, frame.id, most, large=large):
+            if not self._open.try_register(link, frame.id, most, large=large):
                 return (events.Send((link,), messages.Answer(frame.id, BUSY, True, b"")),)
             verb, server = frame.verb[:WORD_CHARACTERS], frame.server[:WORD_CHARACTERS]
             incoming = of_link[frame.id] = _Incoming(verb, server, bytearray())
@@ -199,7 +201,7 @@ class Asks:
         del of_link[frame.id]
         return (RequestReceived(link, frame.id, incoming.verb, incoming.server, bytes(incoming.data)),)
 
-    def answered(self, link: names.LinkId, frame: messages.Answer) -> tuple[Output, ...]:
+    def on_response(self, link: names.LinkId, frame: messages.Answer) -> tuple[Output, ...]:
         """Handle part of a response. The part is ignored unless it arrives on the connection on which the request
         was sent.
         """
@@ -213,14 +215,14 @@ class Asks:
             return ()
         return self._finish(self._pop_pending(frame.id), frame.code[:WORD_CHARACTERS], bytes(pending.data))
 
-    def gone(self, link: names.LinkId) -> tuple[Output, ...]:
+    def on_disconnect(self, link: names.LinkId) -> tuple[Output, ...]:
         """Fail the requests that were sent on a closed connection, and discard those that were received on it."""
         self._incoming.pop(link, None)
-        self._open.gone(link)
+        self._open.on_disconnect(link)
         outputs: list[Output] = []
         for number in [n for n, p in self._pending.items() if p.link == link]:
             outputs += self._finish(self._pop_pending(number), LOST, b"")
-        self._sent.gone(link)
+        self._sent.on_disconnect(link)
         return tuple(outputs)
 
     def tick(self, now: float) -> tuple[Output, ...]:
@@ -233,7 +235,7 @@ class Asks:
 
     def _pop_pending(self, number: int) -> Owner:
         pending = self._pending.pop(number)
-        self._sent.ended(pending.link, number)
+        self._sent.unregister(pending.link, number)
         return pending.owner
 
     def _finish(self, owner: Owner, code: str, data: bytes) -> tuple[Output, ...]:

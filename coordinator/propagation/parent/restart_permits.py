@@ -132,7 +132,7 @@ class Permits:
             del granted[application]
         own, is_unsure = rows(server), not request.has_waited and len(topology.ics(expanded, server)) > 1
         own_down = (
-            None if own is None or own.ack is None else role_states.not_ready(own.ack, is_untouched=True)
+            None if own is None or own.ack is None else role_states.unready_roles(own.ack, is_untouched=True)
         )
         others = []
         for replica in other_replicas(expanded, server, request):
@@ -171,7 +171,7 @@ class Permits:
                 return _Health.RESTARTING
         if not row.linked:
             return _Health.OFFLINE
-        down = role_states.not_ready(row.ack, is_untouched=request.counts_fallbacks)
+        down = role_states.unready_roles(row.ack, is_untouched=request.counts_fallbacks)
         return _Health.DOWN if down is None or replica.role in down else _Health.READY
 
 

@@ -6,7 +6,7 @@ oversized acks cannot affect other servers.
 Invariants:
 
 - An ack that is within the limits is returned unchanged.
-- `fitting(fitting(x)) == fitting(x)`.
+- `truncate_ack(fitting(x)) == fitting(x)`.
 """
 
 import msgspec
@@ -32,7 +32,7 @@ APPLICATION_ROLES = (
 LARGEST = 2**63 - 1  # the largest number that every machine can increment and encode
 
 
-def fitting(state: messages.AckState) -> messages.AckState | None:
+def truncate_ack(state: messages.AckState) -> messages.AckState | None:
     """Return a server's ack truncated to the size limits. Return None if the ack's boot counter or sequence number
     is out of range (see `limits.BOOTS`).
     """
@@ -51,21 +51,21 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
     return _truncate(state, limits.ACK_ROLES)
 
 
-def fitting_of_node(state: messages.AckState) -> messages.AckState:
+def truncate_node_ack(state: messages.AckState) -> messages.AckState:
     """Truncate a worker process's ack to the size limits. Unlike a server's ack, a worker's ack may list all roles."""
     return _truncate(state, limits.ROLES)
 
 
-def fitting_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
+def truncate_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
     """Return the per-server rows of a site relay's report, truncated to the limits. An invalid ack is treated as
     missing.
     """
     return tuple([_fitting_row(row) for row in rows[: limits.SERVERS]])
 
 
-def fitting_rollup(rollup: messages.Rollup) -> messages.Rollup:
+def truncate_rollup(rollup: messages.Rollup) -> messages.Rollup:
     """Return a site relay's report truncated to `limits.SERVERS` servers, without empty groups."""
-    rows, groups = fitting_rows(rollup.rows), []
+    rows, groups = truncate_rows(rollup.rows), []
     remaining = limits.SERVERS - len(rows)
     for group in rollup.groups:
         if servers := group.servers[:remaining]:
@@ -77,7 +77,7 @@ def fitting_rollup(rollup: messages.Rollup) -> messages.Rollup:
 
 def _fitting_row(row: messages.Row) -> messages.Row:
     state = row.ack
-    ack = None if state is None else fitting(state)
+    ack = None if state is None else truncate_ack(state)
     if ack is state and len(row.remark) <= limits.DETAIL_CHARACTERS:
         return row
     return msgspec.structs.replace(row, ack=ack, remark=row.remark[: limits.DETAIL_CHARACTERS])

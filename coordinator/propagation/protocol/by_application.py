@@ -15,7 +15,7 @@ from coordinator.propagation.protocol import messages, objects
 _FIELDS = messages.ApplicationAck.__struct_fields__[1:]
 
 
-def listed(target: objects.Target | None) -> tuple[str, ...]:
+def application_names(target: objects.Target | None) -> tuple[str, ...]:
     """Return the applications that a target releases independently, including `default`, or an empty tuple."""
     return () if target is None else tuple(one.name for one in target.applications)
 
@@ -28,9 +28,9 @@ def target_of(target: objects.Target, name: str) -> objects.Target:
     own = parts.get(name) or parts[applications.DEFAULT]
     changes = pending_of(target, (own.name,))
     window = own.window
-    if window is not None or changes or own.joint_hold != objects.Hold():
-        window = window or objects.Window("")
-        window = msgspec.structs.replace(window, hold=window.hold.joined(own.joint_hold), pending=changes)
+    if window is not None or changes or own.joint_hold != objects.HeldServers():
+        window = window or objects.RestartPolicy("")
+        window = msgspec.structs.replace(window, hold=window.hold.union(own.joint_hold), pending=changes)
     return msgspec.structs.replace(target, early=own.early, window=window, applications=())
 
 
@@ -56,10 +56,10 @@ def ack_of(ack: messages.AckState, wanted: Collection[str]) -> messages.AckState
         for part in ack.applications
         if (any(name in wanted for name in part.applications) if part.applications else has_rest)
     ]
-    return _summarised(ack, parts) if parts else ack
+    return _summarise(ack, parts) if parts else ack
 
 
-def combined(acks: Mapping[str, messages.AckState]) -> messages.AckState:
+def combine_acks(acks: Mapping[str, messages.AckState]) -> messages.AckState:
     """Return a server's ack from the acks of its applications, which include `default`. If one of them lists a role,
     each must list all its roles that are not ready.
     """
@@ -73,10 +73,10 @@ def combined(acks: Mapping[str, messages.AckState]) -> messages.AckState:
         part if applications.DEFAULT in group else msgspec.structs.replace(part, applications=tuple(group))
         for part, group in groups.items()
     ]
-    return _summarised(acks[applications.DEFAULT], parts)
+    return _summarise(acks[applications.DEFAULT], parts)
 
 
-def _summarised(ack: messages.AckState, parts: Sequence[messages.ApplicationAck]) -> messages.AckState:
+def _summarise(ack: messages.AckState, parts: Sequence[messages.ApplicationAck]) -> messages.AckState:
     """Describe the oldest revision, the least progress and the worst outcome among the `parts` of an ack."""
     oldest = min(parts, key=lambda part: part.version)
     worst = max(parts, key=lambda part: (part.outcome is not messages.Outcome.OK, bool(part.code)))

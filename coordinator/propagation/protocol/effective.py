@@ -12,7 +12,7 @@ Every server runs the active revision, with these exceptions:
 Invariants:
 
 - Raising `Early.below` never moves a server back to the active revision.
-- `share` returns the threshold that selects exactly the requested number of servers.
+- `share_threshold` returns the threshold that selects exactly the requested number of servers.
 - If a target has neither `early` nor `unconfirmed`, this module selects the active revision for every server.
 """
 
@@ -34,7 +34,7 @@ POSITIONS = 1 << 32
 """
 
 
-class Began(msgspec.Struct, frozen=True, array_like=True):
+class ConfirmationStart(msgspec.Struct, frozen=True, array_like=True):
     """The time at which a server accepted an unconfirmed revision. The confirmation timeout runs from this time.
     The server stores the record durably.
     """
@@ -47,7 +47,7 @@ class Began(msgspec.Struct, frozen=True, array_like=True):
 
 
 class KeptApplications(msgspec.Struct, frozen=True, array_like=True):
-    """The revision that some applications run. The other fields are those of `Kept`."""
+    """The revision that some applications run. The other fields are those of `KeptRevision`."""
 
     names: tuple[str, ...]
     signed: tuple[bytes, ...]
@@ -56,7 +56,7 @@ class KeptApplications(msgspec.Struct, frozen=True, array_like=True):
     is_guess: bool
 
 
-class Kept(msgspec.Struct, frozen=True, array_like=True):
+class KeptRevision(msgspec.Struct, frozen=True, array_like=True):
     """Records which revision a server runs while its updates are restricted to a maintenance window. The server
     stores this record durably, so that a reboot does not start the newer revision early.
     """
@@ -79,7 +79,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     """The application of each role of the server, by the role's identity. The active document may lack the role."""
 
 
-def running(
+def running_revision(
     target: objects.Target, server: names.ServerId, site: names.SiteName, *, expired: bool = False
 ) -> objects.Pointer:
     """Return the revision that `server` runs. `expired` means that the confirmation timeout has expired on that
@@ -105,7 +105,7 @@ def is_early(target: objects.Target, server: names.ServerId, site: names.SiteNam
     return early.below > 0 and position(target.generation, revision, server) < early.below
 
 
-def others(target: objects.Target) -> tuple[objects.Pointer, ...]:
+def other_revisions(target: objects.Target) -> tuple[objects.Pointer, ...]:
     """Return the non-active revisions that a server may have to run. There are at most two:
 
     - The prepared revision.
@@ -115,11 +115,11 @@ def others(target: objects.Target) -> tuple[objects.Pointer, ...]:
     return tuple(pointer for pointer in (target.prepared, previous) if pointer is not None)
 
 
-def named(target: objects.Target, digest: str) -> objects.Pointer | None:
-    """Look up a revision by its digest among the target's non-active revisions (see `others`). Return None if there
+def find_by_digest(target: objects.Target, digest: str) -> objects.Pointer | None:
+    """Look up a revision by its digest among the target's non-active revisions (see `other_revisions`). Return None if there
     is no match.
     """
-    return next((pointer for pointer in others(target) if pointer.digest == digest), None)
+    return next((pointer for pointer in other_revisions(target) if pointer.digest == digest), None)
 
 
 def version(target: objects.Target, pointer: objects.Pointer) -> names.Version:
@@ -135,7 +135,7 @@ def position(generation: int, revision: int, server: names.ServerId) -> int:
     return int.from_bytes(digest[:4], "big")
 
 
-def share(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
+def share_threshold(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
     """Return the threshold (`Early.below`) that selects exactly `count` of `servers` for a staged rollout. The
     selected servers run the prepared revision.
 

@@ -99,7 +99,7 @@ class Receiving(msgspec.Struct, frozen=True):
     link: names.LinkId
 
 
-class Gone(msgspec.Struct, frozen=True):
+class Disconnected(msgspec.Struct, frozen=True):
     """An input which reports that either side has closed a connection."""
 
     link: names.LinkId
@@ -167,7 +167,7 @@ class Authenticated(msgspec.Struct, frozen=True):
 
 
 class Close(msgspec.Struct, frozen=True):
-    """Tells the driver to close a connection. The state machine does not expect a `Gone` input for that connection
+    """Tells the driver to close a connection. The state machine does not expect a `Disconnected` input for that connection
     afterwards, but tolerates one.
     """
 
@@ -231,5 +231,5 @@ class Note(msgspec.Struct, frozen=True):
     facts: Mapping[str, str | int | float]
 
 
-Input = Tick | Opened | DialFailed | Arrived | FrameReceived | Receiving | Gone | Stored | Validated
+Input = Tick | Opened | DialFailed | Arrived | FrameReceived | Receiving | Disconnected | Stored | Validated
 HopOutput = Dial | Send | Authenticated | Close | Store | Validate | Accepted | Note

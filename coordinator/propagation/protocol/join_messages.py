@@ -48,7 +48,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     proof: bytes
 
 
-class Carried(msgspec.Struct, frozen=True, array_like=True):
+class RelayedRequest(msgspec.Struct, frozen=True, array_like=True):
     """A machine's join request together with the machine's address, as the join endpoint relays it to the
     coordinator.
     """
@@ -126,14 +126,14 @@ class Problem(msgspec.Struct, frozen=True):
 
 _GREETING = msgspec.msgpack.Decoder(Greeting)
 _REQUEST = msgspec.msgpack.Decoder(Request)
-_CARRIED = msgspec.msgpack.Decoder(Carried)
+_CARRIED = msgspec.msgpack.Decoder(RelayedRequest)
 _ANSWER = msgspec.msgpack.Decoder(Answer)
 _GRANT = msgspec.msgpack.Decoder(Grant)
 _LEAVE = msgspec.msgpack.Decoder(Leave)
 _UNREADABLE = (msgspec.DecodeError, ValueError, RecursionError)
 
 
-def framed(word: msgspec.Struct) -> bytes:
+def encode_frame(word: msgspec.Struct) -> bytes:
     """Encode a message, prefixed with its length as four big-endian bytes."""
     payload = msgspec.msgpack.encode(word)
     return len(payload).to_bytes(HEADER_BYTES, "big") + payload
@@ -143,30 +143,30 @@ def encode(word: msgspec.Struct) -> bytes:
     return msgspec.msgpack.encode(word)
 
 
-def greeting(payload: bytes) -> Greeting:
+def decode_greeting(payload: bytes) -> Greeting:
     """Decode the server's greeting to a joining machine. Raises `ProtocolError` if the payload is malformed, as do
     all decoders in this module.
     """
     return _decode(_GREETING, payload)
 
 
-def request(payload: bytes) -> Request:
+def decode_request(payload: bytes) -> Request:
     return _decode(_REQUEST, payload)
 
 
-def carried(payload: bytes) -> Carried:
+def decode_relayed(payload: bytes) -> RelayedRequest:
     return _decode(_CARRIED, payload)
 
 
-def answer(payload: bytes) -> Answer:
+def decode_answer(payload: bytes) -> Answer:
     return _decode(_ANSWER, payload)
 
 
-def grant(payload: bytes) -> Grant:
+def decode_grant(payload: bytes) -> Grant:
     return _decode(_GRANT, payload)
 
 
-def leave(payload: bytes) -> Leave:
+def decode_leave(payload: bytes) -> Leave:
     return _decode(_LEAVE, payload)
 
 

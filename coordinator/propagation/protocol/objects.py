@@ -36,9 +36,9 @@ class Pointer(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
-class Early(msgspec.Struct, frozen=True, array_like=True):
+class EarlyServers(msgspec.Struct, frozen=True, array_like=True):
     """Selects the servers that a staged rollout has reached, which run the prepared revision before it becomes
-    active. `effective.running` evaluates the selection.
+    active. `effective.running_revision` evaluates the selection.
     """
 
     sites: tuple[names.SiteName, ...] = ()
@@ -75,7 +75,7 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     keep_per: str = ""
 
 
-class Hold(msgspec.Struct, frozen=True, array_like=True):
+class HeldServers(msgspec.Struct, frozen=True, array_like=True):
     """Selects the servers that must not start a pending revision yet, even if their maintenance window is open."""
 
     everyone: bool = False
@@ -97,14 +97,14 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
         """Return whether a rollout that is paused or has stopped holds this server back."""
         return (self.everyone or server in self.servers) and not self.for_replicas
 
-    def joined(self, halt: "Hold") -> "Hold":
+    def union(self, halt: "HeldServers") -> "HeldServers":
         """Return a hold that also holds the servers of `halt`."""
-        if halt == Hold():
+        if halt == HeldServers():
             return self
         servers = sorted({*self.servers, *halt.servers})
         if self.everyone or halt.everyone or len(servers) > limits.EARLY_SERVERS:
-            return Hold(everyone=True)
-        return Hold(servers=tuple(servers))
+            return HeldServers(everyone=True)
+        return HeldServers(servers=tuple(servers))
 
 
 class Conditions(msgspec.Struct, frozen=True, array_like=True):
@@ -149,7 +149,7 @@ class Freeze(msgspec.Struct, frozen=True, array_like=True):
     sites: tuple[names.SiteName, ...] = ()
 
 
-class Window(msgspec.Struct, frozen=True, array_like=True):
+class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     """Tells each server to keep its current revision until the conditions of its restart are met. Servers with a
     protocol version below 4 ignore this setting. Servers with protocol 4 ignore `pending` and the fields after it, and
     apply `period` and `keep` to every restart.
@@ -164,7 +164,7 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     of the restarts from this number.
     """
     keep_per: str = ""
-    hold: Hold = Hold()
+    hold: HeldServers = HeldServers()
     promoted: tuple[names.ServerName, ...] = ()
     """The servers on which a standby has become the active instance. These servers restart after the servers of the
     other instances.
@@ -188,10 +188,10 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     """The part of a target that concerns one application. `by_application.target_of` interprets it."""
 
     name: str
-    early: Early | None = None
-    window: Window | None = None
+    early: EarlyServers | None = None
+    window: RestartPolicy | None = None
     """The application's settings, without its pending changes. Those are listed in `Target.window`."""
-    joint_hold: Hold = Hold()
+    joint_hold: HeldServers = HeldServers()
     """The servers that a joint release of several applications holds back."""
 
 
@@ -206,7 +206,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     prepared: Pointer | None
     rollout: names.RolloutId
     term: int
-    early: Early | None = None
+    early: EarlyServers | None = None
     unconfirmed: Unconfirmed | None = None
     record: bytes = b""
     """The sha256 of the active revision's signed record. `signed_revision` sets and reads this field."""
@@ -214,7 +214,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """Whether the system is in the compatibility mode 0.1 (`host.compatibility`). Each new target inherits the value
     from the previous one.
     """
-    window: Window | None = None
+    window: RestartPolicy | None = None
     compatible_0_2: bool = False
     """Whether the system is in the compatibility mode 0.2."""
     second_schema: tuple[int, ...] = ()
@@ -227,7 +227,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """
     freezes: tuple[Freeze, ...] | None = None
     """All freezes, so that a recovery finds those that its backup lacks. The value is None if no coordinator of release
-    0.5.0 or later has recorded them. Servers follow `Window.frozen` instead.
+    0.5.0 or later has recorded them. Servers follow `RestartPolicy.frozen` instead.
     """
     applications: tuple[Application, ...] = ()
     """All applications, including `default`, if the document declares any. Servers then ignore `early`, and all fields
@@ -364,7 +364,7 @@ class StorePoint(msgspec.Struct, frozen=True, array_like=True):
     term: int
 
 
-class Fresh(msgspec.Struct, frozen=True, array_like=True):
+class CoordinatorHeartbeat(msgspec.Struct, frozen=True, array_like=True):
     """The coordinator's periodic signed heartbeat, which every tier relays. A receiver ignores the heartbeat unless
     its (generation, term, count) is higher than that of the previous heartbeat.
     """
@@ -406,7 +406,7 @@ def encode(content: msgspec.Struct) -> bytes:
 _TARGET = msgspec.msgpack.Decoder(Target)
 _RECORD = msgspec.msgpack.Decoder(Record)
 _ADMISSION = msgspec.msgpack.Decoder(Admission)
-_FRESH = msgspec.msgpack.Decoder(Fresh)
+_FRESH = msgspec.msgpack.Decoder(CoordinatorHeartbeat)
 
 
 decode_target: Callable[[bytes], Target] = _TARGET.decode
@@ -422,7 +422,7 @@ def decode_admission(payload: bytes) -> Admission:
     return _ADMISSION.decode(payload)
 
 
-def decode_fresh(payload: bytes) -> Fresh:
+def decode_fresh(payload: bytes) -> CoordinatorHeartbeat:
     """Decode the payload of a coordinator heartbeat. Raises `msgspec.ValidationError` or `DecodeError` if the
     payload is malformed.
     """

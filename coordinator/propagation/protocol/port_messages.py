@@ -21,7 +21,7 @@ class UnavailablePort(msgspec.Struct, frozen=True):
     """Why the address and port are unavailable, for example `nginx (pid 812) listens there`."""
 
 
-class Held(msgspec.Struct, frozen=True):
+class PortCheckResult(msgspec.Struct, frozen=True):
     """A server's response to a port check, which lists the requested addresses and ports that are unavailable."""
 
     places: tuple[UnavailablePort, ...]

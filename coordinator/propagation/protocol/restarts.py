@@ -62,7 +62,7 @@ _OLDER_WORDING = {
 }
 
 
-def combined(changes: Iterable[objects.Conditions]) -> objects.Conditions | None:
+def combine_conditions(changes: Iterable[objects.Conditions]) -> objects.Conditions | None:
     """Return the conditions of a restart that starts all these changes, which are given oldest first. Return None if
     there is no change.
     """
@@ -90,13 +90,13 @@ def decides_window(change: objects.Conditions) -> bool:
     return bool(change.period) or change.kind not in {PLANNED, REVERT}
 
 
-def applying(change: objects.Pending, runs: int, wanted: int) -> bool:
+def applies_to_switch(change: objects.Pending, runs: int, wanted: int) -> bool:
     """Return whether a pending change sets conditions for the switch from the revision `runs` to the revision `wanted`."""
     return change.revision == runs if change.withdrawn else runs < change.revision <= wanted
 
 
 def conditions(
-    window: objects.Window,
+    window: objects.RestartPolicy,
     servers: Collection[names.ServerName],
     server: names.ServerName,
     runs: int,
@@ -107,14 +107,14 @@ def conditions(
     """
     if window.pending is None:
         return objects.Conditions(window.period, window.keep, window.keep_per) if wanted > runs else None
-    changes = [change for change in window.pending if applying(change, runs, wanted)]
+    changes = [change for change in window.pending if applies_to_switch(change, runs, wanted)]
     if server not in servers:
-        return combined(change.conditions for change in changes if server in change.others)
+        return combine_conditions(change.conditions for change in changes if server in change.others)
     index = sum(name < server for name in servers)
-    return combined(change.conditions for change in changes if _bits(change) >> index & 1)
+    return combine_conditions(change.conditions for change in changes if _bits(change) >> index & 1)
 
 
-def overdue(unconfirmed: objects.Unconfirmed) -> objects.Conditions | None:
+def overdue_conditions(unconfirmed: objects.Unconfirmed) -> objects.Conditions | None:
     """Return the conditions under which a server leaves a revision that was not confirmed in time."""
     revert = objects.Conditions("", unconfirmed.keep, unconfirmed.keep_per, REVERT, forced=True, overdue=True)
     return revert if unconfirmed.keep else None
@@ -129,7 +129,7 @@ def period(owed: objects.Conditions, site: names.SiteName, *documents: model.Doc
     return next(filter(None, (maintenance_windows.of_site(document, site) for document in documents)), "")
 
 
-def passes(owed: objects.Conditions) -> bool:
+def overrides_halt(owed: objects.Conditions) -> bool:
     """Return whether a restart goes ahead although a rollout is paused or has stopped."""
     return owed.kind in {URGENT, REVERT} and not owed.period
 
@@ -139,7 +139,7 @@ def awaits_offline(owed: objects.Conditions) -> bool:
     return not (owed.ignores_offline or owed.kind == REVERT)
 
 
-def frozen_until(window: objects.Window, owed: objects.Conditions, site: names.SiteName) -> float:
+def frozen_until(window: objects.RestartPolicy, owed: objects.Conditions, site: names.SiteName) -> float:
     """Return the Unix time until which a freeze delays a restart at a site, or 0."""
     freezes = () if owed.kind == REVERT else window.frozen
     return max((freeze.until for freeze in freezes if not freeze.sites or site in freeze.sites), default=0.0)
@@ -173,7 +173,7 @@ def is_postponed(ack: messages.AckState) -> bool:
     return wait_reason(ack) is Reason.BUSY
 
 
-def selecting(
+def with_servers(
     change: objects.Pending, servers: Collection[names.ServerName], ordered: Sequence[names.ServerName]
 ) -> objects.Pending:
     """Return a copy of a pending change that selects `servers`. `ordered` lists the servers of the active document in
@@ -185,8 +185,10 @@ def selecting(
     return msgspec.structs.replace(change, listed=zlib.compress(bitmap), others=others)
 
 
-def selected(change: objects.Pending, ordered: Sequence[names.ServerName]) -> frozenset[names.ServerName]:
-    """Return the servers that a pending change selects. This is the inverse of `selecting`."""
+def selected_servers(
+    change: objects.Pending, ordered: Sequence[names.ServerName]
+) -> frozenset[names.ServerName]:
+    """Return the servers that a pending change selects. This is the inverse of `with_servers`."""
     digits = reversed(f"{_bits(change):b}")
     listed = (name for name, digit in zip(ordered, digits, strict=False) if digit == "1")
     return frozenset((*listed, *change.others))

@@ -6,7 +6,7 @@ shared part only once.
 
 Invariants:
 
-- `joined(split(ack)) == ack`.
+- `join(split(ack)) == ack`.
 - Encoded epochs sort in the same order as the epochs themselves.
 - Every epoch that can be encoded is within the limits of `ack_bounds`.
 """
@@ -48,7 +48,7 @@ def split(ack: messages.AckState) -> messages.SplitAck | messages.Ack:
     return messages.SplitAck(msgspec.structs.replace(ack, epoch=_NO_EPOCH, holds=common), own)
 
 
-def joined(ack: messages.SplitAck) -> messages.AckState:
+def join(ack: messages.SplitAck) -> messages.AckState:
     """Rebuild a complete ack from its shared part and its per-server part."""
     return states(ack.shared, ack.own)[0]
 
@@ -68,10 +68,10 @@ def rows(groups: Iterable[messages.Group]) -> list[messages.Row]:
     ]
 
 
-def whole(frame: messages.AnyFrame) -> messages.AnyFrame:
+def with_full_acks(frame: messages.AnyFrame) -> messages.AnyFrame:
     """Return an equivalent frame in which every compact (split) ack is replaced by a complete ack."""
     if isinstance(frame, messages.SplitAck):
-        return messages.Ack(joined(frame))
+        return messages.Ack(join(frame))
     if isinstance(frame, messages.Rollup) and frame.groups:
         return messages.Rollup(frame.seq, frame.full, (*frame.rows, *rows(frame.groups)))
     return frame

@@ -6,7 +6,7 @@ not list counts as part of the newest protocol, so it is never sent to an older 
 
 Invariants:
 
-- `spoken(frame, n)` contains nothing newer than protocol n.
+- `translate_frame(frame, n)` contains nothing newer than protocol n.
 - A frame without newer parts is returned unchanged.
 """
 
@@ -55,7 +55,7 @@ def since(group: str, name: str) -> int:
     return next((n for n, table in SINCE.items() if name in table.get(group, ())), messages.PROTOCOL)
 
 
-def agreed(speaks: int) -> int:
+def negotiate(speaks: int) -> int:
     """Return the protocol to use with a peer whose newest protocol is `speaks`, or 0 if there is no common
     protocol.
     """
@@ -71,18 +71,18 @@ def requests_accepted(protocol: int) -> int:
 
 def refusal(greeting: messages.Hello | messages.Welcome) -> str:
     """Return why the peer that sent this greeting is incompatible, or an empty string if it is compatible."""
-    if abs(greeting.protocol - messages.GREETING) > 1 or not agreed(greeting.speaks):
+    if abs(greeting.protocol - messages.GREETING) > 1 or not negotiate(greeting.speaks):
         peer_protocol = max(greeting.protocol, greeting.speaks)
         return f"incompatible protocol version {peer_protocol} (supported: {OLDEST} to {messages.PROTOCOL})"
     return ""
 
 
-def spoken(frame: messages.AnyFrame, protocol: int) -> messages.AnyFrame | None:
+def translate_frame(frame: messages.AnyFrame, protocol: int) -> messages.AnyFrame | None:
     """Translate a frame for a peer that uses `protocol`. Return None if the frame must not be sent to that peer."""
     if protocol >= messages.PROTOCOL:
         return frame
     if protocol < since("frame", "SplitAck"):
-        frame = split_acks.whole(frame)
+        frame = split_acks.with_full_acks(frame)
     if since("frame", type(frame).__name__) > protocol:
         return None
     newer = _NEWER[protocol]
@@ -102,19 +102,19 @@ def spoken(frame: messages.AnyFrame, protocol: int) -> messages.AnyFrame | None:
             return frame
 
 
-def stated(state: messages.AckState, protocol: int) -> messages.AckState:
+def translate_ack(state: messages.AckState, protocol: int) -> messages.AckState:
     """Translate an ack to the given protocol, for sending or storing."""
-    return _ack(state, protocol) if restates(protocol) else state
+    return _ack(state, protocol) if needs_ack_translation(protocol) else state
 
 
-def restates(protocol: int) -> bool:
+def needs_ack_translation(protocol: int) -> bool:
     """Return whether this protocol version lacks some of the values that an ack can contain. If so, the caller must
-    translate each ack with `stated`.
+    translate each ack with `translate_ack`.
     """
     return protocol < messages.PROTOCOL and _NEWER[protocol].has_new_values
 
 
-def addressed(
+def frames_by_protocol(
     links: tuple[names.LinkId, ...], frame: messages.AnyFrame, older: Mapping[names.LinkId, int]
 ) -> Iterator[tuple[tuple[names.LinkId, ...], messages.AnyFrame]]:
     """Translate a frame for each protocol version that the connections in `links` use. Yield each group of
@@ -129,7 +129,7 @@ def addressed(
         yield links, frame
         return
     for protocol in sorted({older[link] for link in behind}):
-        translated = spoken(frame, protocol)
+        translated = translate_frame(frame, protocol)
         if translated is not None:
             yield tuple(link for link in behind if older[link] == protocol), translated
     others = tuple(link for link in links if link not in older)
@@ -137,7 +137,7 @@ def addressed(
         yield others, frame
 
 
-class _Newer(msgspec.Struct, frozen=True):
+class _MissingFeatures(msgspec.Struct, frozen=True):
     """Describes which features of the current protocol one older protocol version lacks."""
 
     has_new_values: bool
@@ -145,9 +145,9 @@ class _Newer(msgspec.Struct, frozen=True):
     kinds: bool
 
 
-def _missing_features(protocol: int) -> _Newer:
+def _missing_features(protocol: int) -> _MissingFeatures:
     words = (*_enum_names(messages.Level), *_enum_names(messages.Outcome))
-    return _Newer(
+    return _MissingFeatures(
         any(since(*word) > protocol for word in words),
         any(since(*kind) > protocol for kind in _enum_names(objects.Kind)),
     )

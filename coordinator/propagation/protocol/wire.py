@@ -85,7 +85,7 @@ def encode(frame: messages.AnyFrame) -> bytes:
     return len(payload).to_bytes(HEADER_BYTES, "big") + payload
 
 
-def alone(data: bytes, limit_bytes: int) -> bytes | memoryview:
+def single_payload(data: bytes, limit_bytes: int) -> bytes | memoryview:
     """Return the payload of the frame in `data`, if `data` is exactly one complete frame of at most `limit_bytes`.
     Otherwise return empty bytes. This is the fast path for the usual socket read.
     """
@@ -113,7 +113,7 @@ def ack_of(data: bytes) -> messages.AckState:
     """
     if data.startswith(_ACK_TAG, HEADER_BYTES):
         return decode_ack(data[ACK_START_BYTES:])
-    return split_acks.joined(_SPLIT.decode(data[HEADER_BYTES:]))
+    return split_acks.join(_SPLIT.decode(data[HEADER_BYTES:]))
 
 
 def shared_of(start: bytes) -> messages.AckState | None:

@@ -29,7 +29,7 @@ class _Pull(msgspec.Struct, frozen=True):
     local: bool
 
 
-class Pieces:
+class ChunkQueue:
     """Queues the children's requests for document chunks, and tracks the chunks that are being sent."""
 
     def __init__(self, shelf: encoding.BodyCache) -> None:
@@ -39,7 +39,7 @@ class Pieces:
         self._encoded: OrderedDict[_Pull, tuple[messages.Chunk, bytes]] = OrderedDict()
         """A cache of the most recently requested chunks, each with its encoded frame."""
 
-    def pulled(
+    def on_pull(
         self, link: names.LinkId, pull: messages.Pull, now: float, *, local: bool = False
     ) -> tuple[events.Send, ...]:
         """Queue a child's request for a chunk, replacing its previous request. `local` means that the child is on
@@ -50,13 +50,13 @@ class Pieces:
         self._queue.append((link, _Pull(pull.digest, pull.base, pull.offset, local)))
         return self.serve(now)
 
-    def drained(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
+    def on_drained(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
         """Note that the connection's write buffer is empty, so that another chunk can be sent."""
         if self._sending.pop(link, None) is None:
             return ()
         return self.serve(now)
 
-    def gone(self, link: names.LinkId) -> None:
+    def on_disconnect(self, link: names.LinkId) -> None:
         """Drop the requests of a connection that has closed."""
         self._sending.pop(link, None)
         self._queue = deque(entry for entry in self._queue if entry[0] != link)

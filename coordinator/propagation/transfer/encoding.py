@@ -124,7 +124,7 @@ class BodyCache:
     def add(self, digest: names.Digest, body: bytes) -> None:
         self._bodies[digest] = body
 
-    def keep(self, digests: frozenset[names.Digest]) -> None:
+    def retain(self, digests: frozenset[names.Digest]) -> None:
         """Remove all documents except those with these digests."""
         for digest in tuple(self._bodies):
             if digest not in digests:
@@ -186,7 +186,7 @@ class BodyCache:
     def _is_worth_it(self, digest: names.Digest, base: str) -> bool:
         return len(self._encoding(digest, base)) * _WORTH_IT <= len(self._bodies[digest])
 
-    def put_together(self, assembly: "Assembly", chunk: messages.Chunk) -> bytes | None:
+    def assemble(self, assembly: "Assembly", chunk: messages.Chunk) -> bytes | None:
         """Add a received chunk to `assembly`, taking the delta's base document from this cache. Return the document
         once it is complete, and None until then.
         """
@@ -208,11 +208,11 @@ class BodyCache:
         if 0 < len(data) == size_bytes < prefix_digest.STEP_BYTES and not chunk.base:
             return data if hashlib.sha256(data).hexdigest() == digest else None
         try:
-            return self.put_together(Assembly(digest, size_bytes), chunk)
+            return self.assemble(Assembly(digest, size_bytes), chunk)
         except errors.ProtocolError:
             return None
 
-    def learn(self, came: "Assembly", own: names.Digest) -> None:
+    def cache_encoding(self, came: "Assembly", own: names.Digest) -> None:
         """Cache a document in the compressed form in which it arrived, so that a relay need not compress it again
         for its children. `came` is the finished download, and `own` is the digest of the relay's previous document.
 
@@ -254,7 +254,7 @@ class Assembly:
         return b"" if self.base or len(self.encoding) == self._size else self.encoding
 
     @property
-    def came(self) -> tuple[names.Digest, str, bytes]:
+    def received_form(self) -> tuple[names.Digest, str, bytes]:
         """Return the form in which the document arrived, as a tuple of three values:
 
         - The digest of the document.
@@ -299,7 +299,7 @@ class Assembly:
         if self._size < prefix_digest.STEP_BYTES:
             digest = digest_of(body)
         else:
-            digest, self.trail = prefix_digest.walk(body, base, trail)
+            digest, self.trail = prefix_digest.hash_incrementally(body, base, trail)
         if digest != self.digest:
             self.trail = ()
             raise errors.ProtocolError(

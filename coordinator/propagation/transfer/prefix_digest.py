@@ -28,7 +28,7 @@ Trail = tuple[State, ...]
 """The hash state after each complete block of `STEP_BYTES` in a document."""
 
 
-def walk(
+def hash_incrementally(
     body: bytes, base: bytes | None = None, trail: Trail = (), *, step: int = STEP_BYTES
 ) -> tuple[names.Digest, Trail]:
     """Return the sha256 digest of the document `body`, and the intermediate hash states for reuse by a later call.

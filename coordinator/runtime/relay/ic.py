@@ -429,14 +429,14 @@ def _load_mirror(
     content, body = _load_cache(local_state, cache)
     added = _newer_objects(local_state, content, cache.load())
     has_new_target = any(isinstance(signed, mirror.SignedTarget) for signed in added)
-    content = content.take_all(added)
+    content = content.with_objects(added)
     body = local_state.body if has_new_target else body
     raws = {mirror.ledger_key(signed): signed.raw for signed in added if signed.raw}
     if raws:
         known = (content.digest, body) if has_new_target and body is not None else None
         cache.store(raws, known, (content.digest, *cache.load().bodies))
     body_cache = server_state.body_cache_with(content.digest, body)
-    for pointer in () if content.target is None else effective.others(content.target.content):
+    for pointer in () if content.target is None else effective.other_revisions(content.target.content):
         if (cached_body := cache.body(pointer.digest)) is not None:
             body_cache.add(pointer.digest, cached_body)
     return content, body_cache
@@ -464,7 +464,11 @@ def _newer_objects(
     if own is not None and (cached is None or own.content.serial > cached.content.serial):
         added.append(own)
     ahead = server.numbers.target > content.numbers.target and server.version >= stored.accepted
-    if server.target is not None and ahead and set(next_target.previous(server.target)) <= set(stored.bodies):
+    if (
+        server.target is not None
+        and ahead
+        and set(next_target.revert_digests(server.target)) <= set(stored.bodies)
+    ):
         assert server.record is not None
         added += [server.record, server.target]
     return tuple(added)

@@ -147,7 +147,7 @@ class RelayEtcd:
             )
         newest = keys.copy.verified
         login = (tokens.identifier(token) or "") if token else None
-        return grants.readable(
+        return grants.readable_prefixes(
             self._params(),
             None if newest is None else newest.head.grants,
             wall,

@@ -93,7 +93,7 @@ class RelayKeys:
         )
         self.follower.follow(follower.Route(own, lambda: self._content().trust.content, self._parents))
 
-    def _parents(self) -> parent_search.Order:
+    def _parents(self) -> parent_search.ParentOrder:
         current = self._parent()
         cut_off = self._coordinators if current is None else ()
         return parent_search.for_streams(self._coordinators, self._other_relays, current, cut_off)

@@ -80,10 +80,10 @@ class Relay:
         """
         self.verifier = object_verifier.Verifier(content, shelf, me.cluster, check, floor=floor)
         self.verifier.relays = True
-        self.verifier.hold()
+        self.verifier.enable_prefetch()
         self.subscriber = subscriber.Subscriber(me, self.verifier, boot=0)
         self.publisher = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize)
-        self.asks = requests.Asks()
+        self.asks = requests.RequestTracker()
         self.asks.timeouts_s = {name: row.timeout_s for name, row in operations.TABLE.items()}
         self.table = ack_table.Table()
         self.from_bundle: Callable[[str, bytes], bytes | None] = lambda _verb, _request: None
@@ -91,9 +91,9 @@ class Relay:
         response.
         """
         self._unanswered: set[names.ServerId] = set()
-        self._expected = expected.Expected()
+        self._expected = expected.ExpectedRevisions()
         self._drain = drain.Drain()
-        self._polls = failover_polls.Gathering()
+        self._polls = failover_polls.ResponseBatcher()
         self._permits = restart_permits.Permits()
         self._refusal = ""
         """Why this relay rejected the newest revision, or an empty string."""
@@ -136,14 +136,14 @@ class Relay:
         outputs: list[Output] = []
         match event:
             case events.Tick():
-                self.table.note(self._problem, now)
+                self.table.set_relay_warning(self._problem, now)
                 if self._polls.deadline is not None and now >= self._polls.deadline:
                     outputs += self._polls.release()
                 outputs += self._process(self.asks.tick(now), now)
                 outputs += self._process(self.subscriber.handle(event, now), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
-            case events.Gone(link):
-                outputs += self._process(self.asks.gone(link), now)
+            case events.Disconnected(link):
+                outputs += self._process(self.asks.on_disconnect(link), now)
                 outputs += self._process(self._side(link).handle(event, now), now)
             case events.Arrived():
                 outputs += self._process(self.publisher.handle(event, now), now)
@@ -171,7 +171,7 @@ class Relay:
         This method must be fast, because every server acks every revision.
         """
         before = self.table.deadline
-        counted = self.publisher.take_acks(acks)
+        counted = self.publisher.record_acks(acks)
         unanswered, awaited = self._unanswered, len(self._unanswered)
         if self._expected:
             for server, ack in counted:
@@ -183,7 +183,7 @@ class Relay:
                 if ack.version == version and (ack.level >= _READY or ack.outcome is not _OK):
                     unanswered.discard(server)
         if counted:
-            self.table.take_acks(counted, acks[0][2], awaited if unanswered else 0)
+            self.table.record_acks(counted, acks[0][2], awaited if unanswered else 0)
         return self._after_acks(before, now)
 
     def take_group(
@@ -193,12 +193,12 @@ class Relay:
         that of passing the complete acks to `take_acks`.
         """
         before, unanswered, awaited = self.table.deadline, self._unanswered, len(self._unanswered)
-        counted, remaining = ({}, parts) if self._expected else self.publisher.take_group(shared, parts)
+        counted, remaining = ({}, parts) if self._expected else self.publisher.record_group(shared, parts)
         if counted:
             if shared.version == self.content.version and shared.level >= _READY:
                 unanswered.difference_update(counted)
-            self.table.take_group(shared, counted, parts[0][2], awaited if unanswered else 0)
-        acks = [(link, split_acks.joined(messages.SplitAck(shared, own)), at) for link, own, at in remaining]
+            self.table.record_group(shared, counted, parts[0][2], awaited if unanswered else 0)
+        acks = [(link, split_acks.join(messages.SplitAck(shared, own)), at) for link, own, at in remaining]
         outputs = self.take_acks(acks, now) if acks else None
         return self._after_acks(before, now) if outputs is None else outputs
 
@@ -217,16 +217,16 @@ class Relay:
         """Handle a batch of plain heartbeats from servers, and return None if nothing has to be resent. A plain
         heartbeat is a `Heartbeat` frame without a signed coordinator heartbeat in it.
         """
-        outputs = self.publisher.take_beats(beats)
+        outputs = self.publisher.record_heartbeats(beats)
         return tuple(self._process(outputs, beats[-1][2])) if outputs else None
 
     def _on_child_frame(self, event: events.FrameReceived, now: float) -> tuple[_Inner, ...]:
         link, frame = event.link, event.frame
         if isinstance(frame, messages.Ask):
             denied = not self.publisher.may_ask(link, frame.verb)
-            return (requests.refusal(link, frame),) if denied else self.asks.received(link, frame)
+            return (requests.refusal(link, frame),) if denied else self.asks.on_request(link, frame)
         if isinstance(frame, messages.Answer):
-            return self.asks.answered(link, frame)
+            return self.asks.on_response(link, frame)
         return self.publisher.handle(event, now)
 
     def _on_other_frame(self, event: events.FrameReceived, now: float) -> tuple[_Inner, ...]:
@@ -236,14 +236,14 @@ class Relay:
         link, frame = event.link, event.frame
         if link == self.subscriber.link:
             if isinstance(frame, messages.Ask):
-                return self.asks.received(link, frame)
+                return self.asks.on_request(link, frame)
             if isinstance(frame, messages.Answer):
-                return self.asks.answered(link, frame)
+                return self.asks.on_response(link, frame)
         return self._side(link).handle(event, now)
 
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
         """Set the coordinator's addresses."""
-        return tuple(self._process(self.subscriber.follow(parents, now), now))
+        return tuple(self._process(self.subscriber.set_parents(parents, now), now))
 
     def imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
         """Pass the configuration from an imported bundle on to the relay's servers. `outputs` are the outputs that
@@ -292,7 +292,7 @@ class Relay:
         """
         if self._refusal:
             return f"its site relay {self._refusal}"
-        distrust = self.verifier.distrust
+        distrust = self.verifier.last_rejection
         return f"its site relay receives objects that fail verification: {distrust}" if distrust else ""
 
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
@@ -307,7 +307,7 @@ class Relay:
         outputs: list[Output] = []
         for output in inner:
             if self._polls.deadline is not None and isinstance(output, events.Send):
-                outputs += self._polls.pass_on(output)
+                outputs += self._polls.forward(output)
             elif isinstance(output, _OUTWARD):
                 outputs.append(output)
             elif isinstance(output, requests.RequestReceived):
@@ -315,7 +315,7 @@ class Relay:
             elif isinstance(output, requests.Answered):
                 outputs.append(output)
             elif isinstance(output, publisher.ChildSign):
-                self.subscriber.shown(output.raw)
+                self.subscriber.on_child_heartbeat(output.raw)
             else:
                 outputs += self._process(self._dispatch_internal(output, now), now)
         return outputs
@@ -330,19 +330,19 @@ class Relay:
                 return self.publisher.publish(
                     content, same_rights=_is_authorization_unchanged(before, content)
                 )
-            case subscriber.Freshened(raw):
-                self.publisher.freshen(raw)
-            case subscriber.Up() | subscriber.TellAgain():
-                self.table.tell_all(now)
+            case subscriber.HeartbeatReceived(raw):
+                self.publisher.set_heartbeat(raw)
+            case subscriber.Up() | subscriber.ResendRequired():
+                self.table.schedule_full_report(now)
             case publisher.ChildUp() | publisher.ChildDown() | publisher.ChildRefused():
                 self._child(output, now)
             case publisher.ChildRemarked(link):
                 child = self.publisher.children[link]
-                self.table.remarked(child.peer, child.warning, now)
+                self.table.set_warning(child.peer, child.warning, now)
             case publisher.UpwardOffer(link, offer):
-                return self.verifier.offered(link, offer, below=True)
+                return self.verifier.on_offer(link, offer, below=True)
             case publisher.UpwardChunk(link, chunk):
-                return self.verifier.piece(link, chunk)
+                return self.verifier.on_chunk(link, chunk)
             case object_verifier.Refused(version, digest, refusal):
                 self._refusal = f"rejected {version}: {refusal.code}: {refusal.detail}"
                 facts = {
@@ -363,13 +363,15 @@ class Relay:
         different revision.
         """
         expected_before = self._expected
-        self._expected = expected.Expected(None if content.target is None else content.target.content)
+        self._expected = expected.ExpectedRevisions(
+            None if content.target is None else content.target.content
+        )
         peers = {child.peer for child in self.publisher.children.values() if child.placed}
         if content.version != before.version:
             self._unanswered = peers
         elif expected_before or self._expected:
             placed = [(peer, self._site(peer)) for peer in peers]
-            self._unanswered.update(self._expected.changed(expected_before, placed))
+            self._unanswered.update(self._expected.changed_servers(expected_before, placed))
 
     def _site(self, server: names.ServerId) -> names.SiteName:
         """Return a server's site according to the relay's own copy of the membership record. If the server
@@ -386,9 +388,9 @@ class Relay:
             return True
         version = self.content.version
         if self._expected:
-            early = self._expected.of(server, self._site(server), ack)
+            early = self._expected.for_server(server, self._site(server), ack)
             version = version if early is None else early[0]
-            if self._expected.reverted(ack):
+            if self._expected.has_reverted(ack):
                 return True
         return ack.version == version and (ack.level >= _READY or ack.outcome is not _OK)
 
@@ -398,18 +400,18 @@ class Relay:
         match output:
             case publisher.ChildRefused(peer, kind, reason):
                 if kind is messages.ChildKind.SHELL and peer in self.content.admissions:
-                    self.table.refused(peer, reason[: limits.DETAIL_CHARACTERS], now)
+                    self.table.record_refusal(peer, reason[: limits.DETAIL_CHARACTERS], now)
             case publisher.ChildUp(link):
                 self._child_up(self.publisher.children[link], now)
             case publisher.ChildDown(child):
-                self.verifier.gone(child.link)  # the child may have been sending newer objects
+                self.verifier.on_disconnect(child.link)  # the child may have been sending newer objects
                 self._unanswered.discard(child.peer)
-                self.table.unlinked(child.peer, now)
+                self.table.record_disconnect(child.peer, now)
 
     def _child_up(self, child: publisher.Child, now: float) -> None:
-        self.table.linked(child.peer, child.ack, now, child.warning)
+        self.table.record_connect(child.peer, child.ack, now, child.warning)
         if child.hello.claim is not None:
-            self.table.claimed(child.peer, child.hello.claim)
+            self.table.record_claim(child.peer, child.hello.claim)
         if child.ack is None or not self._is_finished(child.peer, child.ack):
             self._unanswered.add(child.peer)
 
@@ -423,8 +425,8 @@ class Relay:
                 self.subscriber.acked = rollup.seq
                 outputs.append(events.Send((link,), rollup))
         elif self.table.deadline is not None and self.table.deadline <= now:
-            self.table.wait()
-        if self._drain.over(self.publisher.children.values(), self.content.version, now):
+            self.table.cancel_report()
+        if self._drain.is_over(self.publisher.children.values(), self.content.version, now):
             outputs.append(Drained())
         return tuple(outputs)
 
@@ -441,7 +443,7 @@ class Relay:
         """
         owner = requests.Owner(request.link, request.id)
         if self.publisher.owns(request.link):
-            operation = operations.permitted(request.verb, operations.Sender.RELAY_CHILD)
+            operation = operations.find_permitted(request.verb, operations.Sender.RELAY_CHILD)
             if operation is operations.PERMIT:
                 return self._process(
                     self.asks.answer(request.link, request.id, *self._permit(request, now)), now

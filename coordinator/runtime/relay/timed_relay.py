@@ -11,7 +11,7 @@ from coordinator.runtime.relay import state_machine
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 
 
-class TimedRelay(stopwatch.Timed):
+class TimedRelay(stopwatch.TimedMachine):
     """Wraps a site relay's state machine to measure how long each revision takes. A server counts as ready when its
     ack says so.
     """

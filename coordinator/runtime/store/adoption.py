@@ -194,7 +194,7 @@ def _reissue(
     return signed, signed_revision.sign_target(signer, target, signed)
 
 
-def _recovered_window(result: recovery.Found, wall: float) -> objects.Window | None:
+def _recovered_window(result: recovery.Found, wall: float) -> objects.RestartPolicy | None:
     assert result.best.content.target is not None
     chosen, document = result.best.content.target.content, model.decode(result.body)
     window = recovered_limits.window(chosen)

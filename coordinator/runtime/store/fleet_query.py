@@ -132,7 +132,7 @@ async def _query(
     query_driver = driver.Driver(machine, driver.DriverEnv(clock, random, local_state.own), perform)
     parent = events.Parent(place.server, place.address, place.port)
     try:
-        query_driver.act(machine.machine.follow((parent,), clock.monotonic()))
+        query_driver.act(machine.machine.set_parents((parent,), clock.monotonic()))
         query_driver.start()
         with anyio.move_on_after(ANSWER_S):
             await finished.wait()

@@ -308,16 +308,16 @@ class _Search:
             self._queried.update(places)
             self.unanswered += [place.title for place in places if place not in replies]
             for reply in replies.values():
-                content, own = reply.content.take(reply.admission), reply.admission.content
+                content, own = reply.content.with_object(reply.admission), reply.admission.content
                 self.sources.append(Source(f"server {reply.server}", content, reply.body, reply.server))
                 if content.target is not None and content.target.content.unconfirmed is None:
-                    pointer = effective.running(content.target.content, own.server_id, own.site)
+                    pointer = effective.running_revision(content.target.content, own.server_id, own.site)
                     views = (
                         by_application.target_of(content.target.content, one.name)
                         for one in content.target.content.applications
                     )
                     others = frozenset(
-                        effective.running(one, own.server_id, own.site).digest for one in views
+                        effective.running_revision(one, own.server_id, own.site).digest for one in views
                     )
                     self.running[reply.server] = Running(pointer.digest, content.numbers.target, others)
 
@@ -502,11 +502,11 @@ def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple
         keyring = signing.Keyring.trusting(trust.value, local_state.identity.cluster)
         raws = [target.value, *(item.value for key, item in items.items() if key.startswith(keys.ADMISSIONS))]
         content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body))
-        content = content.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
+        content = content.with_objects(tuple(mirror.verify(raw, keyring) for raw in raws))
         record = items.get(keys.record(content.version.revision))
         if record is None:
             return ()
-        content = content.take(mirror.verify(record.value, keyring))
+        content = content.with_object(mirror.verify(record.value, keyring))
         prefix = keys.body(content.digest)
         body = chunks.join(item for key, item in items.items() if key.startswith(prefix))
     except (errors.SignatureError, errors.DamagedError):

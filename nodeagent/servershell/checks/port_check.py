@@ -17,9 +17,9 @@ from nodeagent.servershell.checks import prepare_check
 _LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
 
 
-async def check(query: port_messages.PortCheck) -> port_messages.Held:
+async def check(query: port_messages.PortCheck) -> port_messages.PortCheckResult:
     """Return those of the requested ports that are in use."""
-    return port_messages.Held(await anyio.to_thread.run_sync(lambda: tuple(_ports_in_use(query))))
+    return port_messages.PortCheckResult(await anyio.to_thread.run_sync(lambda: tuple(_ports_in_use(query))))
 
 
 def _ports_in_use(query: port_messages.PortCheck) -> Iterator[port_messages.UnavailablePort]:

@@ -118,7 +118,7 @@ class SecretSync:
         download = self._downloads.setdefault(reference.pin, secret_transfer.Download(*reference))
         identity = own.identity
         request = msgspec.msgpack.encode(
-            join_messages.Carried("", download.request(identity), self._machine.me.claim())
+            join_messages.RelayedRequest("", download.request(identity), self._machine.me.claim())
         )
         code, response = await self._ask(requests.SECRET, request)
         try:

@@ -152,7 +152,7 @@ class SiteRevision:
         if not isinstance(own, credentials.Credentials):
             return revision_package.Piece()
         signed = secret_transfer.signed(own.identity, revision_package.REQUEST, application, offset)
-        request = msgspec.msgpack.encode(join_messages.Carried("", signed, self._machine.me.claim()))
+        request = msgspec.msgpack.encode(join_messages.RelayedRequest("", signed, self._machine.me.claim()))
         code, response = await self._ask(operations.SITE_REVISION.name, request)
         if code in {errors.NotAllowedError.code, errors.NotFoundError.code}:
             return revision_package.Piece()  # the coordinator or the relay runs an older release

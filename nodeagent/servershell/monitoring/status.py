@@ -47,7 +47,7 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
         health = _HEALTH.get(item.process.state, "progressing")
         refused = False
         if ack is not None and (item.process.state is machine.State.RUNNING or item.dormancy.stand_in):
-            state = role_states.of(ack)
+            state = role_states.from_ack(ack)
             health, refused = state.health.value, state is role_states.State.REFUSED
         elif item.silent or item.given_up or item.exit_problem:  # as the server's acknowledgement reports it
             health = role_states.State.FAILED.value

@@ -242,7 +242,9 @@ class Log:
         up. Raises `OSError` on failure.
         """
         before, wall = self._delivered, self._clock.wall()
-        self._delivered = sending.delivered(before, cursors, {file.first.run for file in self._files})
+        self._delivered = sending.delivered_positions(
+            before, cursors, {file.first.run for file in self._files}
+        )
         for file in self._files:
             run = file.first.run
             if before.get(run, 0) < file.last.number and self._delivered.get(run, 0) >= file.first.number:

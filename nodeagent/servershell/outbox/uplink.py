@@ -39,7 +39,7 @@ class Route(msgspec.Struct, frozen=True):
     """The newest generation and leadership term that the server knows of."""
     identity: Callable[[], authority.Identity]
     trust: Callable[[], signing.TrustBody]
-    parents: Callable[[], parent_search.Order]
+    parents: Callable[[], parent_search.ParentOrder]
     me: subscriber.Me
 
     def is_covered_by(self, earlier: "Route | None") -> bool:

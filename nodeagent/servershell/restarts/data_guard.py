@@ -77,7 +77,7 @@ class Guard:
             )
             if before and after and (departure := departures.pending(record, own.name, before, after)):
                 self.departures[record.name] = departure
-                self.reason = _describe(record, departure, naming.Names.of(old))
+                self.reason = _describe(record, departure, naming.Names.from_revision(old))
         # A restored coordinator has not compared its revision with the one that runs here.
         is_restored = wanted.version.generation != current.version.generation
         if is_restored and not self.reason and (risk := data_sets.risk_on(own.name, old, new)):

@@ -27,7 +27,7 @@ def may_wait(target: objects.Target, active_body: bytes, own: objects.Admission)
         return False
     servers, wanted = (
         site_reader.server_names(active_body),
-        effective.running(target, own.server_id, own.site),
+        effective.running_revision(target, own.server_id, own.site),
     )
     site = (own.name, *peers(site_reader.read(active_body, own.name, own.site), own))
     owed = (restarts.conditions(window, servers, name, 0, wanted.revision) for name in site)

@@ -35,7 +35,7 @@ class Move(msgspec.Struct, frozen=True):
             if owed is not None:
                 return owed
         if unconfirmed is not None and self.timer.expired and wanted < runs:
-            return None if self.timer.restarted else restarts.overdue(unconfirmed)
+            return None if self.timer.restarted else restarts.overdue_conditions(unconfirmed)
         since = runs.revision if runs.generation == wanted.generation else 0
         return (
             None if window is None else restarts.conditions(window, servers, server, since, wanted.revision)
@@ -65,5 +65,5 @@ def with_all_changes(view: objects.Target, target: objects.Target) -> objects.Ta
     """Return an application's view of a target with the pending changes of all applications."""
     if target.window is None:
         return view
-    window = msgspec.structs.replace(view.window or objects.Window(""), pending=target.window.pending)
+    window = msgspec.structs.replace(view.window or objects.RestartPolicy(""), pending=target.window.pending)
     return msgspec.structs.replace(view, window=window)

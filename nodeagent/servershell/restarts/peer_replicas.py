@@ -125,7 +125,7 @@ def _of_ack(ack: messages.AckState | None) -> State:
         return State(None, is_due=False)
     is_due = ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
     return State(
-        role_states.not_ready(ack),
+        role_states.unready_roles(ack),
         is_due and restarts.wait_reason(ack) not in {restarts.Reason.SECRET, restarts.Reason.CONFLICT},
         frozenset(role.role for role in ack.roles if role.serves),
         ack.version,

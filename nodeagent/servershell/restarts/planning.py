@@ -97,7 +97,7 @@ def changes_roles(current: expansion.Expanded, wanted: expansion.Expanded, serve
 
 
 def schedule(
-    window: objects.Window,
+    window: objects.RestartPolicy,
     owed: objects.Conditions,
     switch: Switch,
     *,
@@ -133,7 +133,7 @@ def schedule(
         or _is_held_for_replicas(window.hold, owed, own, is_cut_off=is_cut_off),
         server=own.name,
         is_queued=is_queued and not facts.is_halted,
-        lacks=next(needs.items(wanted, own.name).lacking(stock), "")
+        lacks=next(needs.items(wanted, own.name).describe_missing(stock), "")
         if needs_stock and stock is not None
         else "",
         frozen_until=facts.frozen_until,
@@ -146,7 +146,12 @@ def schedule(
 
 
 def _in_turn(
-    planned: Schedule, window: objects.Window, owed: objects.Conditions, switch: Switch, *, is_cut_off: bool
+    planned: Schedule,
+    window: objects.RestartPolicy,
+    owed: objects.Conditions,
+    switch: Switch,
+    *,
+    is_cut_off: bool,
 ) -> Schedule:
     """Add the server's position in the order of restarts, and the permit that it needs."""
     server, wanted = switch.own.name, switch.wanted
@@ -226,11 +231,11 @@ def _peers(
 
 
 def _is_held_for_replicas(
-    hold: objects.Hold, owed: objects.Conditions, own: objects.Admission, *, is_cut_off: bool
+    hold: objects.HeldServers, owed: objects.Conditions, own: objects.Admission, *, is_cut_off: bool
 ) -> bool:
     """Return whether the hold stands in for the queue, which agents of release 0.3.0 cannot read."""
     is_listed = hold.for_replicas and (hold.everyone or own.server_id in hold.servers)
-    return is_listed and not (is_cut_off or restarts.passes(owed))
+    return is_listed and not (is_cut_off or restarts.overrides_halt(owed))
 
 
 def _has_seconds(expanded: expansion.Expanded, role: names.RoleName) -> bool:

@@ -1,7 +1,7 @@
 """The timer that reverts an unconfirmed revision on this server. The module is pure.
 
 The timer starts when the server accepts the revision. It uses the monotonic clock, so changes of the wall clock
-have no effect. The start time is stored on disk (`effective.Began`), so the timer survives a restart of the server
+have no effect. The start time is stored on disk (`effective.ConfirmationStart`), so the timer survives a restart of the server
 agent. After a reboot, the timer counts as expired, because the elapsed time is unknown.
 
 An unconfirmed revision runs for at most `Unconfirmed.seconds` on a server, and does not run again until the
@@ -35,7 +35,7 @@ class RevertTimer:
         """When the timer expires, or None if it is not running."""
         return self._until
 
-    def resume(self, target: objects.Target | None, began: effective.Began, machine: str) -> None:
+    def resume(self, target: objects.Target | None, began: effective.ConfirmationStart, machine: str) -> None:
         """Resume the auto-revert timer after a restart of the server agent. `began` holds the timer's stored start
         time, and `machine` is the id of the current boot.
 

@@ -1,7 +1,7 @@
 """Chooses which revision this server and its worker processes run. The module is pure.
 
 The coordinator's signed *target* names the active revision, and may name another revision for some servers.
-`effective.running` selects this server's revision, which takes effect as soon as the server has stored its
+`effective.running_revision` selects this server's revision, which takes effect as soon as the server has stored its
 document.
 
 If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
@@ -82,7 +82,7 @@ class Running:
         """An artifact or a secret that must arrive before the unconfirmed revision may start."""
         self.opened: tuple[int, int] | None = None
         """The generation and the revision for which a local user has overridden the maintenance window."""
-        self._kept: effective.Kept | None = None
+        self._kept: effective.KeptRevision | None = None
         self._is_upgrade_staged = False
         self.roles_from = 0
         """See `Kept.roles_from`."""
@@ -151,14 +151,16 @@ class Running:
         """Whether it is still unknown which revision the server runs, so that no worker process may start or stop."""
         return bool(self.lost) or self.is_looking_up or self.deferral.is_undecided
 
-    def resume(self, began: effective.Began, machine: str) -> None:
+    def resume(self, began: effective.ConfirmationStart, machine: str) -> None:
         """Resume the auto-revert timer of an unconfirmed revision after a restart of the server agent. `began` is
         the stored start time, and `machine` is the id of the current boot.
         """
         target = self._verifier.content.target
         self.revert_timer.resume(None if target is None else target.content, began, machine)
 
-    def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
+    def restore(
+        self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]
+    ) -> None:
         """Restore the running revision after a restart of the server agent, so that a newer revision still waits
         for its maintenance window.
 
@@ -172,7 +174,7 @@ class Running:
             signed = tuple(mirror.verify(raw, self._verifier.keyring) for raw in kept.signed)
         except errors.SignatureError:
             return
-        content = accepted.take_all(signed).running(kept.runs)
+        content = accepted.with_objects(signed).with_running(kept.runs)
         body = stored_body(content.digest)
         if body is not None and kept.under >= accepted.target.content.serial:
             self._verifier.bodies.add(content.digest, body)
@@ -197,7 +199,7 @@ class Running:
             self.content = site.content
             self._verifier.in_use |= {site.content.digest}
 
-    def to_keep(self, others: Sequence["Running"] = ()) -> effective.Kept | None:
+    def to_keep(self, others: Sequence["Running"] = ()) -> effective.KeptRevision | None:
         """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
         After a restart, the server agent uses the record to keep running that revision until the maintenance window
         opens. `others` are the trackers of the other applications.
@@ -225,7 +227,7 @@ class Running:
             effective.KeptApplications(tuple(group), *state) for state, group in groups.items() if group
         )
         before = self._kept
-        self._kept = effective.Kept(newest.serial, *next(iter(groups)), parts, self.documents.owners)
+        self._kept = effective.KeptRevision(newest.serial, *next(iter(groups)), parts, self.documents.owners)
         return None if self._kept == before else self._kept
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
@@ -262,8 +264,10 @@ class Running:
         if self.lacks_to_revert and current.target is None:
             # A new server needs a document to find its relays.
             assert accepted.target is not None
-            self.content = accepted.running(
-                effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
+            self.content = accepted.with_running(
+                effective.running_revision(
+                    accepted.target.content, self._server, names.SiteName(""), expired=True
+                )
             )
         return None
 
@@ -363,11 +367,11 @@ class Running:
         if target is None or (target.early is None and target.unconfirmed is None):
             return content
         site = names.SiteName("") if own is None else own.site
-        pointer = effective.running(target, self._server, site, expired=self.revert_timer.expired)
+        pointer = effective.running_revision(target, self._server, site, expired=self.revert_timer.expired)
         is_stored = pointer is not target.active and pointer.digest in self._verifier.bodies
         if pointer is target.prepared and not is_stored:
             self.refused = self._refusal(target, pointer)
-        return content.running(pointer if is_stored else None)
+        return content.with_running(pointer if is_stored else None)
 
     def _missing_for_revert(self, own: objects.Admission | None, wanted: mirror.Content) -> str:
         """If `wanted` is an unconfirmed revision that has not started yet, describe the first artifact or secret that
@@ -381,7 +385,7 @@ class Running:
         return (
             ""
             if previous is None
-            else next(needs.items(previous, own.name).lacking(self._stock(previous)), "")
+            else next(needs.items(previous, own.name).describe_missing(self._stock(previous)), "")
         )
 
     def _stock(self, wanted: expansion.Expanded) -> frozenset[str]:
@@ -473,7 +477,7 @@ class Running:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
         return planning.schedule(
-            target.window or objects.Window(""),
+            target.window or objects.RestartPolicy(""),
             msgspec.structs.replace(owed, period=period),
             switch,
             is_cut_off=self.is_cut_off,

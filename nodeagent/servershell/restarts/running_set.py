@@ -81,7 +81,9 @@ class RunningSet:
 
     # --- restarts of the agent -----------------------------------------------------------------------------------------
 
-    def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
+    def restore(
+        self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]
+    ) -> None:
         """Restore the revision of each application; see `Running.restore`."""
         target = self._verifier.content.target
         if target is None or kept.under < target.content.serial:
@@ -89,7 +91,9 @@ class RunningSet:
         self.documents.owners = kept.owners
         self.default.restore(kept, stored_body)
         for part in kept.applications:
-            record = effective.Kept(kept.under, part.signed, part.runs, part.roles_from, part.is_guess)
+            record = effective.KeptRevision(
+                kept.under, part.signed, part.runs, part.roles_from, part.is_guess
+            )
             for name in part.names:
                 self.by_name[name] = self.default.sibling(name)
                 self.by_name[name].restore(record, stored_body)
@@ -99,7 +103,7 @@ class RunningSet:
         for one in self.by_name.values():
             one.note_start()
 
-    def to_keep(self) -> effective.Kept | None:
+    def to_keep(self) -> effective.KeptRevision | None:
         """Return one record for all applications; see `Running.to_keep`."""
         return self.default.to_keep([one for one in self.by_name.values() if one is not self.default])
 
@@ -124,14 +128,14 @@ class RunningSet:
                 own
             )  # a switch may have ended the difference that kept a role with its application
         self._verifier.in_use = frozenset(self.digests.values())
-        named = () if target is None else (target.content.active, *effective.others(target.content))
+        named = () if target is None else (target.content.active, *effective.other_revisions(target.content))
         self.documents.keep(self._verifier.in_use.union(pointer.digest for pointer in named))
         return timer_starts
 
     def _add_and_drop(self, own: objects.Admission | None) -> None:
         if (target := self._verifier.content.target) is None:
             return
-        listed, active = by_application.listed(target.content), target.content.active.digest
+        listed, active = by_application.application_names(target.content), target.content.active.digest
         unlisted = sorted(self.by_name.keys() - {applications.DEFAULT, *listed})
         if not (listed or unlisted):
             return

@@ -37,7 +37,7 @@ class Scheduler:
         self,
         revisions: running.Running,
         parent: subscriber.Subscriber,
-        asks: requests.Asks,
+        asks: requests.RequestTracker,
         worker_link: Callable[[names.RoleName], names.LinkId | None],
         slot: int = 0,
     ) -> None:
@@ -148,7 +148,7 @@ class Schedulers:
         self,
         revisions: running_set.RunningSet,
         parent: subscriber.Subscriber,
-        asks: requests.Asks,
+        asks: requests.RequestTracker,
         worker_link: Callable[[names.RoleName], names.LinkId | None],
     ) -> None:
         self._revisions, self._connections = revisions, (parent, asks, worker_link)

@@ -155,7 +155,7 @@ class Failover:
             if one.local_instances() and not one.is_steady(self._advanced_at, STEADY_S):
                 one.view(self._advanced_at)  # notes since when instances lag, even without a majority
         if expanded and self.votes.participants and expanded is not self._named_for:
-            self._names, self._named_for = naming.Names.of(expanded, self._names), expanded
+            self._names, self._named_for = naming.Names.from_revision(expanded, self._names), expanded
 
     def _groups(self) -> tuple[group_states.Group, ...]:
         current, now = self._names, active_state.now_s()

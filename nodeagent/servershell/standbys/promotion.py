@@ -43,7 +43,7 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     A request that the administrator has confirmed forces the promotion in this server's next failover vote. An
     unconfirmed request changes nothing, and only returns a warning about possible data loss.
     """
-    current = naming.Names() if own.revision is None else naming.Names.of(own.revision.expanded)
+    current = naming.Names() if own.revision is None else naming.Names.from_revision(own.revision.expanded)
     local = {
         current.instance(local_instance).role: voter
         for voter in own.participants.values()

@@ -166,7 +166,8 @@ class Votes:
             if revision.server != self._server:
                 self._server, self.participants, known = revision.server, {}, None
             self._take_part(
-                site.provisional(standby_group, None if known is None else known.record), active_state.now_s()
+                site.provisional_record(standby_group, None if known is None else known.record),
+                active_state.now_s(),
             )
             is_new = True
         return is_new
@@ -325,8 +326,8 @@ class Votes:
         def described(instance_report: activity.InstanceReport) -> activity.InstanceReport:
             if revision is not None:
                 number = revision.numbers.get(instance.role, revision.number)
-                instance_report = placements.described(instance_report, record.name, placed, number)
-            return placements.departing(instance_report, self.departures.get(record.name))
+                instance_report = placements.with_revision(instance_report, record.name, placed, number)
+            return placements.with_departure(instance_report, self.departures.get(record.name))
 
         def due(instance_report: activity.InstanceReport) -> standby.Marker | None:
             return marking.due(record, instance, described(instance_report), active_state.now_s())

@@ -116,4 +116,4 @@ def _is_stocked(planned: topology.Node, stock: Container[str]) -> bool:
         {role.name: artifact_references.from_params(role.type, role.params) for role in planned.roles},
         frozenset(secret for role in planned.roles for secret in secret_references.of_params(role.params)),
     )
-    return not any(items.lacking(stock))
+    return not any(items.describe_missing(stock))

@@ -86,7 +86,7 @@ class WorkerLinks:
                 if item is not None and item.link == link:
                     item.update_ack(state)
             case publisher.ChildDown(child):
-                self._verifier.gone(child.link)
+                self._verifier.on_disconnect(child.link)
                 item = self._node_of(child)
                 if item is not None and item.link == child.link:
                     item.unlinked()

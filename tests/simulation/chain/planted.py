@@ -88,7 +88,7 @@ def workers_run_the_active_revision():
 
 @bug("branch name=b1 servers=2 shops=2; release options='--stages 1'; wait seconds=8")
 def canaries_are_expected_on_the_active_revision():
-    replace(expected.Expected, "of", returning(None))
+    replace(expected.ExpectedRevisions, "for_server", returning(None))
 
 
 @bug(stored("revert_to_a_broken_release"))
@@ -180,7 +180,7 @@ def returning_branch_ignores_keep():
 )
 def undo_restarts_all_replicas():
     replace(situation, "undone_keep", returning(policy.Keep()))
-    replace(restarts, "overdue", returning(None))
+    replace(restarts, "overdue_conditions", returning(None))
 
 
 @bug(
@@ -228,13 +228,13 @@ def relay_overlooks_the_replicas_of_another_relay():
 
 @bug(stored("fix_after_a_fallback"))
 def replica_that_fell_back_counts_as_down():
-    not_ready = role_states.not_ready
+    not_ready = role_states.unready_roles
 
     def ignore_fallbacks(ack, **named):
         roles = tuple(msgspec.structs.replace(one, serves=False) for one in ack.roles)
         return not_ready(msgspec.structs.replace(ack, roles=roles), **named)
 
-    replace(role_states, "not_ready", ignore_fallbacks)
+    replace(role_states, "unready_roles", ignore_fallbacks)
 
 
 @bug(stored("upgrade_waits_for_the_window"))

@@ -80,6 +80,6 @@ def _unreadable(check, body):
 
 
 def install():
-    site_reader.unreadable = functools.partial(_unreadable, site_reader.unreadable)
+    site_reader.check_readable = functools.partial(_unreadable, site_reader.check_readable)
     installation.find = _launch
     program.__class__ = _Program

@@ -22,10 +22,10 @@ def test_an_ack_counts_also_where_its_server_counts_as_silent_right_afterwards()
         server: convergence.TargetServer(names.ServerName(server), names.SiteName("s")) for server in SERVERS
     }
     evaluated.activate(names.RolloutId("r2"), VERSION, DIGEST, targets, 1.0)
-    evaluated.rows(RELAY, True, [row(server, version=names.Version(1, 1)) for server in SERVERS], 2.0)
+    evaluated.record_rows(RELAY, True, [row(server, version=names.Version(1, 1)) for server in SERVERS], 2.0)
     assert mic.acks(evaluated) == 0
-    evaluated.rows(RELAY, False, [row(server) for server in SERVERS[:2]], 3.0)
+    evaluated.record_rows(RELAY, False, [row(server) for server in SERVERS[:2]], 3.0)
     assert (mic.acks(evaluated), evaluated.converged_at) == (2, None)
-    evaluated.rows(RELAY, False, [row(SERVERS[2]), row(SERVERS[0], linked=False)], 4.0)
+    evaluated.record_rows(RELAY, False, [row(SERVERS[2]), row(SERVERS[0], linked=False)], 4.0)
     assert evaluated.converged_at == 4.0
     assert (evaluated.summary.ready, mic.acks(evaluated)) == (2, 3)

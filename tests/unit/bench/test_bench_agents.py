@@ -59,7 +59,9 @@ def test_agents_that_share_the_memory_of_bodies_ack_deltas_too() -> None:
     for hello, *acks in anyio.run(play):
         assert isinstance(hello, messages.Hello)
         assert [
-            ack.state.version.revision for ack in map(split_acks.whole, acks) if isinstance(ack, messages.Ack)
+            ack.state.version.revision
+            for ack in map(split_acks.with_full_acks, acks)
+            if isinstance(ack, messages.Ack)
         ] == list(range(1, 8))
 
 

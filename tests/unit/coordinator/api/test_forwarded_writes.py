@@ -116,7 +116,7 @@ def test_responses_that_no_relay_fetches_are_dropped_oldest_first(monkeypatch):
 
 
 def test_a_write_may_take_longer_than_other_requests():
-    asks, link = requests.Asks(), names.LinkId(1)
+    asks, link = requests.RequestTracker(), names.LinkId(1)
     asks.timeouts_s = {operations.KV_WRITE.name: operations.KV_WRITE.timeout_s}
     for number, verb in enumerate((operations.KV_WRITE.name, operations.SECRET.name)):
         asks.ask(requests.Owner(None, number), link, verb, "", b"", 0.0)

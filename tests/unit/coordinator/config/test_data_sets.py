@@ -105,10 +105,12 @@ def test_a_removed_instance_and_its_group_are_still_shown_under_their_last_names
     alone = after(
         renamed, GROUP, site("b001", "harbour", roles={"pg2": None}, structure={"a": ["ic", "shop1"]})
     )
-    assert naming.Names.of(expansion.expand(alone)).set("group:b001-db") == "group:harbour-db"
-    known = naming.Names.of(expansion.expand(alone), naming.Names.of(expansion.expand(renamed)))
+    assert naming.Names.from_revision(expansion.expand(alone)).set("group:b001-db") == "group:harbour-db"
+    known = naming.Names.from_revision(
+        expansion.expand(alone), naming.Names.from_revision(expansion.expand(renamed))
+    )
     assert known.roles["b001-pg2"] == "harbour-pg2"
-    assert naming.Names.of(expansion.expand(active), known) == naming.Names()
+    assert naming.Names.from_revision(expansion.expand(active), known) == naming.Names()
 
 
 def test_a_branch_can_be_closed_while_another_one_opens():

@@ -30,7 +30,7 @@ class Herd:
         self.connected, self.wasted, self.rejected = [], 0, 0
         for _ in range(CHILDREN):
             search = parent_search.Search()
-            search.follow((PARENT,), 0.0)
+            search.set_parents((PARENT,), 0.0)
             self.dial(search)
 
     def later(self, delay_s, action, *arguments):
@@ -46,7 +46,7 @@ class Herd:
 
     def fail(self, handshake, busy):
         search, dial = handshake
-        search.failed(search.by_dial(dial), self.now, busy=busy)
+        search.on_failure(search.by_dial(dial), self.now, busy=busy)
         self.dial(search)
 
     def step(self):
@@ -104,12 +104,12 @@ def test_children_that_know_of_the_overload_make_fewer_attempts():
 
 def test_the_longer_back_off_ends_with_the_overload():
     search = parent_search.Search()
-    search.follow((PARENT,), 0.0)
+    search.set_parents((PARENT,), 0.0)
     delays = []
     for busy in (True, True, True, True, False, False):
         (dial,) = search.seek(0.0, stale=False)
         delays.append(dial.delay_s)
-        search.failed(search.by_dial(dial.dial), 0.0, busy=busy)
+        search.on_failure(search.by_dial(dial.dial), 0.0, busy=busy)
     assert delays == [0.0, 2.0, 4.0, limits.BACKOFF_BUSY_S, limits.BACKOFF_BUSY_S, limits.BACKOFF_CLAMP_MIN_S]
 
 

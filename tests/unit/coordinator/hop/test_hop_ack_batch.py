@@ -45,7 +45,7 @@ class Machine:
                 return (events.Authenticated(number),)
             case events.FrameReceived(number, frame):
                 self.received.append((number, frame))
-            case events.Gone(number):
+            case events.Disconnected(number):
                 self.received.append((number, "gone"))
         return ()
 

@@ -73,7 +73,7 @@ def test_a_login_is_read_from_every_header_that_etcd_reads(headers, token):
 def test_a_relay_applies_the_grants(*, scopes, known, wall, certificate, login, readable):
     params = core_params.IcParams(etcd_tokens=("flags", "all", "revoked"), etcd_scopes=scopes)
     try:
-        result = grants.readable(params, known, wall, certificate=certificate, login=login)
+        result = grants.readable_prefixes(params, known, wall, certificate=certificate, login=login)
     except errors.NotAllowedError:
         result = None
     assert result == readable

@@ -50,7 +50,7 @@ def transfer(child, target, parts=None):
     """Connect, and return the number of keys that were sent."""
     updates = list(sender.Sender(child.hello(b"", is_relay=False)).updates(target, 4096))[:parts]
     for update in updates:
-        child.current = child.take(update, KEYRING, "north", 0.0) or child.current
+        child.current = child.apply_update(update, KEYRING, "north", 0.0) or child.current
     return sum(len(patch.puts) for update in updates for patch in update.patches)
 
 
@@ -198,7 +198,7 @@ def test_a_copy_from_writes_that_the_store_has_lost_does_not_count_as_delivered(
 
 
 def test_frequent_changes_are_combined_and_few_updates_need_an_ack():
-    pace, window = flow.Pace(), flow.Window()
+    pace, window = flow.RateLimiter(), flow.Window()
     assert [pace.reserve(100.0) for _ in range(6)] == pytest.approx([0] * 5 + [flow.INTERVAL_S])
     assert pace.reserve(100.0 + flow.INTERVAL_S) == pytest.approx(2 * flow.INTERVAL_S)
     assert pace.reserve(101.0) == 0

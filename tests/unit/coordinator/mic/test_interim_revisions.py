@@ -61,18 +61,18 @@ def receive(system, name, held, frames, revision=None):
     """Pass the frames to a server that holds the state `held`, and return its verifier and what it then runs."""
     bodies, server = encoding.BodyCache(), system.agents[name].id
     bodies.add(held.content.digest, held.body)
-    taking = object_verifier.Verifier(held.content, bodies, mic_world.CLUSTER, site_reader.unreadable)
+    taking = object_verifier.Verifier(held.content, bodies, mic_world.CLUSTER, site_reader.check_readable)
     chooser = running.Running(server, taking, names.NO_VERSION)
     if revision is not None:
-        chooser.content = held.content.running(
+        chooser.content = held.content.with_running(
             msgspec.structs.replace(held.content.target.content.active, revision=revision)
         )
     outputs = [
-        *taking.offered(PARENT, frames[0]),
-        *(one for chunk in frames[1:] for one in taking.piece(PARENT, chunk)),
+        *taking.on_offer(PARENT, frames[0]),
+        *(one for chunk in frames[1:] for one in taking.on_chunk(PARENT, chunk)),
     ]
     (store,) = (one for one in outputs if isinstance(one, events.Store))
-    taking.stored(store.ticket)
+    taking.on_stored(store.ticket)
     chooser.choose(held.content.admissions[server].content, 0.0)
     return taking, chooser.content
 
@@ -109,9 +109,9 @@ async def test_a_server_on_probation_ignores_the_revision_that_its_previous_vers
     raws = mirror.to_ledger(system.ctx.state.content)
     offer = messages.Offer((raws[mirror.RECORD_KEY], raws[mirror.TARGET_KEY]), None)
     taking.keeps_target = True
-    assert taking.offered(PARENT, offer) == ()
+    assert taking.on_offer(PARENT, offer) == ()
     taking.keeps_target = False
-    assert [type(one.frame) for one in taking.offered(PARENT, offer)] == [messages.Pull]
+    assert [type(one.frame) for one in taking.on_offer(PARENT, offer)] == [messages.Pull]
 
 
 async def test_the_interim_revision_waits_for_the_window(system):
@@ -138,7 +138,7 @@ async def test_an_old_relay_gets_no_heartbeats_for_a_limited_time(system):
     system.tree.connect_relay("ica", server, server)
     assert ((await step(system))[0], publisher.muted) == ([], {system.ctx.master.route_to(server)})
     system.tree.connect(system.agents["a2"].id)
-    publisher.freshen(b"signed")
+    publisher.set_heartbeat(b"signed")
     beats = [one for one in publisher.handle(events.Tick(), system.now) if isinstance(one, events.Send)]
     assert {(one.frame.fresh, publisher.muted.issuperset(one.links)) for one in beats} == {
         (b"", True),

@@ -205,6 +205,6 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
             tree.feed(events.FrameReceived(link, hello))
             tree.feed(events.FrameReceived(link, messages.Ask(1, Verb.MIGRATION, "", True, call)))
             if ends:
-                tree.feed(events.Gone(link, "gone"))
+                tree.feed(events.Disconnected(link, "gone"))
             await anyio.wait_all_tasks_blocked()
             assert bool(served.ctx.component(admin_endpoints.EndpointUsage).followed_at) is not ends

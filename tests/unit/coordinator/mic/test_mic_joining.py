@@ -42,21 +42,21 @@ class Machine:
 
     async def ask(self, served: service.Mic, **changes: Any) -> tuple[str, Any]:
         """(code, grant or problem)."""
-        carried = join_messages.encode(join_messages.Carried("10.9.9.9", self.request(**changes)))
+        carried = join_messages.encode(join_messages.RelayedRequest("10.9.9.9", self.request(**changes)))
         code, data = await served.handle_request(join_messages.JOIN, permissions.JOIN_ENDPOINT, carried)
         if code:
             return code, msgspec.json.decode(data, type=base.Problem)
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
         expected = join_lines.grant_proof(self.line, mic_world.CLUSTER, self.public, sealed.grant)
         assert join_lines.same(expected, sealed.proof)
-        return "", join_messages.grant(sealed.grant)
+        return "", join_messages.decode_grant(sealed.grant)
 
     def leave(self, server_id: names.ServerId, *, rehearse: bool = False) -> bytes:
         form = serialization.PrivateFormat.PKCS8
         pem = self.key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
         public, signature = join_lines.signed_leave(pem, mic_world.CLUSTER, server_id)
         body = join_messages.encode(join_messages.Leave(server_id, public, signature, rehearse))
-        return join_messages.encode(join_messages.Carried("n1", body))
+        return join_messages.encode(join_messages.RelayedRequest("n1", body))
 
 
 async def line_of(
@@ -451,7 +451,7 @@ def test_verbs_that_carry_their_own_proof_come_over_the_links_of_the_table_alone
         assert {str(verb) for verb in permissions.PROVEN} >= set(OVER)
         for verb, links in OVER.items():
             for over in (None, "door", *messages.ChildKind):
-                carried = join_messages.encode(join_messages.Carried("x", b"\xc1"))
+                carried = join_messages.encode(join_messages.RelayedRequest("x", b"\xc1"))
                 code, _ = await served.handle_request(verb, over, carried)
                 assert code == ("protocol" if over in links else "not_allowed"), (verb, over)
 

@@ -70,7 +70,7 @@ class Site:
         self._tree.feed(events.FrameReceived(IC, messages.Rollup(self._seq, full or self._seq == 1, rows)))
 
     def go(self) -> None:
-        self._tree.feed(events.Gone(IC, "gone"))
+        self._tree.feed(events.Disconnected(IC, "gone"))
         self._seq = 0
 
 

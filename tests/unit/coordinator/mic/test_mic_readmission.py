@@ -58,7 +58,7 @@ def test_a_server_that_joined_after_the_copy_is_known_again_unless_its_name_was_
             held = served.ctx.state.content.admissions[first].content
             lost = msgspec.structs.replace(held, seq=held.seq - 1, server_id=names.ServerId("lost"))
             shows(served, tree, lost)
-            tree.feed(events.Gone(LINK, "gone"))
+            tree.feed(events.Disconnected(LINK, "gone"))
             shows(served, tree, msgspec.structs.replace(lost, seq=held.seq + 3, name=names.ServerName("n2")))
             await mic_world.until(lambda: "n2" in membership.by_name(served.ctx.state.content))
             live = membership.by_name(served.ctx.state.content)

@@ -143,7 +143,7 @@ def test_a_server_that_has_converged_is_remembered_as_any_other() -> None:
             facts = observed.facts[mic_world.FIRST]
             assert facts.done
             remembered = last_seen.take_snapshot(served.ctx)["central"].servers[mic_world.FIRST]
-            assert remembered == observed.remember(mic_world.FIRST, facts.ack, remembered.last)
+            assert remembered == observed.state_to_store(mic_world.FIRST, facts.ack, remembered.last)
             assert remembered.linked
 
     anyio.run(main)

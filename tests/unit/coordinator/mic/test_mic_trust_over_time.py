@@ -32,7 +32,7 @@ async def enrolled(world: mic_world.World, served: service.Mic, name: str = "n1"
 
 
 async def renewed(served: service.Mic, request: bytes, over: str = messages.ChildKind.IC) -> tuple[str, Any]:
-    body = join_messages.encode(join_messages.Carried("", request))
+    body = join_messages.encode(join_messages.RelayedRequest("", request))
     code, data = await served.handle_request(requests.RENEW, over, body)
     return code, msgspec.json.decode(
         data, type=certificate_renewal.Renewed
@@ -329,7 +329,7 @@ async def test_duplicate_machines_at_two_relays_are_reported_and_cleared_when_on
     index = observed.index
     observed.tick(2.0 + convergence.TWOFOLD_S + 1.0)
     assert observed.warning(server) == children.TWINS
-    assert observed.remarked() == [server]
+    assert observed.servers_with_warnings() == [server]
     assert observed.index > index, "viewers are told"
     observed.row(other, messages.Row(server, True, ready, children.TWINS), 30.0)
     assert observed.warning(server) == children.TWINS

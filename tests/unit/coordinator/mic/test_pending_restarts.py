@@ -143,7 +143,7 @@ async def test_the_window_of_a_0_3_0_coordinator_is_taken_over(chain):
     await chain.set_line("b", is_up=False)
     await chain.change(document("v2"), 10, window=NIGHT)
     txn = transaction.Transaction(chain.ctx, None)
-    txn.set_window(objects.Window(NIGHT, 1))
+    txn.set_window(objects.RestartPolicy(NIGHT, 1))
     await txn.commit()
     await chain.change(document("v2", change=with_shops(a="v3")), 10, window="11:00-13:00")
     await chain.set_line("b", is_up=True)
@@ -248,11 +248,11 @@ def test_the_list_stays_small_with_a_thousand_sites():
         for n, site in enumerate(sites)
     ]
     changes = pending.compact_changes([release, *rotations])
-    listed = [restarts.selecting(owed.change, owed.servers, ordered) for owed in changes]
+    listed = [restarts.with_servers(owed.change, owed.servers, ordered) for owed in changes]
     assert len(listed) <= limits.PENDING_CHANGES
     assert len(msgspec.msgpack.encode(listed)) < 2000
     owing = release.servers.union(*(owed.servers for owed in rotations))
-    assert frozenset().union(*(restarts.selected(change, ordered) for change in listed)) == owing
+    assert frozenset().union(*(restarts.selected_servers(change, ordered) for change in listed)) == owing
 
 
 async def test_a_staged_rollout_does_not_wait_for_a_broken_replica_in_maintenance(chain):

@@ -44,7 +44,7 @@ async def test_freezes_and_thaws_since_the_backup_are_recovered(chain):
 
 
 async def test_a_target_of_release_0_4_0_adds_its_freezes_to_those_of_the_backup(chain):
-    window = objects.Window("", frozen=(objects.Freeze(50.0, ("b",)), objects.Freeze(5.0, ("d",))))
+    window = objects.RestartPolicy("", frozen=(objects.Freeze(50.0, ("b",)), objects.Freeze(5.0, ("d",))))
     backup = [records.Hold("freeze", "", "a", 99.0, 0.0, "ann")]
     target = msgspec.structs.replace(chain.target, window=window)
     recovered = recovered_limits.all_holds(target, backup, 10.0, is_backup_older=True)

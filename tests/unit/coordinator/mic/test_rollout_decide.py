@@ -121,7 +121,7 @@ def test_a_target_describes_exactly_the_released_servers(count, sites, rng):
     new = objects.Pointer(43, "new")
     target = objects.Target(1, 7, objects.Pointer(42, "old"), new, "r", 1, early)
     assert {
-        member.id for member in servers if effective.running(target, member.id, member.site) == new
+        member.id for member in servers if effective.running_revision(target, member.id, member.site) == new
     } == released
 
 
@@ -320,6 +320,6 @@ def test_in_a_window_a_pause_holds_all_servers_but_those_of_a_site_that_has_begu
     fleet = Fleet(["rest"], members(4), by_site=True, keep_per="site", window="22:00-05:00")
     fleet.set(*fleet.servers, released=True)
     fleet.record = rollout_record.with_state(fleet.record, State.PAUSED)
-    assert fleet.decide() == objects.Hold(everyone=True)
+    assert fleet.decide() == objects.HeldServers(everyone=True)
     fleet.set("id-0", has_started=True)
-    assert fleet.decide() == objects.Hold(servers=("id-1", "id-3"))
+    assert fleet.decide() == objects.HeldServers(servers=("id-1", "id-3"))

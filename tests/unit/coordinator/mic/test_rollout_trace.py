@@ -17,7 +17,7 @@ from tests.support import builders, mic_world
 Verb = base.Verb
 CAUSE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 V1, V2 = names.Version(1, 1), names.Version(1, 2)
-Took, Step = stopwatch.Took, traces.Step
+Took, Step = stopwatch.Timings, traces.Step
 
 
 # --- the header -------------------------------------------------------------------------------------------------------
@@ -56,28 +56,28 @@ def test_a_rollout_is_a_span_below_its_cause() -> None:
 
 def test_a_tier_counts_from_the_offer_and_only_the_first_time() -> None:
     watch = stopwatch.Stopwatch()
-    watch.offered(10.0)
-    watch.stored(V1, 10.5)
-    assert watch.took(stopwatch.TraceRequest(V1)) is None, "not ready yet"
+    watch.record_offer(10.0)
+    watch.record_stored(V1, 10.5)
+    assert watch.timings(stopwatch.TraceRequest(V1)) is None, "not ready yet"
     for name, at in (("web1", 11.0), ("web2", 12.0), ("", 12.5), ("web1", 90.0), ("", 91.0)):
-        watch.ready(V1, name, at)
-    assert watch.took(stopwatch.TraceRequest(V1)) == Took(500.0, 2500.0, "web2", 2000.0)
-    assert watch.took(stopwatch.TraceRequest(V1, "web1")) == Took(500.0, 1000.0)
-    assert watch.took(stopwatch.TraceRequest(V2)) is None
-    watch.ready(V2, "", 13.0)
-    assert watch.took(stopwatch.TraceRequest(V2)) is None, "an ack for what never came"
+        watch.record_ready(V1, name, at)
+    assert watch.timings(stopwatch.TraceRequest(V1)) == Took(500.0, 2500.0, "web2", 2000.0)
+    assert watch.timings(stopwatch.TraceRequest(V1, "web1")) == Took(500.0, 1000.0)
+    assert watch.timings(stopwatch.TraceRequest(V2)) is None
+    watch.record_ready(V2, "", 13.0)
+    assert watch.timings(stopwatch.TraceRequest(V2)) is None, "an ack for what never came"
 
 
 def test_a_tier_forgets_old_revisions() -> None:
     watch = stopwatch.Stopwatch()
     for revision in range(1, stopwatch.KEPT + 2):
-        watch.stored(names.Version(1, revision), float(revision))
-        watch.ready(names.Version(1, revision), "", revision + 1.0)
-    assert watch.took(stopwatch.TraceRequest(V1)) is None
-    assert watch.took(stopwatch.TraceRequest(V2)) == Took(0.0, 1000.0)
+        watch.record_stored(names.Version(1, revision), float(revision))
+        watch.record_ready(names.Version(1, revision), "", revision + 1.0)
+    assert watch.timings(stopwatch.TraceRequest(V1)) is None
+    assert watch.timings(stopwatch.TraceRequest(V2)) == Took(0.0, 1000.0)
     with pytest.raises(errors.NotFoundError):
         watch.answer(stopwatch.TraceRequest(V1))
-    assert watch.answer(stopwatch.TraceRequest(V2)) == watch.took(stopwatch.TraceRequest(V2))
+    assert watch.answer(stopwatch.TraceRequest(V2)) == watch.timings(stopwatch.TraceRequest(V2))
 
 
 # --- put together -----------------------------------------------------------------------------------------------------

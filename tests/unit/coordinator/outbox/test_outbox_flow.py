@@ -81,7 +81,7 @@ def test_every_entry_enters_once_and_in_order_although_room_shrinks_and_sessions
     entries = [records.Entry(number, 0.0, bytes(rng.choice((0, 700, 20_000)))) for number in range(1, 200)]
 
     def receipt(index):
-        outbox = messages.Outbox(cursors, messages.Room(rng.choice((0, 2000, 100_000))), 40)
+        outbox = messages.Outbox(cursors, messages.Capacity(rng.choice((0, 2000, 100_000))), 40)
         return messages.Receipt("n", "c", index, (1, 1), {"t": outbox}, {})
 
     session, batches, receipts = sending.Session("n", receipt(0)), collections.deque(), collections.deque()
@@ -123,7 +123,7 @@ def test_a_receipt_of_another_session_or_for_an_unsent_batch_is_rejected(change)
 def test_a_bounded_number_of_groups_tells_the_age_of_the_oldest_entry():
     groups = []
     for minute in range(600):
-        groups = arrivals.added(groups, 1, minute)
+        groups = arrivals.add_group(groups, 1, minute)
     assert len(groups) == arrivals.GROUPS
     for left in (600, 300, 1):
         assert 0 <= 600 - left - arrivals.remaining(groups, left, 600)[0][0] <= 2 * 600 / arrivals.GROUPS

@@ -21,18 +21,18 @@ def oversized():
     text = "\N{GRINNING FACE}" * 2 * limits.DETAIL_CHARACTERS
     roles = (messages.RoleAck("role", READY, messages.Outcome.FAILED, text, text),) * 30
     parts = {f"team{number}": ack(number, code=text, detail=text, roles=roles) for number in range(100)}
-    return by_application.combined({"default": ack(100), **parts})
+    return by_application.combine_acks({"default": ack(100), **parts})
 
 
 def test_an_application_whose_roles_do_not_fit_into_the_ack_lists_none():
-    bounded = ack_bounds.fitting(oversized())
+    bounded = ack_bounds.truncate_ack(oversized())
     assert len(bounded.applications) == ack_bounds.APPLICATIONS
     assert {len(part.roles) for part in bounded.applications} == {0, 30}
-    assert ack_bounds.fitting(bounded) is bounded
+    assert ack_bounds.truncate_ack(bounded) is bounded
 
 
 def test_the_largest_acks_of_a_site_are_reported_in_frames_that_fit():
-    bounded = ack_bounds.fitting(oversized())
+    bounded = ack_bounds.truncate_ack(oversized())
     entries = {f"id{number}": messages.Row(f"id{number}", True, bounded) for number in range(12)}
     pieces = ack_table._split_into_reports(entries)
     assert sum(len(rows) for rows, _groups in pieces) == len(entries)
@@ -42,7 +42,7 @@ def test_the_largest_acks_of_a_site_are_reported_in_frames_that_fit():
 def test_the_stored_ack_keeps_the_revision_and_the_wait_of_each_application():
     roles = (messages.RoleAck("shop1", READY, OK),)
     waiting = ack(3, code=messages.WINDOW_CLOSED, roles=roles, awaited_revision=5, wait_reason="window")
-    whole = by_application.combined({"default": ack(5), "shop": waiting})
+    whole = by_application.combine_acks({"default": ack(5), "shop": waiting})
     stored = last_seen._shorten_ack(whole, messages.PROTOCOL)
     assert by_application.ack_of(stored, ["shop"]) == msgspec.structs.replace(waiting, roles=())
     assert by_application.ack_of(stored, ["signs"]) == ack(5)
@@ -52,7 +52,7 @@ def test_each_role_is_read_from_the_revision_of_its_application():
     old = expansion.expand(application_documents.compiled())
     change = "applications: {shop: {variables: {tax: '20'}}, signs: {variables: {banner: new}}}"
     new = expansion.expand(application_documents.compiled(change))
-    whole = by_application.combined({"default": ack(2), "signs": ack(2), "shop": ack(1)})
+    whole = by_application.combine_acks({"default": ack(2), "signs": ack(2), "shop": ack(1)})
     documents, server = {names.Version(1, 1): old, names.Version(1, 2): new}, old.roles["b001-signs"].server
     found = by_application.running_roles(whole, server, documents, new.document)
     assert {placed.name: (placed, own.version.revision) for placed, own in found} == {

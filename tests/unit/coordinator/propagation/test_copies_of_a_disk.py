@@ -78,12 +78,12 @@ def test_a_moved_disk_connects_when_the_connection_of_its_dead_machine_has_timed
 
 def test_the_coordinator_ignores_a_copy_at_another_parent_until_the_original_disconnects():
     table, (first, second) = machines.Machines(), map(names.LinkId, (1, 2))
-    assert table.connected(second, SERVER, COPY, 0.0) == []
-    assert table.connected(first, SERVER, ORIGINAL, 1.0) == [second]
+    assert table.record_connect(second, SERVER, COPY, 0.0) == []
+    assert table.record_connect(first, SERVER, ORIGINAL, 1.0) == [second]
     assert (table.is_copy(SERVER, COPY), table.is_copy(SERVER, ORIGINAL)) == (True, False)
     assert table.take_successors(2.0) == table.take_copies(2.0) == []
     assert table.take_copies(1.0 + machines.PROOF_S) == [((second, SERVER), COPY)]
-    table.keep(first)
+    table.retain(first)
     assert table.take_successors(20.0) == [second]
     assert not table.ignored
     assert not table.is_copy(SERVER, COPY)

@@ -84,10 +84,10 @@ def test_a_move_switches_over_only_once_the_server_of_the_holder_runs_its_revisi
     members = electorate.members(standby.recorded_groups(after)["b001-pg"])
     state = records.Record("b001-pg", settings=records.Settings(members), holder=FIRST)
     for running, successor in ((before, None), (after, standby.Instance("b001-a", "b001-pg"))):
-        report = placements.described(
+        report = placements.with_revision(
             activity.InstanceReport(FIRST.role, "active"), state.name, standby.role_of(running, FIRST), 1
         )
-        view = evidence.View({FIRST: evidence.Seen(report, True, True, False, 30.0)})
+        view = evidence.View({FIRST: evidence.ObservedInstance(report, True, True, False, 30.0)})
         assert handovers.desired_successor(state, evidence.Intent(), view) == successor
 
 
@@ -116,6 +116,8 @@ def test_the_document_shows_a_missing_synced_command_that_an_older_agent_does_no
         FIRST: activity.InstanceReport(FIRST.role, "active"),
         SECOND: activity.InstanceReport(SECOND.role, "standby", 0.5),
     }
-    view = evidence.View({one: evidence.Seen(report[one], True, True, False, 30.0) for one in report})
+    view = evidence.View(
+        {one: evidence.ObservedInstance(report[one], True, True, False, 30.0) for one in report}
+    )
     view = protection.with_unchecked(view, expanded)
     assert protection.describe(record(FIRST, synced=(SECOND,)), view, "b001").state == state

@@ -30,4 +30,4 @@ def test_a_position_is_a_problem_only_once_it_has_been_measured(old, text):
         instance: succession.Seen(reported, current=True, electable=True, cut_off=False, lease_left_s=10.0)
         for instance, reported in reports.items()
     }
-    assert explanations.waits(record, succession.View(seen), succession.NO_INTENT) == text
+    assert explanations.wait_reason(record, succession.View(seen), succession.NO_INTENT) == text

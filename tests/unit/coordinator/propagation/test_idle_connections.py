@@ -31,7 +31,7 @@ class Pair:
         )
         self.now, self.is_cut = now, False
         self.timers, self.beats, self.closed_at = {}, {}, {}
-        (dial,) = self.child.follow((events.Parent("n1", "socket", 0),), now)
+        (dial,) = self.child.set_parents((events.Parent("n1", "socket", 0),), now)
         self.feed(self.parent, events.Arrived(LINK, "process 1"))
         self.feed(self.child, events.Opened(dial.dial, LINK, "process 2"))
 
@@ -106,32 +106,34 @@ def answer(number, *, last=True):
 
 def test_a_relay_sends_the_responses_and_its_heartbeat_together_when_the_last_server_has_responded():
     polls, beat = (
-        failover_polls.Gathering(),
+        failover_polls.ResponseBatcher(),
         events.Send((LINK,), messages.Heartbeat(b"", objects.Numbers(), 0)),
     )
     for number in (1, 2):
         polls.expect(LINK, number, 100.0)
-    assert polls.pass_on(beat) == polls.pass_on(answer(2)) == []
-    assert polls.pass_on(answer(3)) == [answer(3)]  # another request may have a secret, and is not compressed
-    assert polls.pass_on(answer(1)) == [failover_polls.shared(one) for one in (beat, answer(2), answer(1))]
+    assert polls.forward(beat) == polls.forward(answer(2)) == []
+    assert polls.forward(answer(3)) == [answer(3)]  # another request may have a secret, and is not compressed
+    assert polls.forward(answer(1)) == [
+        failover_polls.mark_shared(one) for one in (beat, answer(2), answer(1))
+    ]
     assert polls.deadline is None
 
 
 def test_a_silent_server_delays_the_other_responses_only_until_the_deadline():
-    polls = failover_polls.Gathering()
+    polls = failover_polls.ResponseBatcher()
     for number in (1, 2):
         polls.expect(LINK, number, 100.0)
-    assert polls.pass_on(answer(1)) == []
+    assert polls.forward(answer(1)) == []
     assert polls.deadline == 100.0 + failover_polls.GATHER_S
-    assert polls.release() == [failover_polls.shared(answer(1))]
-    assert polls.pass_on(answer(2)) == [answer(2)]
+    assert polls.release() == [failover_polls.mark_shared(answer(1))]
+    assert polls.forward(answer(2)) == [answer(2)]
 
 
 def test_the_parts_of_a_large_response_keep_their_order():
-    polls, parts = failover_polls.Gathering(), [answer(1, last=False), answer(1)]
+    polls, parts = failover_polls.ResponseBatcher(), [answer(1, last=False), answer(1)]
     for number in (1, 2):
         polls.expect(LINK, number, 100.0)
-    assert [sent for part in parts for sent in polls.pass_on(part)] == parts
+    assert [sent for part in parts for sent in polls.forward(part)] == parts
 
 
 def test_a_shared_poll_is_valid_once_for_each_agent_that_it_names():

@@ -31,5 +31,5 @@ def test_every_revision_that_may_run_is_fetched_and_older_parameters_are_kept():
 
 
 def test_a_revision_names_what_the_server_lacks():
-    assert list(items(1).lacking({"pin1"})) == ["the artifact shop/1"]
-    assert list(items(1).lacking({artifact(1).digest})) == ["the secret db"]
+    assert list(items(1).describe_missing({"pin1"})) == ["the artifact shop/1"]
+    assert list(items(1).describe_missing({artifact(1).digest})) == ["the secret db"]

@@ -72,7 +72,7 @@ def test_the_shortcut_and_the_general_path_agree():
             for kind in (object_verifier.Verifier, General)
         ]
         for machine in both:
-            machine.hold()
+            machine.enable_prefetch()
         for revision in range(1, 30):
             if stores and rng.random() < 0.85:
                 step = ("stored", stores.pop().ticket, "no space" if rng.random() < 0.05 else "")
@@ -83,7 +83,12 @@ def test_the_shortcut_and_the_general_path_agree():
             fast, general = (getattr(machine, step[0])(*step[1:]) for machine in both)
             assert fast == general, (seed, revision)
             assert (
-                len({repr((one.content, one.bodies.digests, one.busy, one.holding.pointer)) for one in both})
+                len(
+                    {
+                        repr((one.content, one.bodies.digests, one.is_busy, one.holding.pointer))
+                        for one in both
+                    }
+                )
                 == 1
             )
             stores += [output for output in fast or () if isinstance(output, events.Store)]

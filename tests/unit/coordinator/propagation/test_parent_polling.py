@@ -27,7 +27,7 @@ class Child:
         self.links = 0
         self.polled_at: dict[str, float] = {}
         """The time of the first request to each address."""
-        self._carry_out(self.machine.follow((IC, OTHER, LAST), 0.0), names.ServerId(peer), 0.0)
+        self._carry_out(self.machine.set_parents((IC, OTHER, LAST), 0.0), names.ServerId(peer), 0.0)
 
     def _carry_out(self, outputs: tuple[object, ...], peer: names.ServerId, now: float) -> None:
         for dial in [output for output in outputs if isinstance(output, events.Dial)]:

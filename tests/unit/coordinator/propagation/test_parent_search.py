@@ -12,17 +12,17 @@ def dialled(parents: tuple[events.Parent, ...], *, answers: tuple[events.Parent,
     """Return the candidates that a stale child dials, starting at the first parent. Those that respond are equally
     stale."""
     search, found, now = parent_search.Search(), [], 0.0
-    search.follow(parents, now)
+    search.set_parents(parents, now)
     search.seek(now, stale=False)
     assert search.main is not None
-    search.welcomed(search.main, now)
+    search.on_welcome(search.main, now)
     while now < HOURS_S:
         now += 1.0
         for dial in search.seek(now, stale=now > limits.STALE_S):
             attempt = search.by_dial(dial.dial)
             assert attempt is not None
             found.append(dial.parent)
-            (search.welcomed if dial.parent in answers else search.forget)(attempt, now)
+            (search.on_welcome if dial.parent in answers else search.forget)(attempt, now)
     return found
 
 
@@ -42,17 +42,17 @@ def test_further_stale_parents_are_left_faster_than_the_first() -> None:
     of it."""
     sites = tuple(events.Parent(names.ServerName(f"s{n}"), f"10.0.1.{n}", 7400) for n in range(8))
     search, now, found = parent_search.Search(), 0.0, list[events.Parent]()
-    search.follow(sites, now)
+    search.set_parents(sites, now)
     search.seek(now, stale=False)
     assert search.main is not None
-    search.welcomed(search.main, now)
+    search.on_welcome(search.main, now)
     while now < 3 * limits.STALE_S:
         now += 1.0
         for dial in search.seek(now, stale=now > limits.STALE_S):
             attempt = search.by_dial(dial.dial)
             assert attempt is not None
             found.append(dial.parent)
-            search.welcomed(attempt, now)
+            search.on_welcome(attempt, now)
     assert len(set(found) - {sites[0]}) >= 4
 
 

@@ -34,7 +34,7 @@ class Tier:
         """The pending validation requests, for a test that responds to them itself."""
         self.parent = encoding.BodyCache()
         self.verifier = object_verifier.Verifier(MADE.content, bodies, cluster.CLUSTER, lambda _body: None)
-        self.verifier.hold()
+        self.verifier.enable_prefetch()
         assert MADE.content.target is not None
         self.target = MADE.content.target.content
 
@@ -67,7 +67,7 @@ class Tier:
             match todo.pop(0):
                 case events.Store(ticket, spare=True) as store if not self.room:
                     self.stores.append(store)
-                    todo += self.verifier.stored(ticket, "no space left")
+                    todo += self.verifier.on_stored(ticket, "no space left")
                 case events.Validate() as validation if self.validations is not None:
                     self.validations.append(validation)
                 case events.Validate(digest, found, check):
@@ -76,29 +76,29 @@ class Tier:
                     self.stores.append(store)
                     self.disk = {one for one in self.disk if one in keep}
                     self.disk |= set() if stored is None else {stored[0]}
-                    todo += self.verifier.stored(ticket)
+                    todo += self.verifier.on_stored(ticket)
                 case events.Send(_links, messages.Pull() as pull):
                     chunk = self.parent.chunk(names.Digest(pull.digest), "", pull.offset)
-                    todo += () if chunk is None else self.verifier.piece(PARENT, chunk)
+                    todo += () if chunk is None else self.verifier.on_chunk(PARENT, chunk)
                 case _:
                     pass
 
     def takes(self, offer: messages.Offer) -> None:
-        self.settle(self.verifier.offered(PARENT, offer))
+        self.settle(self.verifier.on_offer(PARENT, offer))
 
 
 def test_a_late_body_is_not_mistaken_for_that_of_a_newer_prepared_revision() -> None:
     tier = Tier()
     first, second = tier.pointer("first", 2), tier.pointer("second", 3)
-    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=first))
+    outputs = tier.verifier.on_offer(PARENT, tier.moves(prepared=first))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
-    outputs = tier.verifier.stored(store.ticket)
+    outputs = tier.verifier.on_stored(store.ticket)
     assert [type(one.frame) for one in outputs if isinstance(one, events.Send)] == [messages.Pull]
-    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=second))
+    outputs = tier.verifier.on_offer(PARENT, tier.moves(prepared=second))
     for offset in (0, limits.CHUNK_BYTES):
         chunk = tier.parent.chunk(first.digest, "", offset)
         assert chunk is not None
-        tier.verifier.piece(PARENT, chunk)
+        tier.verifier.on_chunk(PARENT, chunk)
     tier.settle(outputs)
     assert (tier.verifier.holding.digest, tier.verifier.holding.stage) == (
         second.digest,
@@ -122,14 +122,14 @@ def test_a_cached_body_is_on_the_disk() -> None:
 def test_a_chunk_that_never_fits_is_requested_by_the_heartbeat_and_not_at_once() -> None:
     tier = Tier()
     first = tier.pointer("first", 2)
-    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=first))
+    outputs = tier.verifier.on_offer(PARENT, tier.moves(prepared=first))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
-    tier.verifier.stored(store.ticket)
+    tier.verifier.on_stored(store.ticket)
     bad = messages.Chunk(first.digest, "", 0, 10, first.size_bytes + 1, b"0123456789")
-    pulls = [len(tier.verifier.piece(PARENT, bad)) for _ in range(5)]
+    pulls = [len(tier.verifier.on_chunk(PARENT, bad)) for _ in range(5)]
     assert pulls == [1, 0, 0, 0, 0]
-    assert tier.verifier.nudge(PARENT) == ()
-    tier.settle(tier.verifier.nudge(PARENT))
+    assert tier.verifier.retry_stalled(PARENT) == ()
+    tier.settle(tier.verifier.retry_stalled(PARENT))
     assert tier.verifier.holding.stage is prepared_body.Stage.HELD
 
 
@@ -140,7 +140,7 @@ def holding_status(tier: Tier) -> tuple[str, list[str]]:
 
 def beats(tier: Tier, count: int) -> None:
     for _ in range(count):
-        tier.settle(tier.verifier.nudge(PARENT))
+        tier.settle(tier.verifier.retry_stalled(PARENT))
 
 
 def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted_once_space_is_free() -> None:
@@ -200,7 +200,7 @@ def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
     )
     beats(tier, 2 * prepared_body.AGAIN_BEATS)
     assert holding_status(tier) == ("refused", ["invalid_document"])
-    tier.verifier.again()
+    tier.verifier.allow_refetch()
     beats(tier, 2)
     tier.settle(tier.verifier.on_validated(first.digest, None))
     assert holding_status(tier) == ("held", [])
@@ -210,16 +210,16 @@ def test_an_oversized_body_and_a_mismatching_body_are_reported() -> None:
     tier = Tier()
     tier.takes(tier.moves(prepared=objects.Pointer(2, names.Digest("a" * 64), limits.DOCUMENT_BYTES + 1)))
     assert holding_status(tier) == ("refused", ["too_large"])
-    tier.verifier.again()
+    tier.verifier.allow_refetch()
     assert holding_status(tier) == ("refused", ["too_large"])
     first = tier.pointer("first", 3)
-    outputs = tier.verifier.offered(PARENT, tier.moves(prepared=first))
+    outputs = tier.verifier.on_offer(PARENT, tier.moves(prepared=first))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
-    tier.verifier.stored(store.ticket)
+    tier.verifier.on_stored(store.ticket)
     bad = messages.Chunk(first.digest, "", 0, 10, first.size_bytes + 1, b"0123456789")
-    tier.verifier.piece(PARENT, bad)
+    tier.verifier.on_chunk(PARENT, bad)
     assert holding_status(tier) == ("coming", [])
-    tier.verifier.piece(PARENT, bad)
+    tier.verifier.on_chunk(PARENT, bad)
     assert holding_status(tier) == ("coming", [prepared_body.DIFFERS])
     beats(tier, 2)
     assert holding_status(tier) == ("held", [])
@@ -233,14 +233,16 @@ def test_a_full_disk_rejects_the_active_revision_with_a_reason_and_accepts_it_on
     offer = tier.activates(tier.pointer("first", 2))
     (store, *_) = [one for one in pulled(tier, offer) if isinstance(one, events.Store)]
     (refused,) = [
-        one for one in tier.verifier.stored(store.ticket, "full") if isinstance(one, object_verifier.Refused)
+        one
+        for one in tier.verifier.on_stored(store.ticket, "full")
+        if isinstance(one, object_verifier.Refused)
     ]
     assert (refused.version.revision, refused.refusal.code) == (2, prepared_body.DISK_FULL)
     assert tier.verifier.content.version.revision == 1
     assert tier.target.active.digest not in tier.verifier.bodies, "what is on the shelf is on the disk"
-    assert tier.verifier.refusing(tier.target.serial)
+    assert tier.verifier.has_rejected(tier.target.serial)
     beats(tier, object_verifier.ROOM_BEATS)
-    assert not tier.verifier.refusing(tier.target.serial)
+    assert not tier.verifier.has_rejected(tier.target.serial)
     tier.room = True
     tier.takes(offer)
     assert tier.verifier.content.version.revision == 2
@@ -249,10 +251,10 @@ def test_a_full_disk_rejects_the_active_revision_with_a_reason_and_accepts_it_on
 
 def pulled(tier: Tier, offer: messages.Offer) -> list[object]:
     """Return the outputs that follow once the whole document has arrived."""
-    outputs: list[object] = list(tier.verifier.offered(PARENT, offer))
+    outputs: list[object] = list(tier.verifier.on_offer(PARENT, offer))
     for one in outputs:
         if isinstance(one, events.Send) and isinstance(one.frame, messages.Pull):
             chunk = tier.parent.chunk(names.Digest(one.frame.digest), "", one.frame.offset)
             assert chunk is not None
-            outputs += tier.verifier.piece(PARENT, chunk)
+            outputs += tier.verifier.on_chunk(PARENT, chunk)
     return outputs

@@ -56,7 +56,7 @@ def test_a_relay_forwards_the_encoding_that_it_received() -> None:
     new = touched(old)
     chunk = whole(shelved(old, new), new, old)
     relay = shelved(old, new)
-    relay.learn(came(chunk, old), encoding.digest_of(old))
+    relay.cache_encoding(came(chunk, old), encoding.digest_of(old))
     assert whole(relay, new, old).data == chunk.data
 
 
@@ -65,7 +65,7 @@ def test_a_relay_that_received_the_full_body_sends_the_full_body() -> None:
     new = touched(old)
     chunk = whole(shelved(new), new, b"")
     relay = shelved(old, new)
-    relay.learn(came(chunk, b""), encoding.digest_of(old))
+    relay.cache_encoding(came(chunk, b""), encoding.digest_of(old))
     assert whole(relay, new, old).base == ""
 
 
@@ -74,7 +74,7 @@ def test_a_delta_against_another_base_does_not_decide_the_encoding_for_the_relay
     new = touched(older)
     chunk = whole(shelved(older, new), new, older)
     relay = shelved(older, old, new)
-    relay.learn(came(chunk, older), encoding.digest_of(old))
+    relay.cache_encoding(came(chunk, older), encoding.digest_of(old))
     assert whole(relay, new, old).base == ""
     assert whole(relay, new, older).base == encoding.digest_of(older)
 
@@ -85,7 +85,7 @@ def test_an_unknown_base_from_a_child_leaves_nothing_in_the_cache() -> None:
     for number in range(100):
         assert bodies.chunk(encoding.digest_of(new), f"{number:064d}", 0) is not None
     assert not bodies._chosen
-    bodies.keep(frozenset[names.Digest]())
+    bodies.retain(frozenset[names.Digest]())
     assert bodies.chunk(encoding.digest_of(new), "", 0) is None
 
 
@@ -124,13 +124,13 @@ def test_a_body_that_fits_an_offer_over_a_network_also_fits_within_a_machine() -
 def test_a_chunk_is_encoded_once_for_all_children_that_pull_it() -> None:
     sent = text(2 * limits.CHUNK_BYTES)
     digest = encoding.digest_of(sent)
-    pieces = chunks.Pieces(shelved(sent))
+    pieces = chunks.ChunkQueue(shelved(sent))
     outputs: list[events.Send] = []
     for offset in (0, limits.CHUNK_BYTES):
         for number in range(1, 4):
             link = names.LinkId(number)
-            outputs += pieces.pulled(link, messages.Pull(digest, "", offset), 0.0, local=number != 3)
-            outputs += pieces.drained(link, 0.0)
+            outputs += pieces.on_pull(link, messages.Pull(digest, "", offset), 0.0, local=number != 3)
+            outputs += pieces.on_drained(link, 0.0)
     assert [one.links for one in outputs] == [(1,), (2,), (3,)] * 2
     assert all(one.encoded == wire.encode(one.frame) for one in outputs)
     assert outputs[0].encoded is outputs[1].encoded

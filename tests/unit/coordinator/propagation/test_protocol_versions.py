@@ -53,24 +53,29 @@ def test_every_frame_enum_value_and_kind_is_in_the_protocol_table() -> None:
 def test_anything_missing_from_the_protocol_table_is_never_sent_to_an_older_peer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    assert versions.spoken(Mood("well"), FIRST) is None
-    monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(has_new_values=True, kinds=True))
+    assert versions.translate_frame(Mood("well"), FIRST) is None
+    monkeypatch.setitem(versions._NEWER, FIRST, versions._MissingFeatures(has_new_values=True, kinds=True))
     role = messages.RoleAck("web1", READY, Outcome.WARNED)
     reported = msgspec.structs.replace(STATE, outcome=Outcome.WARNED, roles=(role,))
     for frame in (messages.Ack(reported), messages.Rollup(1, True, (messages.Row("s1", True, reported),))):
-        old = versions.spoken(frame, FIRST)
+        old = versions.translate_frame(frame, FIRST)
         assert b"warned" in wire.encode(frame)
         assert b"warned" not in wire.encode(old)
         assert wire.decode(wire.encode(old)[wire.HEADER_BYTES :]) == old
-        assert versions.spoken(frame, messages.PROTOCOL) is frame
+        assert versions.translate_frame(frame, messages.PROTOCOL) is frame
 
 
 def test_each_link_gets_the_form_of_its_own_protocol() -> None:
     beat = messages.Heartbeat(b"", objects.Numbers(), 0)
-    assert list(versions.addressed((OLD, NEW), beat, {})) == [((OLD, NEW), beat)]
-    assert sorted(versions.addressed((OLD, NEW), beat, {OLD: FIRST})) == [((OLD,), beat), ((NEW,), beat)]
-    assert list(versions.addressed((OLD, NEW), Mood("well"), {OLD: FIRST})) == [((NEW,), Mood("well"))]
-    assert list(versions.addressed((OLD,), Mood("well"), {OLD: FIRST})) == []
+    assert list(versions.frames_by_protocol((OLD, NEW), beat, {})) == [((OLD, NEW), beat)]
+    assert sorted(versions.frames_by_protocol((OLD, NEW), beat, {OLD: FIRST})) == [
+        ((OLD,), beat),
+        ((NEW,), beat),
+    ]
+    assert list(versions.frames_by_protocol((OLD, NEW), Mood("well"), {OLD: FIRST})) == [
+        ((NEW,), Mood("well"))
+    ]
+    assert list(versions.frames_by_protocol((OLD,), Mood("well"), {OLD: FIRST})) == []
 
 
 def test_an_unknown_frame_is_distinguished_from_a_malformed_one() -> None:
@@ -106,14 +111,14 @@ def test_an_invalid_row_of_a_roll_up_affects_only_one_server() -> None:
 
 
 def test_the_hello_is_valid_in_protocol_1() -> None:
-    me = handshake.Me(names.ClusterId("c1"), messages.ChildKind.SHELL, "", names.ServerId("s1"))
+    me = handshake.ChildIdentity(names.ClusterId("c1"), messages.ChildKind.SHELL, "", names.ServerId("s1"))
     trust = mirror.SignedTrust(b"", handshake.signing.TrustBody(0, 0, (), ()))
     reported = handshake.hello(me, 1, mirror.Content(trust), STATE)
     assert reported.protocol <= 2, "what a program of protocol 1 accepts"
     assert (reported.speaks, bool(reported.program)) == (messages.PROTOCOL, True)
     assert versions.refusal(reported) == ""
     assert "supported: 1 to" in versions.refusal(msgspec.structs.replace(reported, speaks=0))
-    assert versions.agreed(messages.PROTOCOL + 5) == messages.PROTOCOL
+    assert versions.negotiate(messages.PROTOCOL + 5) == messages.PROTOCOL
 
 
 def test_the_announced_version_is_the_project_version() -> None:
@@ -130,7 +135,7 @@ def test_an_ack_is_stored_with_values_that_the_next_coordinator_can_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     reported = msgspec.structs.replace(STATE, outcome=Outcome.WARNED)
-    assert versions.stated(STATE, FIRST) is STATE
-    monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(has_new_values=True, kinds=False))
-    assert versions.stated(reported, FIRST).outcome is OK
-    assert versions.stated(reported, messages.PROTOCOL) is reported
+    assert versions.translate_ack(STATE, FIRST) is STATE
+    monkeypatch.setitem(versions._NEWER, FIRST, versions._MissingFeatures(has_new_values=True, kinds=False))
+    assert versions.translate_ack(reported, FIRST).outcome is OK
+    assert versions.translate_ack(reported, messages.PROTOCOL) is reported

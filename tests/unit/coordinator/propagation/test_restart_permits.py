@@ -113,5 +113,5 @@ def test_each_application_has_its_own_permits_and_its_own_progress():
     assert decide("a2", "signs", a1=row(), a2=row()) == ""
     assert decide("a2", "shop", a1=row(), a2=row()) == "shopa1 on a1"
     parts = {"default": row(3).ack, "signs": row(5, Level.APPLIED).ack, "shop": row(5).ack}
-    restarted = replace(row(), ack=by_application.combined(parts))
+    restarted = replace(row(), ack=by_application.combine_acks(parts))
     assert decide("a2", "shop", a1=restarted, a2=row()) == ""

@@ -80,7 +80,7 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
     assert requests.Answered(2, requests.TIMED_OUT, b"") in late
     asker, _ = linked(content())
     asker.ask(3, "cfg.status", b"x", 1.0)
-    gone = asker.handle(events.Gone(LINK, "gone"), 1.1)
+    gone = asker.handle(events.Disconnected(LINK, "gone"), 1.1)
     assert requests.Answered(3, requests.LOST, b"") in gone
 
 

@@ -157,11 +157,15 @@ def test_the_summary_warns_of_an_address_in_the_network_of_a_private_site(addres
 
 @pytest.mark.parametrize(
     ("hold", "warns"),
-    [(objects.Hold(True), True), (objects.Hold(True, (), for_replicas=True), False), (objects.Hold(), False)],
+    [
+        (objects.HeldServers(True), True),
+        (objects.HeldServers(True, (), for_replicas=True), False),
+        (objects.HeldServers(), False),
+    ],
 )
 def test_the_summary_says_that_a_paused_rollout_stays_paused(hold, warns):
     result, replace = found(mic_world.World(), ()), msgspec.structs.replace
     content = result.best.content
-    target = replace(content.target.content, window=objects.Window("22:00-05:00", hold=hold))
+    target = replace(content.target.content, window=objects.RestartPolicy("22:00-05:00", hold=hold))
     best = replace(result.best, content=replace(content, target=replace(content.target, content=target)))
     assert ("stays paused" in "\n".join(recovery_summary.summary(replace(result, best=best)))) is warns

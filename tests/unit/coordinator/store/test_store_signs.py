@@ -20,18 +20,18 @@ KEYRING = signing.Keyring.trusting(AUTHORITY.first_trust(), names.ClusterId("acm
 
 def sign(index: int, term: int = 3, count: int = 1, by: authority.Authority = AUTHORITY) -> bytes:
     store = objects.StorePoint("group", index, term)
-    fresh = objects.Fresh(1, 5, count, names.Serial(1, 1), names.Serial(1, 1), 0.0, store)
+    fresh = objects.CoordinatorHeartbeat(1, 5, count, names.Serial(1, 1), names.Serial(1, 1), 0.0, store)
     return by.signer().sign(objects.Kind.FRESH, objects.encode(fresh))
 
 
 def test_newest_signed_position_of_each_recent_term_is_kept() -> None:
-    signs = store_signs.Signs()
-    assert signs.shown(sign(10), KEYRING)
-    assert not signs.shown(sign(9), KEYRING)
-    assert signs.shown(sign(12), KEYRING)
+    signs = store_signs.TermHeartbeats()
+    assert signs.verify_and_record(sign(10), KEYRING)
+    assert not signs.verify_and_record(sign(9), KEYRING)
+    assert signs.verify_and_record(sign(12), KEYRING)
     assert signs.raws == (sign(12),)
     for term in range(4, 20):
-        assert signs.shown(sign(1, term), KEYRING)
+        assert signs.verify_and_record(sign(1, term), KEYRING)
     assert len(signs.raws) == store_signs.KEPT
 
 
@@ -41,8 +41,8 @@ def test_newest_signed_position_of_each_recent_term_is_kept() -> None:
     ids=["empty", "not msgpack", "of another authority"],
 )
 def test_position_that_the_coordinator_did_not_sign_is_ignored(raw: bytes) -> None:
-    signs = store_signs.Signs()
-    assert not signs.shown(raw, KEYRING)
+    signs = store_signs.TermHeartbeats()
+    assert not signs.verify_and_record(raw, KEYRING)
     assert signs.points == ()
 
 
@@ -73,7 +73,7 @@ async def test_writes_stop_if_a_server_recorded_a_position_that_the_store_lacks(
         for index in (7, 8):
             assert not mic.recovery
             point = objects.StorePoint("group", index, 3)
-            fresh = objects.Fresh(1, 1, 1, names.Serial(1, 1), names.Serial(1, 1), 0.0, point)
+            fresh = objects.CoordinatorHeartbeat(1, 1, 1, names.Serial(1, 1), names.Serial(1, 1), 0.0, point)
             beat = messages.Heartbeat(mic.ctx.sign(objects.Kind.FRESH, fresh), objects.Numbers(), 0)
             tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], beat))
         await mic_world.until(lambda: mic.recovery)

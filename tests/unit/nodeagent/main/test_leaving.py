@@ -83,7 +83,7 @@ class Machine:
             case join_messages.LEAVE:
                 if self.left:
                     return requests.UNREACHABLE, b""  # its parents have closed their links
-                if not join_messages.leave(join_messages.carried(data).body).rehearse:
+                if not join_messages.decode_leave(join_messages.decode_relayed(data).body).rehearse:
                     self.left += 1
                     if self.lost:
                         return requests.LOST, b""

@@ -18,8 +18,8 @@ from tests.security import cluster
 WINDOW = "01:00-02:00"
 CLOSED, OPEN = 12 * 3600.0, 1.5 * 3600.0
 PORTS = {"shop": 9000, "signs": 9001}
-HALT = objects.Window("", hold=objects.Hold(everyone=True))
-EARLY = objects.Early(sites=("north",))
+HALT = objects.RestartPolicy("", hold=objects.HeldServers(everyone=True))
+EARLY = objects.EarlyServers(sites=("north",))
 
 
 def document(shop="1", signs="1", *, declared=("shop", "signs"), ports=PORTS, servers=("n1",)):
@@ -44,7 +44,7 @@ def document(shop="1", signs="1", *, declared=("shop", "signs"), ports=PORTS, se
 def owed(revision, application, period=WINDOW, *, withdrawn=False):
     """Return a pending change of n1."""
     change = objects.Pending(revision, objects.Conditions(period), withdrawn, application=application)
-    return msgspec.structs.replace(restarts.selecting(change, ["n1"], ["n1"]), others=("n1",))
+    return msgspec.structs.replace(restarts.with_servers(change, ["n1"], ["n1"]), others=("n1",))
 
 
 class Server:
@@ -57,7 +57,7 @@ class Server:
         """The versions with which each program has been configured."""
         self.slow_to_stop, self.holds = set(), set()
         self._numbers = itertools.count(1)
-        self._stored = self.made.own("n1").take_all(self._signed(1, body))
+        self._stored = self.made.own("n1").with_objects(self._signed(1, body))
         self.boot()
 
     def boot(self):
@@ -79,7 +79,7 @@ class Server:
         declared = model.decode(body).applications
         target = objects.Target(
             1, seq, objects.Pointer(revision, digest), prepared, names.RolloutId("r"), 1,
-            window=objects.Window("", pending=tuple(pending)) if pending else None,
+            window=objects.RestartPolicy("", pending=tuple(pending)) if pending else None,
             applications=tuple(
                 objects.Application(name, EARLY if name in early else None, HALT if name in self.holds else None)
                 for name in (("default", *declared) if declared else ())
@@ -95,11 +95,11 @@ class Server:
         self._take(tuple(one.raw for one in signed), body)
         if staged:
             chunk = self._chunk(staged[1])
-            self._perform(self.shell.imported(self.shell.verifier.piece(names.LinkId(0), chunk), self.now))
+            self._perform(self.shell.imported(self.shell.verifier.on_chunk(names.LinkId(0), chunk), self.now))
         self.wait()
 
     def _take(self, raws, body):
-        outputs = self.shell.verifier.offered(names.LinkId(0), messages.Offer(raws, self._chunk(body)))
+        outputs = self.shell.verifier.on_offer(names.LinkId(0), messages.Offer(raws, self._chunk(body)))
         self._perform(self.shell.imported(outputs, self.now))
 
     def _chunk(self, body):
@@ -166,7 +166,7 @@ class Server:
             if worker.identity.node.startswith(program):
                 del self.workers[link]
                 self.history[program].append(None)
-                self.feed(hop.Gone(link, "closed"))
+                self.feed(hop.Disconnected(link, "closed"))
                 self.feed(events.NodeExited(worker.identity.node, effects.Exit(process, None)))
 
     def _from_worker(self, link, outputs):

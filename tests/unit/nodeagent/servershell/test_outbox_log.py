@@ -160,7 +160,7 @@ def deliver(outbox, cursors):
     outbox.confirm(cursors)
     while (found := outbox.read(messages.START))[1]:
         part = messages.Slice(SALES, messages.START, found[0], [(one.number, one.value) for one in found[1]])
-        accepted, cursors = receiving.accept(messages.Outbox(cursors, messages.Room(10**9), 40), part)
+        accepted, cursors = receiving.accept(messages.Outbox(cursors, messages.Capacity(10**9), 40), part)
         values += (value for _position, value in accepted)
         outbox.confirm(cursors)
     return values, cursors

@@ -22,8 +22,8 @@ class Machine:
     """Holds the body of the first revision."""
 
     def __init__(self) -> None:
-        self.verifier = SimpleNamespace(holding=prepared_body.Holding())
-        self.verifier.holding.want(FIRST, held=True)
+        self.verifier = SimpleNamespace(holding=prepared_body.Prefetch())
+        self.verifier.holding.set_revision(FIRST, held=True)
         self.admission = SimpleNamespace(name=names.ServerName("s1"))
         self.prepared = b"first"
         self.expanded = None
@@ -35,7 +35,7 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
     machine = Machine()
 
     def check(*_given: object) -> tuple[prepared_body.Problem, ...]:
-        machine.verifier.holding.want(SECOND, held=False)
+        machine.verifier.holding.set_revision(SECOND, held=False)
         return (PROBLEM,)
 
     async def rehearsed(*_given: object) -> tuple[prepared_body.Problem, ...]:

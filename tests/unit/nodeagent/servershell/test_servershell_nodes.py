@@ -55,7 +55,7 @@ def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, sp
     shell.handle(shell_events.NodeStarted(cluster.NODE, PROCESS), 1.0)
     cluster.come(shell, LINK, "process 100", made.hello(cluster.KINDS.NODE, cluster.NODE, speaks=speaks), 1.0)
     shell.verifier.bodies.add(model.digest(body), body)
-    shell.verifier.content = shell.content.take_all((record, target))
+    shell.verifier.content = shell.content.with_objects((record, target))
     outputs = (*shell._changed(2.0), *shell.handle(events.Tick(), 2.0))
     verdict = shell._verdict()
     assert bool(cluster.sent_frames(outputs, messages.Offer)) is is_offered
@@ -195,7 +195,7 @@ KILLED = shell_events.SignalNode(cluster.NODE, PROCESS, machine.SIGKILL, True)
 
 def test_a_running_worker_without_heartbeats_is_killed_and_reported(made: cluster.Cluster) -> None:
     shell = with_node(made)
-    shell.handle(events.Gone(LINK, "silent"), 10.0)
+    shell.handle(events.Disconnected(LINK, "silent"), 10.0)
     assert signals(ticking(shell, 10.0, 9.0 + limits.READY_TIMEOUT_S)) == []
     assert shell.deadline <= 10.0 + limits.READY_TIMEOUT_S
     assert signals(ticking(shell, 10.0 + limits.READY_TIMEOUT_S, 80.0)) == [KILLED]
@@ -216,16 +216,16 @@ def test_a_running_worker_without_heartbeats_is_killed_and_reported(made: cluste
 
 def test_a_node_that_comes_back_in_time_is_left_alone(made: cluster.Cluster) -> None:
     shell = with_node(made)
-    shell.handle(events.Gone(LINK, "silent"), 10.0)
+    shell.handle(events.Disconnected(LINK, "silent"), 10.0)
     assert signals(ticking(shell, 10.0, 50.0)) == []
     cluster.come(shell, 3, "process 100", made.hello(cluster.KINDS.NODE, cluster.NODE), 50.0)
-    shell.handle(events.Gone(names.LinkId(3), "silent"), 60.0)
+    shell.handle(events.Disconnected(names.LinkId(3), "silent"), 60.0)
     assert signals(ticking(shell, 60.0, 110.0)) == []
 
 
 def test_a_node_is_not_blamed_for_the_time_its_servershell_stood_still(made: cluster.Cluster) -> None:
     shell = with_node(made)
-    shell.handle(events.Gone(LINK, "silent"), 10.0)
+    shell.handle(events.Disconnected(LINK, "silent"), 10.0)
     assert signals(ticking(shell, 10.0, 20.0)) == []
     assert signals(ticking(shell, 500.0, 540.0)) == []
     assert signals(ticking(shell, 541.0, 560.0)) == [KILLED]

@@ -85,7 +85,7 @@ class Stand:
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         assert verb == requests.RENEW
-        wanted = certificate_renewal.read(cluster.CLUSTER, join_messages.carried(data).body)
+        wanted = certificate_renewal.read(cluster.CLUSTER, join_messages.decode_relayed(data).body)
         self.requests.append(wanted)
         return self.answer(wanted)
 
@@ -268,7 +268,9 @@ async def test_a_clock_that_is_minutes_off_the_coordinators_is_reported(
     machine = stand.made.shell()
     link = cluster.linked_upwards(machine, stand.made)
     for count in (1, 2):
-        fresh = objects.Fresh(1, 1, count, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL)
+        fresh = objects.CoordinatorHeartbeat(
+            1, 1, count, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL
+        )
         beat = messages.Heartbeat(stand.made.sign(objects.Kind.FRESH, fresh), stand.made.content.numbers, 0)
         machine.handle(events.FrameReceived(link, beat), stand.clock.monotonic())
     stand.clock.ahead_s = ahead_s
@@ -288,7 +290,7 @@ async def test_a_clock_that_is_minutes_off_the_coordinators_is_reported(
 async def test_an_old_heartbeat_from_the_relay_of_an_offline_site_is_no_clock_skew(stand):
     machine = stand.made.shell()
     link = cluster.linked_upwards(machine, stand.made)
-    fresh = objects.Fresh(1, 1, 1, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL - 3600)
+    fresh = objects.CoordinatorHeartbeat(1, 1, 1, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL - 3600)
     beat = messages.Heartbeat(stand.made.sign(objects.Kind.FRESH, fresh), stand.made.content.numbers, 0)
     machine.handle(events.FrameReceived(link, beat), stand.clock.monotonic())
     assert machine.subscriber.freshness.ahead_s(cluster.WALL, stand.clock.monotonic()) == 0

@@ -39,7 +39,7 @@ def test_it_goes_on_after_a_restart_of_servershell_and_ends_with_one_of_the_mach
     signed = mirror.SignedTarget(b"", target())
     again = revert_timer.RevertTimer(signed)
     assert again.expired, "until it is known when it began"
-    again.resume(signed.content, effective.Began(target().version, "boot 1", 100.0), machine)
+    again.resume(signed.content, effective.ConfirmationStart(target().version, "boot 1", 100.0), machine)
     assert again.expired is (left is None)
     assert again.restarted is (left is None)
     assert again.deadline == (None if left is None else 140.0 + left)
@@ -49,13 +49,13 @@ def test_it_goes_on_after_a_restart_of_servershell_and_ends_with_one_of_the_mach
 def test_the_begin_of_another_revision_counts_for_nothing() -> None:
     signed = mirror.SignedTarget(b"", target())
     again = revert_timer.RevertTimer(signed)
-    again.resume(signed.content, effective.Began(target(4).version, "boot 1", 100.0), "boot 1")
+    again.resume(signed.content, effective.ConfirmationStart(target(4).version, "boot 1", 100.0), "boot 1")
     assert again.expired
 
 
 def test_the_ledger_keeps_when_it_began_and_a_damaged_file_says_nothing() -> None:
     files = disk.MemoryDisk()
-    began = effective.Began(names.Version(1, 5), "boot 1", 12.5)
+    began = effective.ConfirmationStart(names.Version(1, 5), "boot 1", 12.5)
     assert ledger.Ledger(files).unconfirmed_start() is None
     ledger.Ledger(files).record_unconfirmed(began)
     assert ledger.Ledger(files).unconfirmed_start() == began

@@ -53,4 +53,4 @@ def test_a_server_is_ready_only_with_a_proven_version_but_its_roles_count_as_rea
     shop = messages.RoleAck("shop", Level.READY, Outcome.OK)
     verdict = upgrade.reported(ready, upgrade.Progress("x86_64-3.11", state), "2", [shop])
     assert (verdict.level, verdict.outcome, verdict.code) == expected
-    assert role_states.not_ready(verdict.state(names.Epoch(1, 1))) == frozenset()
+    assert role_states.unready_roles(verdict.state(names.Epoch(1, 1))) == frozenset()
