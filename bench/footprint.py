@@ -50,7 +50,7 @@ def footprint(form: str, programs: int, *, one_node: bool) -> int:
 def _measure(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
     with cluster.World({PLACE.name: PLACE}) as world:
         layout = settings.Layout(world.directory(PLACE.name))
-        first = bootstrap.First(
+        first = bootstrap.FirstServerOptions(
             name=PLACE.name, address=PLACE.address, site=PLACE.site, master_domain="acme", fqdn="acme.example"
         )
         document = _document(programs, one_node=one_node)

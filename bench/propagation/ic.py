@@ -53,7 +53,7 @@ async def work(line: program.Line) -> None:
     server = await driver.listen(roster.ADDRESS, int(sys.argv[4]))
     driver.start()
     parent = events.Parent(roster.MIC, os.environ.get(model.ADDRESSES, roster.ADDRESS), port)
-    driver.act(machine.follow((parent,), drivers.CLOCK.monotonic()))
+    driver.act(machine.set_parents((parent,), drivers.CLOCK.monotonic()))
     line.print_reply(port=server.port)
     lag = loop_delay.Lag() if sys.argv[5:] else None
     while (question := await line.next()) is not None:

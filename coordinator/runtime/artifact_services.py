@@ -11,7 +11,7 @@ from coordinator.propagation import mirror
 from coordinator.runtime import server_state
 
 
-def pinned(document: expansion.Expanded | None, site: names.SiteName | None = None) -> set[str]:
+def pinned_digests(document: expansion.Expanded | None, site: names.SiteName | None = None) -> set[str]:
     """Return the digests of the artifacts that roles at `site` use. If `site` is None, include all sites."""
     used = () if document is None else artifact_references.in_use(document)
     release = None if document is None else release_labels.current(document.document)

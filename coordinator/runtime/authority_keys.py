@@ -29,7 +29,7 @@ _LOG = logs.Log("runtime")
 _UNOPENED: set[int] = set()
 
 
-async def newest(
+async def load_newest(
     store: port.Store, root: effects.Disk, identity: authority.Identity, held: authority.Authority
 ) -> authority.Authority:
     """Return the newest authority keys (the CA and signing keys). `held` is the set of keys that this server
@@ -57,7 +57,7 @@ async def newest(
     return result
 
 
-async def pin(here: server_state.ServerState, store: port.Store) -> None:
+async def refresh_pinned_keys(here: server_state.ServerState, store: port.Store) -> None:
     """Periodically reload the pinned public keys of the store members, until cancelled. A member must present its
     pinned key when it connects. The key comes from the membership record of the member's server.
     """
@@ -75,7 +75,7 @@ async def pin(here: server_state.ServerState, store: port.Store) -> None:
         await anyio.sleep(PIN_S)
 
 
-async def rotated(
+async def start_rotation(
     ctx: context.RequestContext, what: str, store: port.Store, identity: authority.Identity
 ) -> rotate_keys.Progress:
     """Start a rotation of the CA (`what` is `rotate-ca`) or of the signing key (`rotate-keys`), and return the

@@ -22,7 +22,7 @@ from coordinator.trust import authority, signing
 POLL_INTERVAL_S = 2.0  # shorter than the time after which a server reports the use of its new key
 
 
-class Papers(msgspec.Struct, frozen=True):
+class Credentials(msgspec.Struct, frozen=True):
     """The server's current identity, trust bundle and membership record."""
 
     identity: authority.Identity
@@ -35,16 +35,16 @@ class Papers(msgspec.Struct, frozen=True):
     """
 
 
-def _ignore_change(_held: Papers) -> None:
+def _ignore_change(_held: Credentials) -> None:
     """Do nothing. This function is the default callback for changed credentials. Most roles need no callback,
     because they receive a new trust bundle over their own connection.
     """
 
 
-async def follow(
+async def watch(
     here: server_state.ServerState,
     layout: settings.Layout,
-    on_change: Callable[[Papers], None] = _ignore_change,
+    on_change: Callable[[Credentials], None] = _ignore_change,
 ) -> None:
     """Poll the server's credential files until cancelled. Changed credentials are used from the next TLS handshake
     on, and are passed to `on_change`.
@@ -86,7 +86,7 @@ def _file_stamps(paths: tuple[pathlib.Path, ...]) -> object:
     return result
 
 
-def read(layout: settings.Layout) -> Papers:
+def read(layout: settings.Layout) -> Credentials:
     """Read the server's credentials from disk. Raises `NotFoundError` if the server has no identity,
     `DamagedError` or `SignatureError` if a file is corrupt, and `OSError` if one cannot be read.
     """
@@ -96,12 +96,12 @@ def read(layout: settings.Layout) -> Papers:
     if first is None:
         raise errors.DamagedError(f"{authority.TRUST_FILE} is missing", hint="enroll this server again")
     ring = signing.Keyring.trusting(first, identity.cluster)
-    stored = ledger.Ledger(server_state.Untouched(disk.DirectoryDisk(layout.ledger))).load().objects
+    stored = ledger.Ledger(server_state.ReadOnlyDisk(disk.DirectoryDisk(layout.ledger))).load().objects
     trust = mirror.stored_trust({mirror.TRUST_KEY: first, **stored}, ring)
-    return Papers(identity, trust, stored.get(mirror.ADMISSION_PREFIX + identity.server_id, b""))
+    return Credentials(identity, trust, stored.get(mirror.ADMISSION_PREFIX + identity.server_id, b""))
 
 
-def pass_on(link: mic_client.Upstream, held: Papers) -> None:
+def update_upstream(link: mic_client.Upstream, held: Credentials) -> None:
     """Update the credentials of `link`, the client through which a role talks to the coordinator. `held` contains
     the server's current trust bundle and membership record. If the server's previous certificate had expired or
     came from an older CA, the client also reconnects.

@@ -7,7 +7,7 @@ from coordinator.config import expansion
 from coordinator.propagation import site_reader
 
 
-def of(context: role.Context, body: bytes) -> tuple[str, ...]:
+def from_document(context: role.Context, body: bytes) -> tuple[str, ...]:
     """Return the previous addresses on which the role must keep listening, according to the configuration document
     `body`. Return an empty tuple if the document cannot be read.
     """

@@ -35,24 +35,24 @@ class LeaderSeen:
         with contextlib.suppress(OSError):
             self.until = path.stat().st_mtime
 
-    def serving(self) -> None:
+    def record_leading(self) -> None:
         """Record that the coordinator on this machine is the leader now."""
         self._held = None
-        self._note(self._clock.wall())
+        self._record(self._clock.wall())
 
-    def held(self) -> None:
+    def record_lease_held(self) -> None:
         """Record that another coordinator currently holds the leader lease."""
         now = self._clock.monotonic()
         if self._held is None:
             self._held = now
         if now - self._held >= HELD_S:
-            self._note(self._clock.wall() - limits.LEASE_TTL_S)
+            self._record(self._clock.wall() - limits.LEASE_TTL_S)
 
-    def free(self) -> None:
+    def record_lease_free(self) -> None:
         """Record that no coordinator currently holds the leader lease."""
         self._held = None
 
-    def _note(self, wall: float) -> None:
+    def _record(self, wall: float) -> None:
         self.until = max(self.until, wall)
         now = self._clock.monotonic()
         if now - self._noted < NOTED_S:

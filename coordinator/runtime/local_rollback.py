@@ -21,7 +21,7 @@ NAME = "local root"
 VERB = "server.rollback"
 
 
-class Undone(msgspec.Struct, frozen=True):
+class RollbackResult(msgspec.Struct, frozen=True):
     """The result of `tiercast server rollback --local`, or of its dry run."""
 
     applied: base.Applied
@@ -29,7 +29,7 @@ class Undone(msgspec.Struct, frozen=True):
     """The revision whose document is restored."""
 
 
-async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undone:
+async def rollback(ctx: context.RequestContext, request: base.Rollback) -> RollbackResult:
     """Roll the configuration back on behalf of the user `local root`. Raises the same errors as `submit.rollback`."""
     caller = context.Caller(
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.RequestOrigin(local=True)
@@ -38,7 +38,7 @@ async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undon
         request, to=request.to or request_rollout.default_rollback_revision(ctx), replace=True
     )
     try:
-        return Undone(await submit.rollback(ctx, caller, resolved_request), resolved_request.to)
+        return RollbackResult(await submit.rollback(ctx, caller, resolved_request), resolved_request.to)
     except errors.TiercastError as refused:
         if not request.dry_run and ctx.step_down_reason is None and not ctx.recovery:
             await ctx.audit_refusal(caller, refused.code, refused.message)

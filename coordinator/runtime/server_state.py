@@ -27,7 +27,7 @@ RETRY_AFTER_S = 0.5  # children of a stopping role reconnect at once: by then it
 _LOG = logs.Log("runtime")
 
 
-class Untouched:
+class ReadOnlyDisk:
     """A read-only view of a directory that another process writes. If the reader tries to repair a file, the
     write is ignored.
     """
@@ -74,7 +74,7 @@ class ServerState(msgspec.Struct, frozen=True):
     """The document of the target configuration, as canonical JSON."""
     own: credentials.Credentials
 
-    def me(self, kind: messages.ChildKind, context: role.Context) -> subscriber.Me:
+    def subscriber_identity(self, kind: messages.ChildKind, context: role.Context) -> subscriber.Me:
         claim = functools.partial(claims.read, self.root.root, self.identity.server_id)
         return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id, claim)
 
@@ -87,7 +87,7 @@ class ServerState(msgspec.Struct, frozen=True):
         return driver.DriverEnv(context.clock, context.random, self.own, address if shared else None)
 
 
-def find(context: role.Context) -> ServerState:
+def load_for_role(context: role.Context) -> ServerState:
     """Load the identity, trust bundle and accepted configuration of the server on which a role runs. Raises
     `NotFoundError` if the server has no identity, and `DamagedError` or `SignatureError` if its files are corrupt.
     """
@@ -96,7 +96,7 @@ def find(context: role.Context) -> ServerState:
 
 def load(layout: settings.Layout, clock: effects.Clock) -> ServerState:
     """Load a server's identity, trust bundle and accepted configuration from the directory given by `layout`.
-    Raises the same errors as `find`.
+    Raises the same errors as `load_for_role`.
     """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
@@ -117,7 +117,7 @@ def _load_accepted(
     admission = root.read(authority.ADMISSION_FILE)
     if admission is not None:
         stored[mirror.ADMISSION_PREFIX + identity.server_id] = admission
-    cache = ledger.Ledger(Untouched(disk.DirectoryDisk(layout.ledger)))
+    cache = ledger.Ledger(ReadOnlyDisk(disk.DirectoryDisk(layout.ledger)))
     try:
         content = mirror.from_ledger({**stored, **cache.load().objects}, keyring)
     except errors.SignatureError as problem:
@@ -167,7 +167,7 @@ def coordinators(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
     )
 
 
-def check(body: bytes) -> object_verifier.Refusal | None:
+def check_readable(body: bytes) -> object_verifier.Refusal | None:
     """Return why this version cannot read the document, or None if it can."""
     return site_reader.check_readable(body)
 
@@ -180,7 +180,7 @@ def body_cache_with(digest: names.Digest, body: bytes | None) -> encoding.BodyCa
     return body_cache
 
 
-def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:
+def disconnect_children(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:
     """Return the actions that disconnect all clients of the configuration publisher `below`. Each client first
     receives a `Bye` message with the `reason`. The publisher may also produce actions for acknowledgements, but
     those are left out.
@@ -192,7 +192,7 @@ def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output,
     )
 
 
-def refused(problem: errors.TiercastError | OSError, place: str) -> role.RoleRefusedError:
+def to_role_error(problem: errors.TiercastError | OSError, place: str) -> role.RoleRefusedError:
     """Convert an error during a role's start-up into a `RoleRefusedError` with a stable code."""
     match problem:
         case errors.InUseError() | OSError(errno=errno.EADDRINUSE):

@@ -48,7 +48,7 @@ def _ic_ports(params: Any) -> tuple[int, ...]:  # noqa: ANN401 as above
     return (params.port,) if params.etcd_port is None else (params.port, params.etcd_port)
 
 
-def _stateful(_params: role.Params) -> bool:
+def _is_stateful(_params: role.Params) -> bool:
     return True
 
 
@@ -62,11 +62,13 @@ IC = role.RoleType(
     core_params.IC,
     core_params.IcParams,
     _load_ic,
-    stateful=_stateful,
+    stateful=_is_stateful,
     ports=_ic_ports,
     reads_document=False,
 )
-DC = role.RoleType(core_params.DC, core_params.DcParams, _load_dc, stateful=_stateful, reads_document=False)
+DC = role.RoleType(
+    core_params.DC, core_params.DcParams, _load_dc, stateful=_is_stateful, reads_document=False
+)
 WS = role.RoleType(
     core_params.WS,
     core_params.WsParams,

@@ -41,7 +41,7 @@ async def test_bytes_flow_in_both_directions_until_either_end_closes() -> None:
         await anyio.create_tcp_listener(local_host=HOST, local_port=active) as listener,
     ):
         tasks.start_soon(listener.serve, echo)
-        made = etcd_relay.Relay(find, None)
+        made = etcd_relay.LeaderProxy(find, None)
         tasks.start_soon(made.run, HOST, standby)
         async with await connected(standby) as client:
             for word in (b"one", b"two" * 100_000):
@@ -70,7 +70,7 @@ async def test_a_silent_connection_to_a_former_leader_is_closed(monkeypatch):
         anyio.create_task_group() as tasks,
     ):
         tasks.start_soon(listener.serve, echo)
-        tasks.start_soon(etcd_relay.Relay(find, None).run, HOST, standby)
+        tasks.start_soon(etcd_relay.LeaderProxy(find, None).run, HOST, standby)
         async with await connected(standby) as client:
             await client.send(b"watch")
             assert await client.receive() == b"WATCH"
@@ -102,7 +102,7 @@ async def test_a_connection_that_a_frozen_leader_never_answered_reaches_the_next
         await anyio.create_tcp_listener(local_host=HOST, local_port=old) as listener,
         anyio.create_task_group() as tasks,
     ):
-        relay = etcd_relay.Relay(find, None)
+        relay = etcd_relay.LeaderProxy(find, None)
         tasks.start_soon(listener.serve, frozen)
         tasks.start_soon(relay.run, HOST, standby)
         async with await connected(standby) as client:
@@ -132,7 +132,7 @@ async def test_a_client_is_not_kept_waiting_for_a_mic_that_is_not_there(known: s
         return None if known == "none" else endpoints.Endpoint(HOST, ports.free())
 
     async with anyio.create_task_group() as tasks:
-        port, made = ports.free(), etcd_relay.Relay(find, None)
+        port, made = ports.free(), etcd_relay.LeaderProxy(find, None)
         tasks.start_soon(made.run, HOST, port)
         async with await connected(port) as client:
             with (
@@ -148,5 +148,7 @@ async def test_the_active_coordinator_is_found_from_its_lease_and_the_document()
         world = mic_world.World(document=document)
         async with world.running():
             other = names.ServerId("id-other")
-            assert await etcd_relay.Active(world.store, mic_world.CLUSTER, other).find() == found
-            assert await etcd_relay.Active(world.store, mic_world.CLUSTER, mic_world.FIRST).find() is None
+            assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, other).find() == found
+            assert (
+                await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, mic_world.FIRST).find() is None
+            )

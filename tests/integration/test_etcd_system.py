@@ -113,7 +113,9 @@ class System:
         for name in PLACES:
             at = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
             try:
-                answer = control_socket.ask(at, control_socket.Ask("status"), timeout_s=2.0)
+                answer = control_socket.send_request(
+                    at, control_socket.ControlRequest("status"), timeout_s=2.0
+                )
             except errors.TiercastError as problem:
                 found[name] = problem.message
                 continue

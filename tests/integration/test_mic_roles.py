@@ -169,7 +169,9 @@ class SingleServer:
 @contextlib.asynccontextmanager
 async def first_server(tmp_path: pathlib.Path) -> AsyncIterator[tuple[SingleServer, str]]:
     """Made by `init`; with the administrator's token."""
-    wanted = bootstrap.First(name="c1", address=C1, site="central", master_domain="acme", fqdn="acme.example")
+    wanted = bootstrap.FirstServerOptions(
+        name="c1", address=C1, site="central", master_domain="acme", fqdn="acme.example"
+    )
     layout = settings.Layout(tmp_path / "c1")
     made = bootstrap.initialise(layout, wanted, bootstrap.basic_document(wanted), CLOCK, RANDOM)
     async with anyio.create_task_group() as tasks:

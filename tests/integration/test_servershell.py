@@ -55,7 +55,7 @@ class Server:
 
     def __init__(self, root: pathlib.Path) -> None:
         self.layout = settings.Layout(root)
-        first = bootstrap.First(
+        first = bootstrap.FirstServerOptions(
             name="c1", address=ADDRESS, site="central", master_domain="acme", fqdn="acme.example"
         )
         made = bootstrap.initialise(self.layout, first, document(), clock.SystemClock(), clock.SystemRandom())

@@ -164,7 +164,7 @@ def test_damage_to_any_file_of_a_member_is_rejected_or_harmless(
 def looked(directory: pathlib.Path) -> tuple[set[bytes], errors.DamagedError | None]:
     """Return the member's keys, or the reason why it cannot be opened."""
     try:
-        with files.held(directory) as held:
+        with files.lock_directory(directory) as held:
             return {item.key for item in files.read(held, store_writer.CLUSTER).items}, None
     except errors.DamagedError as problem:
         return set(), problem

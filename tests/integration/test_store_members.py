@@ -142,7 +142,9 @@ class Trio:
         for name in PLACES:
             at = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
             try:
-                answer = control_socket.ask(at, control_socket.Ask("status"), timeout_s=0.5)
+                answer = control_socket.send_request(
+                    at, control_socket.ControlRequest("status"), timeout_s=0.5
+                )
             except errors.TiercastError as problem:  # a frozen coordinator does not respond
                 found[name] = problem.message
                 continue

@@ -100,7 +100,9 @@ class Moving:
         for name in PLACES:
             socket = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
             with contextlib.suppress(errors.TiercastError):
-                answer = control_socket.ask(socket, control_socket.Ask("status"), timeout_s=1)
+                answer = control_socket.send_request(
+                    socket, control_socket.ControlRequest("status"), timeout_s=1
+                )
                 found[name] = "" if answer is None else answer.mic
         return found
 

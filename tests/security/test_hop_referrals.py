@@ -157,10 +157,10 @@ def test_a_standby_reads_the_store_where_its_server_does_not_know_the_active_mic
         mics, known = mic_world.World(), mic_addresses.MicAddresses()
         await mics.open()
         for body in (model.canonical(msgspec.convert(plain, model.Document)), b"no document"):
-            known.configured(body)
-        await known.include("c2", mics.store)
+            known.update_from_document(body)
+        await known.ensure_known("c2", mics.store)
         assert known.known() == (OTHER,)
-        await known.include("c1", mics.store)
+        await known.ensure_known("c1", mics.store)
         assert [one.server for one in known.known()] == ["c1"]
 
     anyio.run(act)

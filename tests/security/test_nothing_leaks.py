@@ -34,7 +34,7 @@ class Server:
 
     def __init__(self, root: pathlib.Path) -> None:
         self.layout = settings.Layout(root / "c1")
-        first = bootstrap.First(
+        first = bootstrap.FirstServerOptions(
             name="c1", address=ADDRESS, site="central", master_domain="acme", fqdn="acme.example"
         )
         self.made = bootstrap.initialise(
@@ -101,14 +101,14 @@ class Server:
         self.remember("before")
         path = self.layout.socket(control_socket.NAME)
         for verb in ("rotate-ca", "rotate-keys"):
-            control_socket.ask(path, control_socket.Ask(verb))
+            control_socket.send_request(path, control_socket.ControlRequest(verb))
         assert control_client.ask(self.layout, self.made.cluster, "renew", b"new key") == ("", b"")
         until(lambda: self._rotated(path), "another key of the server, and nothing under way")
         self.remember("after")
         assert len({tuple(spellings) for spellings in self._keys.values()}) == len(self._keys)
 
     def _rotated(self, path: str) -> bool:
-        answer = control_socket.ask(path, control_socket.Ask("rotation"))
+        answer = control_socket.send_request(path, control_socket.ControlRequest("rotation"))
         assert answer is not None
         assert answer.rotation is not None
         renewed = (self.layout.root / authority.CURRENT_FILE).exists()

@@ -195,7 +195,7 @@ class Member:
         )
         root = disk.DirectoryDisk(directory)
         here = server_state.ServerState(root, self.own.identity, first, content, None, self.own)
-        group = member_setup.group_of(
+        group = member_setup.group_settings(
             journal.Identity(CLUSTER, self.members[0], self.members), here, clock.SystemClock()
         )
         self.port, other = test_store_hostile_peers.free_port(), test_store_hostile_peers.free_port()

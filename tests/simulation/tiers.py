@@ -98,7 +98,7 @@ class RelayProcess(process.Process):
         expanded = expansion.expand(model.decode(view.body))
         listed = topology.coordinator_parents(expanded)
         parents = tuple(events.Parent(p.server, p.address, p.port) for p in listed)
-        self.call(lambda now: self.machine.follow(parents, now))
+        self.call(lambda now: self.machine.set_parents(parents, now))
 
     def stop(self, done: Callable[[], None]) -> None:
         """Drain first."""

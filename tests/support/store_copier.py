@@ -91,7 +91,7 @@ def main(base: pathlib.Path, name: str, *, early: bool) -> None:
         return
     shutil.rmtree(part, ignore_errors=True)
     part.mkdir()
-    with files.held(part) as held:
+    with files.lock_directory(part) as held:
         identity = journal.Identity(ours.CLUSTER, name, ended.sealed)
         recovery.begin_from(held, identity, ours.Random(), copying.first(ours.CLUSTER, ended))
     member_setup.rename(part, made)

@@ -47,7 +47,7 @@ class Place:
         return handover.StoreEnv(settings.Layout(self.base / name), clock.SystemClock(), clock.SystemRandom())
 
     def make(self) -> None:
-        first = server_commands_bootstrap.First(
+        first = server_commands_bootstrap.FirstServerOptions(
             name="c1",
             address=ADDRESSES[names.ServerName("c1")],
             site="s",
@@ -102,7 +102,7 @@ class Place:
     def server_state(self, name: str) -> str:
         """The state of one server: `old`, `ended`, `between` or `new`; asserts that it is one of them."""
         layout = self.env(name).layout
-        following = member_setup.next_to(layout.store)
+        following = member_setup.staging_directory(layout.store)
         whole = following.exists() and self._identity(following) is not None
         found = self._identity(layout.store) if layout.store.exists() else None
         if found is None:
@@ -110,7 +110,7 @@ class Place:
             return "between" if whole else "old"
         if len(found.members) == 3:
             return "new"
-        with files.held(layout.store) as held:
+        with files.lock_directory(layout.store) as held:
             sealed = files.read(held, found.cluster).state.sealed
         assert sealed or not whole, "two groups: the old one has not ended"
         return "ended" if sealed else "old"
@@ -118,7 +118,7 @@ class Place:
     def check_new(self, name: str) -> None:
         """Check that the new group has all data of the old group, and the members that the file lists."""
         layout = self.env(name).layout
-        with files.held(layout.store) as held:
+        with files.lock_directory(layout.store) as held:
             found = journal.identity(held)
             assert found is not None
             image = files.read(held, found.cluster)
@@ -132,7 +132,7 @@ class Place:
         assert not image.state.sealed
 
     def _identity(self, directory: pathlib.Path) -> journal.Identity | None:
-        with files.held(directory) as held:
+        with files.lock_directory(directory) as held:
             return journal.identity(held)
 
 

@@ -58,7 +58,7 @@ class IcRole:
         self._context: role.Context
         self._local_state: server_state.ServerState
         self._relay: state_machine.Relay | None = None
-        self._artifacts: relay_artifacts.AtRelay
+        self._artifacts: relay_artifacts.RelayArtifacts
         self._timed: timed_relay.TimedRelay
         self._bundle_forwarder: bundle_forwarder.BundleForwarder
         self._driver: driver.Driver | None = None
@@ -66,7 +66,7 @@ class IcRole:
         self._outboxes: forwarding.Forwarder
         self._etcd: relay_etcd.RelayEtcd | None = None
         self._params = core_params.IcParams()
-        self._upward = parent_requests.PendingRequests(self._ask)
+        self._upward = parent_requests.PendingRequests(self._send_request)
         self._ready = anyio.Event()
         self._drained = anyio.Event()
         self._listening = False
@@ -83,9 +83,9 @@ class IcRole:
         """
         self._context, self._params = context, params
         try:
-            self._local_state = server_state.find(context)
+            self._local_state = server_state.load_for_role(context)
         except errors.TiercastError as problem:
-            raise server_state.refused(problem, "") from problem
+            raise server_state.to_role_error(problem, "") from problem
         self._keys = relay_keys.RelayKeys(
             context,
             self._local_state,
@@ -93,7 +93,7 @@ class IcRole:
             self._parent,
             keeps_history=params.etcd_port is not None,
         )
-        self._artifacts = relay_artifacts.AtRelay(
+        self._artifacts = relay_artifacts.RelayArtifacts(
             context,
             self._local_state,
             self._content,
@@ -113,8 +113,8 @@ class IcRole:
         self._bundle_forwarder = bundle_forwarder.BundleForwarder(
             settings.Layout(context.server_directory).root, receiver
         )
-        await self._begin()
-        context.background(self._watch)
+        await self._start_relay()
+        context.background(self._watch_resources)
         context.background(self._bundle_forwarder.run)
         if params.etcd_port is not None:
             from coordinator.runtime.relay import relay_etcd  # noqa: PLC0415 loads much of the coordinator
@@ -129,10 +129,10 @@ class IcRole:
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
         layout = settings.Layout(context.server_directory)
         context.background(
-            functools.partial(credentials.follow, self._local_state, layout, self._on_credentials)
+            functools.partial(credentials.watch, self._local_state, layout, self._on_credentials)
         )
 
-    async def _begin(self) -> None:
+    async def _start_relay(self) -> None:
         """Load the relay's cached configuration and start the relay. Raises `RoleRefusedError` if the relay cannot
         start.
         """
@@ -141,14 +141,14 @@ class IcRole:
             cache = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
             content, body_cache = _load_mirror(self._local_state, cache)
         except errors.TiercastError as problem:
-            raise server_state.refused(problem, "") from problem
-        me = self._local_state.me(messages.ChildKind.IC, context)
+            raise server_state.to_role_error(problem, "") from problem
+        me = self._local_state.subscriber_identity(messages.ChildKind.IC, context)
         self._relay = state_machine.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
         self._relay.from_bundle = self._bundle_forwarder.answer
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._local_state.driver_env(context), self._perform, cache)
         view = context.view()
-        self._follow(
+        self._update_parents(
             view.body if self._prefers_server_document(view) else self._body(content.digest) or view.body
         )
         self._driver.start()
@@ -175,7 +175,7 @@ class IcRole:
         def send(number: int, verb: str, data: bytes) -> None:
             assert self._driver is not None
             self._driver.act(
-                self._machine.ask_server(server, number, verb, data, self._context.clock.monotonic())
+                self._machine.request_server(server, number, verb, data, self._context.clock.monotonic())
             )
 
         if self._without is not None:
@@ -189,13 +189,13 @@ class IcRole:
 
     def _on_import(self, outputs: list[object_verifier.Output]) -> None:
         assert self._driver is not None
-        self._driver.act(self._machine.imported(outputs, self._context.clock.monotonic()))
+        self._driver.act(self._machine.forward_imported(outputs, self._context.clock.monotonic()))
 
-    def _on_credentials(self, current: credentials.Papers) -> None:
+    def _on_credentials(self, current: credentials.Credentials) -> None:
         if current.returned and self._relay is not None and self._driver is not None:
             self._driver.act(self._relay.redial(self._context.clock.monotonic()))
 
-    async def _watch(self) -> None:
+    async def _watch_resources(self) -> None:
         """Suspend the relay while disk space or another resource is exhausted, and resume the relay when the
         resource is available again. Any other failure is raised.
         """
@@ -218,7 +218,7 @@ class IcRole:
             while not await anyio.to_thread.run_sync(_has_room, self._context.state_directory):  # noqa: ASYNC110 nothing tells when there is
                 await anyio.sleep(ROOM_S)
             self._former = former_addresses.FormerAddresses(self._listen_at)
-            await self._begin()
+            await self._start_relay()
             self._without = None
             self._context.changed()
 
@@ -229,18 +229,18 @@ class IcRole:
         assert self._driver is not None
         place = f"{self._context.address}:{self._params.port}"
         try:
-            await self._driver.listen(self._context.address, self._params.port, self._streams())
+            await self._driver.listen(self._context.address, self._params.port, self._stream_router())
         except errors.TiercastError as problem:
-            raise server_state.refused(problem, place) from problem
+            raise server_state.to_role_error(problem, place) from problem
         self._listening = True
-        await self._former.follow(runtime_former.of(self._context, self._context.view().body))
+        await self._former.follow(runtime_former.from_document(self._context, self._context.view().body))
         self._context.changed()
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._driver is not None
-        return await self._driver.listen(address, self._params.port, self._streams())
+        return await self._driver.listen(address, self._params.port, self._stream_router())
 
-    def _streams(self) -> streams.Router:
+    def _stream_router(self) -> streams.Router:
         """Return the handler that serves published keys, artifacts and the join endpoint. The join endpoint
         forwards new machines' requests to the coordinator.
         """
@@ -262,13 +262,13 @@ class IcRole:
             }
         )
 
-    def _ask(self, number: int, verb: str, data: bytes) -> None:
+    def _send_request(self, number: int, verb: str, data: bytes) -> None:
         assert self._driver is not None
         assert self._relay is not None
         if self._without is not None:
             self._upward.on_response(number, requests.UNREACHABLE, b"")
             return
-        self._driver.act(self._relay.ask(number, verb, data, self._context.clock.monotonic()))
+        self._driver.act(self._relay.request_coordinator(number, verb, data, self._context.clock.monotonic()))
 
     async def _listen_later(self) -> None:
         """Wait until the relay has a configuration to serve, and then start listening. Keep retrying while the port
@@ -290,7 +290,7 @@ class IcRole:
         match output:
             case events.Accepted(version, _, body):
                 _LOG.info("mirrored", revision=str(version))
-                self._follow(body)
+                self._update_parents(body)
                 self._ready.set()
             case requests.RequestReceived():
                 self._context.background(functools.partial(self._respond, self._relay, output))
@@ -328,13 +328,13 @@ class IcRole:
     def _body(self, digest: names.Digest) -> bytes | None:
         return self._machine.verifier.bodies.get(digest)
 
-    def _follow(self, body: bytes) -> None:
+    def _update_parents(self, body: bytes) -> None:
         """Point the relay's upstream connection at the coordinator addresses in the document `body`. The document
         is ignored if only a newer version of Tiercast can read it.
         """
         assert self._relay is not None
         assert self._driver is not None
-        if body and (problem := server_state.check(body)) is not None:
+        if body and (problem := server_state.check_readable(body)) is not None:
             _LOG.warning(
                 "cannot read the coordinator addresses from the document; keeping the previous ones",
                 reason=problem.detail,
@@ -343,7 +343,7 @@ class IcRole:
         self._keys.follow(body)
         parents = server_state.coordinators(self._local_state, body)
         if parents:
-            self._driver.act(self._relay.follow(parents, self._context.clock.monotonic()))
+            self._driver.act(self._relay.set_parents(parents, self._context.clock.monotonic()))
 
     # --- the host -------------------------------------------------------------------------------------------------
 
@@ -363,9 +363,9 @@ class IcRole:
         - The server has reverted an unconfirmed revision.
         """
         if self._relay is not None and self._prefers_server_document(view):
-            self._follow(view.body)
+            self._update_parents(view.body)
         if self._listening:
-            await self._former.follow(runtime_former.of(self._context, view.body))
+            await self._former.follow(runtime_former.from_document(self._context, view.body))
 
     def _prefers_server_document(self, view: role.View) -> bool:
         """Return whether the relay should take the coordinator's address from its server's configuration document
@@ -388,7 +388,9 @@ class IcRole:
             self._driver.act(self._relay.drain(self._context.clock.monotonic()))
             with anyio.move_on_after(limits.DRAIN_S):
                 await self._drained.wait()
-            self._driver.act(server_state.farewell(self._relay.publisher, "the site relay is stopping"))
+            self._driver.act(
+                server_state.disconnect_children(self._relay.publisher, "the site relay is stopping")
+            )
         self._artifacts.service.close_connections()
         with anyio.CancelScope(shield=True):
             await self._driver.close("the site relay is stopping")

@@ -20,7 +20,7 @@ from coordinator.runtime import artifact_services, server_state
 TIDY_S = 60.0
 
 
-class AtRelay:
+class RelayArtifacts:
     """The artifact cache of a site relay. The cache fetches artifacts from the coordinator when the site's servers
     request them.
     """
@@ -41,11 +41,11 @@ class AtRelay:
         )
         self.service = service.Service(
             self.artifact_cache,
-            service.Policy(self._newest, fetches_on_demand=True, serves_site=self._is_own_site),
+            service.Policy(self._newest_content, fetches_on_demand=True, serves_site=self._is_own_site),
         )
-        context.background(self._tidy)
+        context.background(self._remove_unused)
 
-    async def _newest(self) -> mirror.Content:
+    async def _newest_content(self) -> mirror.Content:
         return self._content()
 
     async def _is_own_site(self, client: objects.Admission, _digest: str) -> bool:
@@ -78,16 +78,16 @@ class AtRelay:
             *await anyio.to_thread.run_sync(pack.read_range, path, request.offset, request.length)
         )
 
-    async def _tidy(self) -> None:
+    async def _remove_unused(self) -> None:
         while True:
             await anyio.sleep(TIDY_S)
             if self.artifact_cache.store.root.is_dir():
-                pinned, now = await self._needed(), self._context.clock.wall()
+                pinned, now = await self._needed_digests(), self._context.clock.wall()
                 await self.artifact_cache.remove_unused(
                     functools.partial(retention.unused_at_relay, pinned=pinned, now=now)
                 )
 
-    async def _needed(self) -> set[str]:
+    async def _needed_digests(self) -> set[str]:
         """Return the digests of the artifacts in the revisions that the site's servers may have to run."""
         view, target, pinned = self._context.view(), self._content().target, {}
         for digest in {view.digest} if target is None else needs.revisions(target.content, view.digest):
@@ -102,7 +102,7 @@ class AtRelay:
 
 def _pinned_in(body: bytes, site: names.SiteName) -> set[str]:
     try:
-        return artifact_services.pinned(site_reader.read(body, site_reader.NO_SERVER, site), site)
+        return artifact_services.pinned_digests(site_reader.read(body, site_reader.NO_SERVER, site), site)
     except (
         msgspec.MsgspecError,
         ValueError,

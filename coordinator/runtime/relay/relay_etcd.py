@@ -44,7 +44,7 @@ class RelayEtcd:
     ) -> None:
         self._uplink = uplink
         self._context, self._local_state, self._content, self._params = context, home, content, params
-        self._pair: ws_certificate.Pair | None = None
+        self._pair: ws_certificate.CertKeyPair | None = None
         self.problem: role.Report | None = role.Report(
             role.Health.PROGRESSING, "no_certificate", "waiting for a certificate for the etcd port"
         )
@@ -61,8 +61,8 @@ class RelayEtcd:
                 "cannot serve the etcd port, because the package extra tiercast[etcd-api] is not installed",
             )
             return
-        certificate = ws_certificate.Certificate(self._context, self._local_state, upward)
-        self._pair = certificate.kept()
+        certificate = ws_certificate.CertificateManager(self._context, self._local_state, upward)
+        self._pair = certificate.load_saved()
         while self._pair is None:
             await self._renew(certificate, RETRY_S)
         await keys.copy.loaded.wait()
@@ -95,14 +95,14 @@ class RelayEtcd:
         self.problem = role.Report(role.Health.DEGRADED, code, detail)
         self._context.changed()
 
-    async def _renew(self, certificate: ws_certificate.Certificate, pause_s: float) -> None:
+    async def _renew(self, certificate: ws_certificate.CertificateManager, pause_s: float) -> None:
         """Obtain a certificate for the etcd port if there is none or if renewal is due. Then sleep for `pause_s`
         seconds, unless the first certificate has just been obtained.
         """
         had_none = self._pair is None
-        if self._pair is None or certificate.due(self._pair):
+        if self._pair is None or certificate.needs_renewal(self._pair):
             with contextlib.suppress(errors.TiercastError):  # the site is offline
-                self._pair = certificate.here() or await certificate.request()
+                self._pair = certificate.issue_locally() or await certificate.request()
         if self._pair is None or not had_none:
             await anyio.sleep(pause_s)
 
@@ -124,7 +124,9 @@ class RelayEtcd:
         view, uplink = self._context.view(), self._uplink()
         if uplink.parent is None:
             return None
-        served = etcd_relay.served(site_reader.read(view.body, self._context.server)) if view.body else {}
+        served = (
+            etcd_relay.etcd_endpoints(site_reader.read(view.body, self._context.server)) if view.body else {}
+        )
         return forwarded_writes.Leader(uplink.protocol, served.get(uplink.parent.server))
 
     def _authorize(self, keys: relay_keys.RelayKeys, pem: bytes, token: str) -> grants.Prefixes:

@@ -44,7 +44,7 @@ class RelayKeys:
             store_after_s=0.0 if keeps_history else STORE_AFTER_S,
         )
         self.service = service.Service(
-            service.Source(content, self._accepts, self._current), home.own, context.clock
+            service.Source(content, self._accepts, self._current_snapshot), home.own, context.clock
         )
         self.follower = follower.Follower(
             self.copy,
@@ -102,6 +102,6 @@ class RelayKeys:
         is_other_relay = any(relay.server == member.name for relay in self._other_relays)
         return member.site == self._site and (is_other_relay or not is_relay)
 
-    def _current(self, site: names.SiteName) -> snapshot.Snapshot | None:
+    def _current_snapshot(self, site: names.SiteName) -> snapshot.Snapshot | None:
         newest = self.copy.verified
         return newest if newest is not None and newest.head.site == site else None

@@ -144,7 +144,7 @@ class Relay:
                 outputs += self._process(self.publisher.handle(event, now), now)
             case events.Disconnected(link):
                 outputs += self._process(self.asks.on_disconnect(link), now)
-                outputs += self._process(self._side(link).handle(event, now), now)
+                outputs += self._process(self._link_owner(link).handle(event, now), now)
             case events.Arrived():
                 outputs += self._process(self.publisher.handle(event, now), now)
             case _:
@@ -239,13 +239,13 @@ class Relay:
                 return self.asks.on_request(link, frame)
             if isinstance(frame, messages.Answer):
                 return self.asks.on_response(link, frame)
-        return self._side(link).handle(event, now)
+        return self._link_owner(link).handle(event, now)
 
-    def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
+    def set_parents(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
         """Set the coordinator's addresses."""
         return tuple(self._process(self.subscriber.set_parents(parents, now), now))
 
-    def imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
+    def forward_imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
         """Pass the configuration from an imported bundle on to the relay's servers. `outputs` are the outputs that
         the relay's `Intake` returned for the bundle.
         """
@@ -261,12 +261,12 @@ class Relay:
         """Send the response to a request that the state machine reported earlier as an `Asked` output."""
         return tuple(self._process(self.asks.answer(link, ask_id, code, data), now))
 
-    def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
+    def request_coordinator(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send the relay's own request to the coordinator. The result arrives as `Answered(number, ...)`."""
         owner = requests.Owner(None, number)
         return tuple(self._process(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
 
-    def ask_server(
+    def request_server(
         self, server: names.ServerId, number: int, verb: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
         """Send the relay's own request to one of its servers. The result arrives as `Answered(number, ...)`."""
@@ -295,7 +295,7 @@ class Relay:
         distrust = self.verifier.last_rejection
         return f"its site relay receives objects that fail verification: {distrust}" if distrust else ""
 
-    def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
+    def _link_owner(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
         return self.publisher if self.publisher.owns(link) else self.subscriber
 
     def _process(self, inner: Iterable[_Inner], now: float) -> list[Output]:
@@ -335,7 +335,7 @@ class Relay:
             case subscriber.Up() | subscriber.ResendRequired():
                 self.table.schedule_full_report(now)
             case publisher.ChildUp() | publisher.ChildDown() | publisher.ChildRefused():
-                self._child(output, now)
+                self._on_child_event(output, now)
             case publisher.ChildRemarked(link):
                 child = self.publisher.children[link]
                 self.table.set_warning(child.peer, child.warning, now)
@@ -394,7 +394,7 @@ class Relay:
                 return True
         return ack.version == version and (ack.level >= _READY or ack.outcome is not _OK)
 
-    def _child(
+    def _on_child_event(
         self, output: publisher.ChildUp | publisher.ChildDown | publisher.ChildRefused, now: float
     ) -> None:
         match output:
@@ -446,7 +446,8 @@ class Relay:
             operation = operations.find_permitted(request.verb, operations.Sender.RELAY_CHILD)
             if operation is operations.PERMIT:
                 return self._process(
-                    self.asks.answer(request.link, request.id, *self._permit(request, now)), now
+                    self.asks.answer(request.link, request.id, *self._handle_restart_request(request, now)),
+                    now,
                 )
             if operation is None:
                 return self._process(self.asks.answer(request.link, request.id, "not_allowed", b""), now)
@@ -490,7 +491,7 @@ class Relay:
         admissions = tuple(dict.fromkeys((*stored, *presented)))
         return holdings.Holdings(content.trust.raw, admissions, artifacts, content.trust.retirements)
 
-    def _permit(self, request: requests.RequestReceived, now: float) -> tuple[str, bytes]:
+    def _handle_restart_request(self, request: requests.RequestReceived, now: float) -> tuple[str, bytes]:
         """Handle a server's request for permission to restart its replicas. Return the response as (error code,
         data).
         """

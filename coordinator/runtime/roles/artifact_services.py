@@ -40,7 +40,7 @@ def _document(context: role.Context) -> expansion.Expanded | None:
     return authorization.Reader().read(view.digest, view.body or None)
 
 
-class AtCoordinator:
+class CoordinatorArtifacts:
     """The artifact service of a coordinator. The leader and the standbys all keep and serve every artifact."""
 
     def __init__(
@@ -48,7 +48,7 @@ class AtCoordinator:
         context: role.Context,
         home: server_state.ServerState,
         leader: Callable[[], request_context.RequestContext | None],
-        moving: copies.Copies,
+        moving: copies.CopyServer,
     ) -> None:
         """Create the artifact service. `leader` returns the request context if this coordinator is the leader, and
         None otherwise. `moving` is the service that sends copies of the store to new members during a store move.
@@ -63,7 +63,7 @@ class AtCoordinator:
             context, home, settings.Layout(context.server_directory).artifacts, self._route
         )
         policy = service.Policy(
-            self._newest,
+            self._newest_content,
             self._terms,
             serves_unassigned=lambda one: moving.progress_of(one) is not None,
             serves_site=self._serves_site,
@@ -74,9 +74,9 @@ class AtCoordinator:
             is_urgent=self._is_urgent,
         )
         self.service = service.Service(self.artifact_cache, policy)
-        moving.artifacts = self._intact
+        moving.artifacts = self._intact_artifacts
 
-    def _intact(self) -> tuple[tuple[str, str], ...]:
+    def _intact_artifacts(self) -> tuple[tuple[str, str], ...]:
         """Return the digests and names of the artifacts that a new coordinator server must copy from this server
         during a store move.
         """
@@ -84,11 +84,11 @@ class AtCoordinator:
         stored = () if ctx is None else catalogue.from_context(ctx).stored_records
         return tuple((one.digest, one.name) for one in stored if self.artifact_cache.store.has(one.digest))
 
-    async def _newest(self) -> mirror.Content:
+    async def _newest_content(self) -> mirror.Content:
         if (ctx := self._leader()) is not None:
             self._known = ctx.state.content
         else:
-            self._known = (await anyio.to_thread.run_sync(server_state.find, self._context)).content
+            self._known = (await anyio.to_thread.run_sync(server_state.load_for_role, self._context)).content
         return self._known
 
     def _document(self, site: names.SiteName | None = None) -> expansion.Expanded | None:
@@ -157,9 +157,9 @@ class AtCoordinator:
         """Return whether a site may download an artifact. A standby knows only the revision that it runs."""
         if (ctx := self._leader()) is not None:
             return await site_access.allows(ctx, client.site, digest)
-        return digest in artifact_services.pinned(self._document(client.site), client.site)
+        return digest in artifact_services.pinned_digests(self._document(client.site), client.site)
 
-    async def keep(self, names_store: port.Store) -> None:
+    async def run_sync_loop(self, names_store: port.Store) -> None:
         """Keep this server's artifacts in line with the artifact list in the store, until cancelled. Missing
         artifacts are fetched, and artifacts that were removed from the list are deleted.
         """
@@ -179,13 +179,15 @@ class AtCoordinator:
                 _LOG.debug("cannot read the list of artifacts", reason=error.message)
                 continue
             in_backups = frozenset() if ctx is None else export.needed_artifacts(ctx)
-            await self.artifact_cache.remove_unused(functools.partial(self._unused, records, in_backups))
+            await self.artifact_cache.remove_unused(
+                functools.partial(self._unused_digests, records, in_backups)
+            )
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
             await replication.pull(self.artifact_cache, [(one.digest, one.name) for one in stored])
-            await self._share()
+            await self._deduplicate()
 
-    async def _share(self) -> None:
-        """Replace the copies in new artifacts with links. No artifact is removed in that time, because `keep` waits."""
+    async def _deduplicate(self) -> None:
+        """Replace the copies in new artifacts with links. No artifact is removed in that time, because `run_sync_loop` waits."""
         unshared = await anyio.to_thread.run_sync(self.artifact_cache.store.unshared_digests)
         if unshared and self._context.clock.monotonic() >= self._share_at:
             job = self.artifact_cache.start(
@@ -195,7 +197,7 @@ class AtCoordinator:
             if job.error is not None:
                 self._share_at = self._context.clock.monotonic() + SHARE_RETRY_S
 
-    def _unused(
+    def _unused_digests(
         self,
         records: Mapping[str, catalogue.Record],
         in_backups: frozenset[str],
@@ -209,4 +211,6 @@ class AtCoordinator:
             if one.digest not in needed
             and now - one.used_at > (REMOVED_S if one.digest in listed else UNNAMED_S)
         ]
-        return sorted(set(unused) - artifact_services.pinned(_document(self._context))) if unused else []
+        return (
+            sorted(set(unused) - artifact_services.pinned_digests(_document(self._context))) if unused else []
+        )

@@ -47,23 +47,23 @@ class DcRole:
     async def start(self, _params: core_params.DcParams, context: role.Context) -> None:
         self._context = context
         try:
-            self._local_state = server_state.find(context)
+            self._local_state = server_state.load_for_role(context)
         except errors.TiercastError as problem:
-            raise server_state.refused(problem, "") from problem
-        me = self._local_state.me(messages.ChildKind.DC, context)
+            raise server_state.to_role_error(problem, "") from problem
+        me = self._local_state.subscriber_identity(messages.ChildKind.DC, context)
         self._link = mic_client.Upstream(me, self._local_state.content, self._local_state.driver_env(context))
         self._link.start(server_state.coordinators(self._local_state, context.view().body))
         context.background(self._watch)
-        context.background(self._copy)
+        context.background(self._sync_roster)
         layout = settings.Layout(context.server_directory)
-        learn = functools.partial(credentials.pass_on, self._link)
-        context.background(functools.partial(credentials.follow, self._local_state, layout, learn))
+        learn = functools.partial(credentials.update_upstream, self._link)
+        context.background(functools.partial(credentials.watch, self._local_state, layout, learn))
 
     async def _watch(self) -> None:
         assert self._link is not None
         raise await self._link.driver.failed
 
-    async def _copy(self) -> None:
+    async def _sync_roster(self) -> None:
         """Periodically fetch the roster (the list of domains and accounts) from the coordinator and save it to
         disk. A failed attempt is retried.
         """

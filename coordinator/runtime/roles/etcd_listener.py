@@ -21,7 +21,7 @@ RENEWED_S = 30 * 86400.0  # of a certificate that is valid for a year
 _LOG = logs.Log("etcd_api")
 
 
-class Closing(Protocol):
+class Closable(Protocol):
     """A listener that can be closed."""
 
     async def close(self) -> None: ...
@@ -36,7 +36,9 @@ def preload(params: core_params.MicParams) -> None:
             importlib.import_module("coordinator.api.etcd.forwarded_writes")
 
 
-async def listen(served: service.Mic, context: role.Context, params: core_params.MicParams) -> Closing | None:
+async def listen(
+    served: service.Mic, context: role.Context, params: core_params.MicParams
+) -> Closable | None:
     """Start the etcd API listener. Return None if it is not configured or cannot be started.
 
     The listener picks up rotated CAs and keys without a restart.
@@ -62,7 +64,7 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
         certificate is issued by the newest CA, and is valid for the addresses of all coordinators.
         """
         authority_keys, wall = served.ctx.deps.authority, context.clock.wall()
-        members = etcd_relay.served(served.ctx.state.expanded)
+        members = etcd_relay.etcd_endpoints(served.ctx.state.expanded)
         addresses = sorted({context.address, *(one.host for one in members.values())})
         names = sorted({context.server, "localhost", *members})
         if (

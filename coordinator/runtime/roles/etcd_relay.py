@@ -40,7 +40,7 @@ Find = Callable[[], Awaitable[endpoints.Endpoint | None]]
 Wait = Callable[[float], Awaitable[None]]
 
 
-class Active:
+class LeaderLocator:
     """Looks up the active coordinator's etcd endpoint in the store."""
 
     def __init__(self, store: port.Store, cluster: names.ClusterId, own: names.ServerId) -> None:
@@ -60,7 +60,7 @@ class Active:
             admission = None if stored_state is None else stored_state.content.admissions.get(holder)
             endpoint = None
             if stored_state is not None and admission is not None:
-                endpoint = served(stored_state.expanded).get(admission.content.name)
+                endpoint = etcd_endpoints(stored_state.expanded).get(admission.content.name)
             self._known = holder, target.mod_revision, endpoint
         return self._known[2]
 
@@ -69,7 +69,7 @@ class Active:
         await takeover.wait_for_change(self._store, timeout_s)
 
 
-def served(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.Endpoint]:
+def etcd_endpoints(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.Endpoint]:
     """Return the etcd endpoint of each coordinator in the document, by server."""
     return {
         one.server: endpoints.Endpoint(one.address, one.params["etcd_port"])
@@ -78,7 +78,7 @@ def served(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.End
     }
 
 
-class Relay:
+class LeaderProxy:
     """A TCP proxy to the active coordinator that runs until it is closed."""
 
     def __init__(self, find: Find, local_host: str | None, wait: Wait = anyio.sleep) -> None:
@@ -227,10 +227,10 @@ class _Client:
         scope `both`, which stops forwarding in both directions.
         """
         with contextlib.suppress(*_ENDED):
-            data = self.greeting or await self._next()
+            data = self.greeting or await self._next_chunk()
             while True:
                 await leader.send(data)
-                data = await self._next()
+                data = await self._next_chunk()
         both.cancel()
 
     async def receive_from(self, leader: anyio.abc.SocketStream, both: anyio.CancelScope) -> None:
@@ -245,7 +245,7 @@ class _Client:
                 await self._stream.send(data)
         both.cancel()
 
-    async def _next(self) -> bytes:
+    async def _next_chunk(self) -> bytes:
         try:
             data = await self._stream.receive()
         except _ENDED:

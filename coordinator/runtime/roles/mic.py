@@ -65,7 +65,7 @@ _Driver = driver.Driver  # from Python 3.14 on, a field hides the module of its 
 _Handlers = dict[streams.Service, serve.UnauthenticatedHandler]
 
 
-class _Running(msgspec.Struct, frozen=True):
+class _LeaderServices(msgspec.Struct, frozen=True):
     """The components of a coordinator that is the leader: its request service, its network driver, and its
     services that send and receive keys.
     """
@@ -85,19 +85,19 @@ class MicRole:
         self._local_state: server_state.ServerState
         """The server's state at start-up. The server's id does not change afterwards."""
         self._authority: authority.Authority
-        self._running: _Running | None = None
+        self._running: _LeaderServices | None = None
         self._leader_seen: leader_seen.LeaderSeen
         self._store: engine.MicStore | None = None
         self._driver: driver.Driver | None = None
         self._former: former_addresses.FormerAddresses | None = None
-        self._etcd: etcd_listener.Closing | None = None
+        self._etcd: etcd_listener.Closable | None = None
         self._waits = role.Report(role.Health.PROGRESSING, "starting", "not active yet")
         self._other = names.ServerId(""), ""
         """The id and name of the server that was the leader at the last check."""
         self._met = False
         """Whether the store has had a quorum since it was opened."""
         self._move: store_move.StoreMove
-        self._artifacts: artifact_services.AtCoordinator | None = None
+        self._artifacts: artifact_services.CoordinatorArtifacts | None = None
         self._mics = mic_addresses.MicAddresses()
         self._passing: passing_on.HandoverServer | None = None
         """The service that serves the old Raft group's last document during a store move, in place of the standby
@@ -117,26 +117,26 @@ class MicRole:
         """
         self._context, self._params = context, params
         view = context.view()
-        self._mics.configured(view.body)
+        self._mics.update_from_document(view.body)
         seen_path = pathlib.Path(context.state_directory, leader_seen.NAME)
         self._leader_seen = leader_seen.LeaderSeen(seen_path, context.clock)
         endpoint = f"{context.address}:{params.port}"
         try:
-            local_state = server_state.find(context)
+            local_state = server_state.load_for_role(context)
             self._authority = authority.Authority.load(local_state.root)
             self._local_state = local_state
             layout = settings.Layout(context.server_directory)
             self._move = store_move.StoreMove(local_state, layout, context.clock)
-            self._artifacts = artifact_services.AtCoordinator(
+            self._artifacts = artifact_services.CoordinatorArtifacts(
                 context, local_state, self._request_context, self._move.copies
             )
-            context.background(functools.partial(credentials.follow, local_state, layout))
+            context.background(functools.partial(credentials.watch, local_state, layout))
             etcd_listener.preload(params)
             with anyio.fail_after(limits.READY_TIMEOUT_S / 2):
                 await self._open()
-            await self._stand()
+            await self._campaign()
         except errors.TiercastError as problem:
-            raise server_state.refused(problem, endpoint) from problem
+            raise server_state.to_role_error(problem, endpoint) from problem
         context.background(self._run_leadership_loop)
         context.background(self._record_leadership)
         context.background(self._run_store_tasks)
@@ -146,7 +146,7 @@ class MicRole:
         context = self._context
         layout = settings.Layout(context.server_directory)
         self._store = await engine.open_store(layout, self._local_state, context.clock, context.random)
-        await anyio.to_thread.run_sync(self._move.opened, self._store)
+        await anyio.to_thread.run_sync(self._move.register_store, self._store)
 
     async def _run_store_tasks(self) -> None:
         """Run the store's background tasks, such as snapshots, on both the leader and the standbys. The tasks
@@ -158,13 +158,13 @@ class MicRole:
             store, root = self._store, settings.Layout(self._context.server_directory).root
             reopened, shared = self._reopened, (await store.status()).shared
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(authority_keys.pin, self._local_state, store)
+                tasks.start_soon(authority_keys.refresh_pinned_keys, self._local_state, store)
                 tasks.start_soon(self._serve_control_socket, store)
-                tasks.start_soon(snapshots.keep_saving, store, root)
-                tasks.start_soon(self._move.tidy)
-                tasks.start_soon(self._artifacts.keep, store)
+                tasks.start_soon(snapshots.save_periodically, store, root)
+                tasks.start_soon(self._move.remove_old_group)
+                tasks.start_soon(self._artifacts.run_sync_loop, store)
                 if shared:
-                    tasks.start_soon(shared_level.keep_raising, self._request_context, store.raise_level)
+                    tasks.start_soon(shared_level.run_upgrade_loop, self._request_context, store.raise_level)
                 await reopened.wait()
                 tasks.cancel_scope.cancel()
 
@@ -179,9 +179,9 @@ class MicRole:
         """Update the known coordinator addresses and the listening addresses after the local server's document has
         changed. The coordinator already has the rest of the configuration.
         """
-        self._mics.configured(view.body)
+        self._mics.update_from_document(view.body)
         if self._former is not None:
-            await self._former.follow(runtime_former.of(self._context, view.body))
+            await self._former.follow(runtime_former.from_document(self._context, view.body))
 
     async def stop(self) -> None:
         """Keep serving until every connected server has accepted the newest configuration, and then release
@@ -195,7 +195,9 @@ class MicRole:
         if running is not None and running.mic.step_down_reason is None and not running.driver.failed.done():
             await running.mic.drain()
             running.driver.act(
-                server_state.farewell(running.mic.ctx.master.publisher, "the coordinator is stopping")
+                server_state.disconnect_children(
+                    running.mic.ctx.master.publisher, "the coordinator is stopping"
+                )
             )
         if self._passing is not None:
             await self._passing.drain()
@@ -218,23 +220,23 @@ class MicRole:
 
     # --- standing by and serving ------------------------------------------------------------------------------------
 
-    async def _stand(self) -> None:
+    async def _campaign(self) -> None:
         """Make this coordinator the leader if no other coordinator is. Otherwise act as a standby, and redirect
         connecting servers to the leader. Raises `TiercastError` if the attempt fails.
         """
         assert self._store is not None
         try:
-            if self._move.is_late:
+            if self._move.has_missed_move:
                 await self._begin_next(late=True)
-            elif await self._move.end_group() and self._move.stays():
+            elif await self._move.seal_group() and self._move.is_in_next_group():
                 await self._begin_next()
             await self._pass_on()
-            standby_report = await self._looked(self._store)
+            standby_report = await self._check_eligibility(self._store)
             if standby_report is None:
-                if await self._move.end_group():  # there is no leader because the store moves
-                    await self._stand()
+                if await self._move.seal_group():  # there is no leader because the store moves
+                    await self._campaign()
                 else:
-                    await self._serve(self._store)
+                    await self._become_leader(self._store)
                 return
         except _ELSEWHERE as problem:
             standby_report = self._failure_report(problem)
@@ -243,7 +245,7 @@ class MicRole:
             _LOG.info("standing by", code=standby_report.code, reason=standby_report.detail)
             self._context.changed()
         if standby_report.code == "standby":
-            self._move.over()
+            self._move.mark_complete()
         await self._stand_by(self._store)
 
     async def _stand_by(self, store: engine.MicStore) -> None:
@@ -255,7 +257,7 @@ class MicRole:
             standby_driver.start()
             self._etcd = self._start_etcd_proxy(store)
 
-    async def _looked(self, store: engine.MicStore) -> role.Report | None:
+    async def _check_eligibility(self, store: engine.MicStore) -> role.Report | None:
         """Check whether this coordinator can become the leader now. Return None if it can, and otherwise a health
         report that gives the reason.
 
@@ -277,11 +279,13 @@ class MicRole:
         """
         assert self._store is not None
         if not late:
-            await anyio.to_thread.run_sync(self._move.make, self._context.random)
-        async with self._move.alone():
+            await anyio.to_thread.run_sync(self._move.create_member, self._context.random)
+        async with self._move.lock_directory():
             await self._store.close()
-            self._move.copies.deaf()
-            await anyio.to_thread.run_sync(self._move.follow if late else self._move.install_member)
+            self._move.copies.stop_probe_listener()
+            await anyio.to_thread.run_sync(
+                self._move.adopt_late_member if late else self._move.install_member
+            )
         await self._open_when_released()
         self._met = False
         self._reopened.set()
@@ -306,7 +310,7 @@ class MicRole:
         The service sends the last document of the old Raft group to connecting servers, until the new group has a
         leader.
         """
-        distributor = await self._move.last_document(self._passing)
+        distributor = await self._move.interim_publisher(self._passing)
         if distributor is self._passing:
             return
         await self._stop_listening("the store has moved")
@@ -320,13 +324,13 @@ class MicRole:
             move_driver.start()
             self._passing = distributor
 
-    def _start_etcd_proxy(self, store: engine.MicStore) -> etcd_listener.Closing | None:
+    def _start_etcd_proxy(self, store: engine.MicStore) -> etcd_listener.Closable | None:
         """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
         if self._params.etcd_port is None:
             return None
         identity = self._local_state.identity
-        active = etcd_relay.Active(store, identity.cluster, identity.server_id)
-        proxy = etcd_relay.Relay(
+        active = etcd_relay.LeaderLocator(store, identity.cluster, identity.server_id)
+        proxy = etcd_relay.LeaderProxy(
             active.find, self._local_state.driver_env(self._context).local_address, active.wait
         )
         endpoint = self._context.address, self._params.etcd_port
@@ -339,7 +343,7 @@ class MicRole:
         """
         try:
             other = await leadership.holder(store, self._local_state.identity.server_id)
-            (self._leader_seen.free if other is None else self._leader_seen.held)()
+            (self._leader_seen.record_lease_free if other is None else self._leader_seen.record_lease_held)()
             if other is not None and other != self._other[0]:
                 self._other = other, await leadership.name_of(store, other)
             if other is not None and await takeover.evict_failed_leader(store) == other:
@@ -347,8 +351,8 @@ class MicRole:
                 other = None
             identity = self._local_state.own.identity
             if other is not None:
-                await self._mics.include(self._other[1], store)
-            self._authority = await authority_keys.newest(
+                await self._mics.ensure_known(self._other[1], store)
+            self._authority = await authority_keys.load_newest(
                 store, self._local_state.root, identity, self._authority
             )
         except engine.REFUSALS as problem:
@@ -374,14 +378,14 @@ class MicRole:
         health = role.Health.DEGRADED if self._met else role.Health.PROGRESSING
         return role.Report(health, problem.code, problem.message)
 
-    async def _serve(self, store: engine.MicStore) -> None:
+    async def _become_leader(self, store: engine.MicStore) -> None:
         """Make this coordinator the leader and start serving. Raises `HeldError` if another coordinator holds the
         leader lease. The errors of `startup.open_mic` are propagated.
         """
         context = self._context
-        local_state = msgspec.structs.replace(server_state.find(context), own=self._local_state.own)
+        local_state = msgspec.structs.replace(server_state.load_for_role(context), own=self._local_state.own)
         identity = local_state.own.identity
-        self._authority = await authority_keys.newest(store, local_state.root, identity, self._authority)
+        self._authority = await authority_keys.load_newest(store, local_state.root, identity, self._authority)
         # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
         from_0_1 = (
             local_state.content.target is not None and local_state.content.target.published_mode is None
@@ -422,8 +426,8 @@ class MicRole:
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
         await self._listen(leader_driver, served.handle_request, of_leader)
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
-        self._running = _Running(served, leader_driver, key_publisher, outboxes)
-        self._move.over()
+        self._running = _LeaderServices(served, leader_driver, key_publisher, outboxes)
+        self._move.mark_complete()
         served.attach(leader_driver.act)
         leader_driver.start()
 
@@ -452,7 +456,7 @@ class MicRole:
         self._former = former_addresses.FormerAddresses(
             lambda address: new_driver.listen(address, self._params.port, handler)
         )
-        await self._former.follow(runtime_former.of(self._context, self._context.view().body))
+        await self._former.follow(runtime_former.from_document(self._context, self._context.view().body))
 
     def _join_credentials(self) -> enrollment.PresentedIdentity:
         """Return the certificate and CAs to present to joining machines."""
@@ -463,27 +467,27 @@ class MicRole:
         """Start a CA or key rotation, or return its progress, for a control-socket request. Raises
         `NoCoordinatorError` if this coordinator is a standby.
         """
-        ctx = self._active()
+        ctx = self._leader_context()
         assert self._store is not None
-        return await authority_keys.rotated(ctx, verb, self._store, self._local_state.own.identity)
+        return await authority_keys.start_rotation(ctx, verb, self._store, self._local_state.own.identity)
 
-    async def _reset(self, name: str, password: str) -> str:
+    async def _reset_password(self, name: str, password: str) -> str:
         """Reset an administrator's password for a control-socket request. Raises `NoCoordinatorError` if this
         coordinator is a standby.
         """
-        return (await login.reset_administrator(self._active(), name, password)).detail
+        return (await login.reset_administrator(self._leader_context(), name, password)).detail
 
-    async def _rollback(self, request: base.Rollback) -> local_rollback.Undone:
+    async def _rollback(self, request: base.Rollback) -> local_rollback.RollbackResult:
         """Roll the configuration back for a control-socket request. Raises `NoCoordinatorError` if this coordinator
         is a standby.
         """
-        return await local_rollback.rollback(self._active(), request)
+        return await local_rollback.rollback(self._leader_context(), request)
 
     async def _rollout(self, request: base.WaitRollout) -> base.RolloutView:
         """Return the state of a rollout for a control-socket request. Raises `NoCoordinatorError` if this
         coordinator is a standby.
         """
-        return await local_rollback.rollout(self._active(), request)
+        return await local_rollback.rollout(self._leader_context(), request)
 
     async def _raise_level(self, store: engine.MicStore) -> int:
         """Raise the store's feature level. If the store is in etcd and this coordinator is a standby, the call
@@ -491,18 +495,18 @@ class MicRole:
         """
         if not (await store.status()).shared:
             return await store.raise_level()
-        return await shared_level.raise_now(self._active(), store.raise_level)
+        return await shared_level.raise_now(self._leader_context(), store.raise_level)
 
-    async def _prepare(self, wanted: dict[names.ServerName, str]) -> tuple[str, ...]:
+    async def _prepare_store_move(self, wanted: dict[names.ServerName, str]) -> tuple[str, ...]:
         """Handle a control-socket request to prepare a store move. `wanted` lists the new members. Return what the
         move is still waiting for. Raises `NoCoordinatorError` if this coordinator is a standby.
         """
-        return await prepare.prepare(self._active(), wanted)
+        return await prepare.prepare(self._leader_context(), wanted)
 
     def _request_context(self) -> request_context.RequestContext | None:
         return None if self._running is None else self._running.mic.ctx
 
-    def _active(self) -> request_context.RequestContext:
+    def _leader_context(self) -> request_context.RequestContext:
         if self._running is None:
             raise errors.NoCoordinatorError(
                 f"the coordinator on this machine is not the active one: {self._waits.detail}",
@@ -516,7 +520,7 @@ class MicRole:
         if etcd is not None:
             await etcd.close()
         self._move.copies.active, self._passing = False, None
-        self._move.copies.cut()
+        self._move.copies.disconnect_all()
         if self._artifacts is not None:
             self._artifacts.service.close_connections()
         if self._driver is not None:
@@ -539,7 +543,7 @@ class MicRole:
                 stop_error = None
                 async with self._campaign_lock:
                     if not self._over:
-                        await self._stand()
+                        await self._campaign()
                 continue
             self._context.changed()
             running = self._running
@@ -556,16 +560,16 @@ class MicRole:
     async def _record_leadership(self) -> None:
         while True:
             if self._running is not None:
-                self._leader_seen.serving()
+                self._leader_seen.record_leading()
             await anyio.sleep(leader_seen.NOTED_S)
 
     async def _serve_control_socket(self, store: engine.MicStore) -> None:
         """Serve the local control socket. If the socket cannot be opened, the error is logged and the coordinator
         keeps running.
         """
-        served = control_socket.Served(
+        served = control_socket.Handlers(
             store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._rotate,
-            self._reset, self._rollback, self._rollout, functools.partial(self._raise_level, store), self._prepare,
+            self._reset_password, self._rollback, self._rollout, functools.partial(self._raise_level, store), self._prepare_store_move,
         )  # fmt: skip
         path = settings.Layout(self._context.server_directory).socket(control_socket.NAME)
         try:
@@ -576,7 +580,7 @@ class MicRole:
             )
 
 
-async def _run_until_stopped(running: _Running) -> None:
+async def _run_until_stopped(running: _LeaderServices) -> None:
     """Run the active coordinator until it has to step down or its network driver fails. Then raise the error that
     caused the stop.
     """

@@ -27,7 +27,7 @@ class MicAddresses:
     def known(self) -> tuple[objects.ParentAddress, ...]:
         return self._known
 
-    def configured(self, body: bytes) -> None:
+    def update_from_document(self, body: bytes) -> None:
         """Take the coordinator addresses from the configuration document `body`. A document that this version
         cannot read is ignored.
         """
@@ -38,7 +38,7 @@ class MicAddresses:
         if expanded is not None:
             self._known, self._read = bootstrap.coordinator_addresses(expanded), None
 
-    async def include(self, active: str, store: port.Store) -> None:
+    async def ensure_known(self, active: str, store: port.Store) -> None:
         """Make sure that the known coordinator addresses include the server named `active`, by rereading them from
         the store if necessary. Raises `NoQuorumError` if the store has no quorum.
         """
@@ -49,7 +49,7 @@ class MicAddresses:
             return
         try:
             digest = objects.decode_target(signing.opened(item.value).payload).active.digest
-            self.configured(await state.body(store, digest) or b"")
+            self.update_from_document(await state.body(store, digest) or b"")
         except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             pass  # the coordinator that becomes the leader reports the damage
         self._read = item.mod_revision

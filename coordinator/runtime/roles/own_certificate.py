@@ -21,7 +21,7 @@ from coordinator.trust import certificates, tls
 _UNUSABLE = (OSError, ValueError, x509.ExtensionNotFound)  # an SSLError is an OSError
 
 
-class _Read(msgspec.Struct, frozen=True):
+class _LoadedCertificate(msgspec.Struct, frozen=True):
     names: frozenset[str]
     until: float
     context: ssl.SSLContext
@@ -32,7 +32,7 @@ class OwnCertificate:
 
     def __init__(self) -> None:
         self._seen: tuple[bytes, bytes] = b"", b""
-        self._read: _Read | None = None
+        self._read: _LoadedCertificate | None = None
 
     def reload(self, params: core_params.WsParams) -> str:
         """Reload the certificate files named in `params`. Return an empty string on success, or the reason why the
@@ -47,7 +47,7 @@ class OwnCertificate:
                 pathlib.Path(params.certificate_key).read_bytes(),
             )
             if pair != self._seen:
-                self._read = _Read(
+                self._read = _LoadedCertificate(
                     _names(pair[0]), certificates.validity(pair[0])[1], tls.https_context(*pair)
                 )
                 self._seen = pair
@@ -56,11 +56,11 @@ class OwnCertificate:
         return ""
 
     @property
-    def until(self) -> float | None:
+    def expires_at(self) -> float | None:
         """Return the Unix time at which the loaded certificate expires, or None if none is loaded."""
         return None if self._read is None else self._read.until
 
-    def choose(self, connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
+    def select_for_host(self, connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
         """Select the certificate for the host name that a TLS client requested. The method is used as
         `SSLContext.sni_callback`. A client that connects by IP address sends no host name, and receives the
         cluster's certificate.

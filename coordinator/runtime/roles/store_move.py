@@ -40,13 +40,13 @@ class StoreMove:
     """The state of a store move on this server. One instance exists for the lifetime of the role."""
 
     def __init__(self, home: server_state.ServerState, layout: settings.Layout, clock: effects.Clock) -> None:
-        self.copies = copies.Copies(home.identity.cluster, home.own, clock, self._copy_source)
+        self.copies = copies.CopyServer(home.identity.cluster, home.own, clock, self._copy_source)
         self.copies.late = self._late_join_data
         self._local_state = home
         self._layout = layout
         self._clock = clock
         self._store: raft.RaftStore | None = None
-        self._ended: next_group.Ended | None = None
+        self._ended: next_group.SealedGroup | None = None
         """The final state of the previous Raft group, or of the current group after it has been sealed (closed
         for the move).
         """
@@ -56,7 +56,7 @@ class StoreMove:
         """Whether the new Raft group cannot start yet, because its members are still copying the store."""
         self._over = False
 
-    def _copy_source(self) -> copies.Gives | None:
+    def _copy_source(self) -> copies.CopySource | None:
         """Return the state from which other servers copy the store. During a move, that is the old Raft group's
         final state, so that all new members start from the same state.
         """
@@ -65,7 +65,7 @@ class StoreMove:
             return ended or store
         return ended if self._created_by_move(store) else store
 
-    def _late_join_data(self, server: names.ServerId) -> copies.Late | None:
+    def _late_join_data(self, server: names.ServerId) -> copies.LateJoin | None:
         """Return the message with which `server` can join a new Raft group that has already started without it. The
         message contains the member list, and the CA and signing keys encrypted to that server. Return None if no
         store move is in progress.
@@ -74,9 +74,9 @@ class StoreMove:
         if store is None or not self._created_by_move(store):
             return None
         encrypted_keys = store.local(keys.sealed(server))
-        return copies.Late(store.group, b"" if encrypted_keys is None else encrypted_keys.value)
+        return copies.LateJoin(store.group, b"" if encrypted_keys is None else encrypted_keys.value)
 
-    async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.External:
+    async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.ExternalStore:
         """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
         `NotFoundError` if either is missing. Store errors are propagated.
         """
@@ -88,16 +88,16 @@ class StoreMove:
             raise errors.NotFoundError(
                 "the store has no encrypted copy of the CA and signing keys for the new coordinator server"
             )
-        return copies.External(etcd_access, encrypted_keys.value)
+        return copies.ExternalStore(etcd_access, encrypted_keys.value)
 
     @property
-    def is_late(self) -> bool:
+    def has_missed_move(self) -> bool:
         """Return whether the running store member must be replaced because it missed the move to a new Raft
         group. The result is True only once the replacement member is ready on disk.
         """
-        return self._store is not None and next_group.is_late(self._layout, self._store.member)
+        return self._store is not None and next_group.has_staged_replacement(self._layout, self._store.member)
 
-    def follow(self) -> None:
+    def adopt_late_member(self) -> None:
         """Replace this server's old store member on disk after the new Raft group has started without this server.
         The replacement is the member that was prepared for joining late.
 
@@ -115,7 +115,7 @@ class StoreMove:
     def _me(self) -> names.ServerId:
         return self._local_state.identity.server_id
 
-    def opened(self, store: engine.MicStore) -> None:
+    def register_store(self, store: engine.MicStore) -> None:
         """Register the newly opened store, and load the previous Raft group's final state if its files are still on
         this server. The call blocks.
         """
@@ -123,18 +123,20 @@ class StoreMove:
         if self._store is None:
             self.copies.reads, self.copies.external = store.get, functools.partial(self._external, store)
         if self._ended is None and self._store is not None:
-            self._ended = next_group.before(self._layout, self._local_state.identity.cluster, store.member)
+            self._ended = next_group.load_previous(
+                self._layout, self._local_state.identity.cluster, store.member
+            )
 
-    async def tidy(self) -> None:
+    async def remove_old_group(self) -> None:
         """Wait until the store move is complete, and then remove the files of the previous Raft group."""
         store = self._store
         while store is not None and self._store is store and self._ended is not None:
             await anyio.sleep(TIDY_S)
             if not store.sealed and store.local(keys.MOVE) is None:
-                await anyio.to_thread.run_sync(next_group.forget, self._layout, store.member)
+                await anyio.to_thread.run_sync(next_group.remove_previous, self._layout, store.member)
                 self._ended = None
 
-    async def end_group(self) -> bool:
+    async def seal_group(self) -> bool:
         """Permanently close (seal) the current Raft group if a configuration revision has moved the store to other
         members. Return True if the group is now closed for such a move. Store errors are propagated.
         """
@@ -160,30 +162,32 @@ class StoreMove:
         if item is None or not moves.MOVE.decode(item.value).has_begun(store.sealed):
             return False  # it was handed over by a file
         if self._ended is None or self._ended.members != store.sealed:
-            self._ended, self._over, self._since = next_group.Ended(source), False, 0.0
+            self._ended, self._over, self._since = next_group.SealedGroup(source), False, 0.0
         return True
 
-    def stays(self) -> bool:
+    def is_in_next_group(self) -> bool:
         """Return whether this server is a member of the new Raft group to which the store is moving."""
         return (
             self._ended is not None and next_group.member_on_server(self._ended.members, self._me) is not None
         )
 
-    def make(self, random: effects.Random) -> None:
+    def create_member(self, random: effects.Random) -> None:
         """Create this server's member of the new Raft group, next to the old member's directory. The call blocks.
         Raises `OSError` on failure.
         """
         assert self._ended is not None
         cluster, ended = self._local_state.identity.cluster, self._ended.source().state
-        next_group.make(self._layout, cluster, self._me, ended, random)
+        next_group.stage_member(self._layout, cluster, self._me, ended, random)
 
     @contextlib.asynccontextmanager
-    async def alone(self) -> AsyncIterator[None]:
+    async def lock_directory(self) -> AsyncIterator[None]:
         """Hold the lock that prevents the coordinator and the store-copying process from replacing the store's
         directory at the same time.
         """
         with contextlib.ExitStack() as stack:
-            await anyio.to_thread.run_sync(stack.enter_context, next_group.alone(self._layout, wait=True))
+            await anyio.to_thread.run_sync(
+                stack.enter_context, next_group.lock_directory(self._layout, wait=True)
+            )
             yield
 
     def install_member(self) -> None:
@@ -193,7 +197,7 @@ class StoreMove:
         assert self._ended is not None
         next_group.install_member(self._layout, self._me, self._ended.source().state)
 
-    def waits_for(self) -> tuple[names.ServerId, ...]:
+    def pending_members(self) -> tuple[names.ServerId, ...]:
         """Return the new members that have not yet reported a complete copy of the store. Return an empty tuple if
         the new Raft group can start.
         """
@@ -214,13 +218,15 @@ class StoreMove:
         progress = self.copies.progress_of(server)
         return progress is not None and progress.whole
 
-    def over(self) -> None:
+    def mark_complete(self) -> None:
         """Record that the new Raft group of a store move has an active coordinator. That coordinator distributes
         the configuration from now on.
         """
         self._over, self.waits = True, False
 
-    async def last_document(self, now: passing_on.HandoverServer | None) -> passing_on.HandoverServer | None:
+    async def interim_publisher(
+        self, now: passing_on.HandoverServer | None
+    ) -> passing_on.HandoverServer | None:
         """Return the service that distributes the configuration while the store is moving, or None if no such
         service should run now. The service sends the last document of the old Raft group to connecting servers.
 
@@ -231,7 +237,7 @@ class StoreMove:
         if now is not None and not self._over:
             return now
         alone = self._ended is None or {member_id.server for member_id in self._next_members()} == {self._me}
-        self.waits = not self._over and not alone and bool(self.waits_for())
+        self.waits = not self._over and not alone and bool(self.pending_members())
         if self._over or alone or self.waits:
             return None
         reads = typing.cast("port.Store", self._ended)  # `load` only reads
@@ -246,7 +252,7 @@ class StoreMove:
         moved, to other servers.
         """
         detail = "the store was handed over to other members, and the old Raft group has been shut down"
-        missing = self.waits_for()
+        missing = self.pending_members()
         if missing:
             server_names = ", ".join(self._name(server) for server in missing)
             detail = f"the store is moving; the copy of the store is not complete yet on {server_names}"

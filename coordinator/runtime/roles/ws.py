@@ -41,7 +41,7 @@ class WsRole:
         self._context: role.Context
         self._params: core_params.WsParams
         self._local_state: server_state.ServerState
-        self._certificate: ws_certificate.Certificate
+        self._certificate: ws_certificate.CertificateManager
         self._link: mic_client.Upstream | None = None
         self._runner: web.AppRunner | None = None
         self._tls: ssl.SSLContext | None = None
@@ -66,31 +66,31 @@ class WsRole:
         """
         self._context, self._params = context, params
         try:
-            self._local_state = server_state.find(context)
+            self._local_state = server_state.load_for_role(context)
         except errors.TiercastError as problem:
-            raise server_state.refused(problem, "") from problem
-        me = self._local_state.me(messages.ChildKind.WS, context)
+            raise server_state.to_role_error(problem, "") from problem
+        me = self._local_state.subscriber_identity(messages.ChildKind.WS, context)
         self._link = link = mic_client.Upstream(
             me, self._local_state.content, self._local_state.driver_env(context)
         )
         link.start(server_state.coordinators(self._local_state, context.view().body))
-        self._certificate = ws_certificate.Certificate(context, self._local_state, link)
-        pair = self._certificate.kept() or self._certificate.here()
+        self._certificate = ws_certificate.CertificateManager(context, self._local_state, link)
+        pair = self._certificate.load_saved() or self._certificate.issue_locally()
         if pair is not None:
             await self._listen(pair)
         context.background(self._watch)
         context.background(self._keep_certificate_current)
         layout = settings.Layout(context.server_directory)
         context.background(
-            functools.partial(credentials.follow, self._local_state, layout, self._on_credentials)
+            functools.partial(credentials.watch, self._local_state, layout, self._on_credentials)
         )
 
-    def _on_credentials(self, current: credentials.Papers) -> None:
+    def _on_credentials(self, current: credentials.Credentials) -> None:
         assert self._link is not None
-        credentials.pass_on(self._link, current)
+        credentials.update_upstream(self._link, current)
         self._renewal_trigger.set()
 
-    async def _listen(self, pair: ws_certificate.Pair) -> None:
+    async def _listen(self, pair: ws_certificate.CertKeyPair) -> None:
         """Start serving the HTTPS API. Raises `RoleRefusedError` if the role cannot start."""
         context, link = self._context, self._link
         assert link is not None
@@ -100,21 +100,21 @@ class WsRole:
             context.random,
             self._meters,
             ready=lambda: link.is_connected,
-            own=self._own,
+            own=self._local_config,
             admin=self._params.admin or _on_master_site(context),
         )
         app.on_response_prepare.append(self._add_moved_header)
         app.on_response_prepare.append(self._add_compatibility_header)
         self._reload_own_certificate()
         self._tls = tls.https_context(pair.certificate, pair.key)
-        self._ends.labels("cluster").set(pair.span[1])
-        self._tls.sni_callback = self._own_certificate.choose
+        self._ends.labels("cluster").set(pair.validity[1])
+        self._tls.sni_callback = self._own_certificate.select_for_host
         try:
             self._runner = await server.serve(app, context.address, self._params.port, self._tls)
         except OSError as problem:
-            raise server_state.refused(problem, f"{context.address}:{self._params.port}") from problem
+            raise server_state.to_role_error(problem, f"{context.address}:{self._params.port}") from problem
         self._former = former_addresses.FormerAddresses(self._listen_at)
-        await self._former.follow(runtime_former.of(context, context.view().body))
+        await self._former.follow(runtime_former.from_document(context, context.view().body))
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._runner is not None
@@ -133,7 +133,7 @@ class WsRole:
             current_endpoint = endpoints.Endpoint(self._context.address, self._params.port)
             response.headers[server.MOVED] = f"https://{current_endpoint}"
 
-    def _own(self) -> answer_cache.LocalConfig | None:
+    def _local_config(self) -> answer_cache.LocalConfig | None:
         """Return the configuration that this server has accepted, together with its age. The age is the time since
         the connection to the coordinator was lost.
         """
@@ -147,12 +147,12 @@ class WsRole:
 
     async def _keep_certificate_current(self) -> None:
         """Obtain the role's HTTPS certificate and keep renewing it, until cancelled."""
-        pair = self._certificate.kept()
+        pair = self._certificate.load_saved()
         while True:
             self._renewal_trigger = anyio.Event()
-            if pair is None or self._certificate.due(pair):
+            if pair is None or self._certificate.needs_renewal(pair):
                 try:
-                    pair = self._certificate.here() or await self._certificate.request()
+                    pair = self._certificate.issue_locally() or await self._certificate.request()
                 except errors.TiercastError as problem:
                     self._report_no_certificate(problem)
                 else:
@@ -163,11 +163,11 @@ class WsRole:
 
     def _reload_own_certificate(self) -> None:
         reason = self._own_certificate.reload(self._params)
-        if self._own_certificate.until is None:
+        if self._own_certificate.expires_at is None:
             self._ends.remove("own")
         else:
-            self._ends.labels("own").set(self._own_certificate.until)
-        until, expiry = self._own_certificate.until, ""
+            self._ends.labels("own").set(self._own_certificate.expires_at)
+        until, expiry = self._own_certificate.expires_at, ""
         if until is not None and until < self._context.clock.wall() + EXPIRY_WARNING_S:
             expiry = (
                 f"its HTTPS certificate is valid until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d}"
@@ -188,10 +188,10 @@ class WsRole:
             _LOG.warning("cannot obtain an HTTPS certificate yet", code=problem.code, reason=problem.message)
             self._context.changed()
 
-    async def _use_certificate(self, pair: ws_certificate.Pair) -> None:
+    async def _use_certificate(self, pair: ws_certificate.CertKeyPair) -> None:
         if self._tls is not None:
             tls.renew_https(self._tls, pair.certificate, pair.key)
-            self._ends.labels("cluster").set(pair.span[1])
+            self._ends.labels("cluster").set(pair.validity[1])
             return
         await self._listen(pair)
         self._context.changed()
@@ -209,7 +209,7 @@ class WsRole:
         if self._link is not None:
             self._link.follow(server_state.coordinators(self._local_state, view.body))
         if self._former is not None:
-            await self._former.follow(runtime_former.of(self._context, view.body))
+            await self._former.follow(runtime_former.from_document(self._context, view.body))
 
     async def stop(self) -> None:
         """Finish the pending requests, within the HTTP server's shutdown timeout, and then stop."""
@@ -239,7 +239,7 @@ def _on_master_site(context: role.Context) -> bool:
     The result is True if the server has no configuration document yet. Only the first server can be in that state,
     just after `tiercast server init`.
     """
-    document = ws_certificate.accepted(context)
+    document = ws_certificate.accepted_document(context)
     if document is None:
         return True
     site = document.sites.get(context.site)

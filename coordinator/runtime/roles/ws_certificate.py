@@ -33,7 +33,7 @@ KEY_FILE, CERTIFICATE_FILE = "https.key", "https.pem"
 _LOG = logs.Log("ws")
 
 
-class Pair(msgspec.Struct, frozen=True):
+class CertKeyPair(msgspec.Struct, frozen=True):
     """A certificate and its private key, both in PEM format."""
 
     certificate: bytes
@@ -43,7 +43,7 @@ class Pair(msgspec.Struct, frozen=True):
         return "Pair()"
 
     @property
-    def span(self) -> tuple[float, float]:
+    def validity(self) -> tuple[float, float]:
         """Return the start and end of the certificate's validity as Unix times."""
         parsed = x509.load_pem_x509_certificate(self.certificate)
         return parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
@@ -57,17 +57,17 @@ class Pair(msgspec.Struct, frozen=True):
             alt_names.get_values_for_type(x509.IPAddress)
         )
 
-    def fresh(self, wall: float) -> bool:
+    def is_fresh(self, wall: float) -> bool:
         """Return whether the certificate is in the first half of its lifetime."""
-        begin, end = self.span
+        begin, end = self.validity
         return begin <= wall < (begin + end) / 2
 
-    def holds(self, wall: float) -> bool:
-        begin, end = self.span
+    def is_valid_at(self, wall: float) -> bool:
+        begin, end = self.validity
         return begin <= wall < end
 
 
-class Certificate:
+class CertificateManager:
     """Obtains, saves and renews the HTTPS certificate of one role."""
 
     def __init__(
@@ -84,27 +84,27 @@ class Certificate:
     @property
     def addresses(self) -> list[str]:
         """Return this server's addresses, according to the document that it has accepted."""
-        document = accepted(self._context)
+        document = accepted_document(self._context)
         known = () if document is None else ws_certificate.addresses(document, self._context.server)
         result = dict.fromkeys((self._context.address, *known))
         return [item for item in result if _is_address(item) and item != expansion.ANY_ADDRESS]
 
     @property
     def _public_names(self) -> tuple[str, ...]:
-        return ws_certificate.public_names(accepted(self._context), self._context.server)
+        return ws_certificate.public_names(accepted_document(self._context), self._context.server)
 
-    def kept(self) -> Pair | None:
+    def load_saved(self) -> CertKeyPair | None:
         """Return the certificate and key that are saved on disk, or None if they are missing or no longer valid."""
         key, certificate = self._disk.read(KEY_FILE), self._disk.read(CERTIFICATE_FILE)
         if key is None or certificate is None:
             return None
-        pair = Pair(certificate, key)
+        pair = CertKeyPair(certificate, key)
         try:
-            key_matches = certificates.public_pem(key) == _public(certificate)
+            key_matches = certificates.public_pem(key) == _public_key_pem(certificate)
             is_valid = (
                 key_matches
                 and self._has_trusted_issuer(certificate)
-                and pair.holds(self._context.clock.wall())
+                and pair.is_valid_at(self._context.clock.wall())
             )
             return pair if is_valid and pair.covers(self.addresses) else None
         except (ValueError, x509.ExtensionNotFound, errors.TiercastError) as error:
@@ -117,7 +117,7 @@ class Certificate:
         """
         return any(certificates.is_of(certificate, root) for root in self._local_state.own.roots)
 
-    def here(self) -> Pair | None:
+    def issue_locally(self) -> CertKeyPair | None:
         """Issue a certificate locally, or return None if this server's authority keys are missing or out of date."""
         try:
             authority_keys = authority.Authority.load(self._local_state.root)
@@ -133,9 +133,9 @@ class Certificate:
         certificate_pem = authority.issue_https(
             authority_keys, certificates.public_pem(key), self.addresses, host_names, wall
         )
-        return self._save(Pair(certificate_pem, key))
+        return self._save(CertKeyPair(certificate_pem, key))
 
-    async def request(self) -> Pair:
+    async def request(self) -> CertKeyPair:
         """Request a certificate from the coordinator. Raises `TiercastError` if no valid certificate is issued."""
         key = certificates.new_key()
         request = certificates.signing_request(key, self._context.server).decode()
@@ -149,7 +149,7 @@ class Certificate:
         try:
             issued = msgspec.json.decode(data, type=ws_certificate.Issued)
             certificate_pem = issued.certificate_pem.encode()
-            if _public(certificate_pem) != certificates.public_pem(key):
+            if _public_key_pem(certificate_pem) != certificates.public_pem(key):
                 raise errors.ProtocolError(
                     "the coordinator issued an HTTPS certificate that does not match the key in the request"
                 )
@@ -157,9 +157,9 @@ class Certificate:
             raise errors.ProtocolError(
                 f"cannot read the HTTPS certificate from the coordinator: {redaction.reason(error)}"
             ) from error
-        return self._save(Pair(certificate_pem, key))
+        return self._save(CertKeyPair(certificate_pem, key))
 
-    def _save(self, pair: Pair) -> Pair:
+    def _save(self, pair: CertKeyPair) -> CertKeyPair:
         """Save the private key and then the certificate to disk. If the process crashes between the two writes, the
         files do not match and are ignored at the next start.
         """
@@ -172,23 +172,23 @@ class Certificate:
             )  # after an error it is only lost at the next start
         return pair
 
-    def due(self, pair: Pair) -> bool:
+    def needs_renewal(self, pair: CertKeyPair) -> bool:
         """Return whether the certificate must be replaced."""
         is_from_current_ca = certificates.is_of(pair.certificate, self._local_state.own.identity.ca_pem)
         return (
             not is_from_current_ca
-            or not pair.fresh(self._context.clock.wall())
+            or not pair.is_fresh(self._context.clock.wall())
             or not pair.covers(self.addresses, self._public_names)
         )
 
 
-def accepted(context: role.Context) -> model.Document | None:
+def accepted_document(context: role.Context) -> model.Document | None:
     """Return this site's excerpt of the configuration document that this server has accepted."""
     body = context.view().body
     return site_reader.read(body, context.server).document if body else None
 
 
-def _public(certificate: bytes) -> bytes:
+def _public_key_pem(certificate: bytes) -> bytes:
     key = x509.load_pem_x509_certificate(certificate).public_key()
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return key.public_bytes(serialization.Encoding.PEM, form)

@@ -47,7 +47,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 def restore(
-    request: Request, confirm: Callable[[recovery.Found], recovery.Found], show: Say, say: Say
+    request: Request, confirm: Callable[[recovery.SearchResult], recovery.SearchResult], show: Say, say: Say
 ) -> None:
     """Restore an archive. `confirm` chooses among the revisions that were found, `show` prints results, and `say`
     prints progress.
@@ -78,7 +78,7 @@ def restore(
         )
         key_backup.write_identity(stage, manifest.identity)
         env = handover.StoreEnv(settings.Layout(stage.root), clock.SystemClock(), clock.SystemRandom())
-        listening = recovery.Listening(request.listen_s, functools.partial(_own_address, request.address))
+        listening = recovery.ListenOptions(request.listen_s, functools.partial(_own_address, request.address))
         found = confirm(recovery.search(env, stored, (), say, listening))
         _unpack_artifacts(request, store.Store(env.layout.artifacts), say)
         adoption.adopt(env, found)
@@ -88,7 +88,7 @@ def restore(
 
 def _verify(
     request: Request, say: Say
-) -> tuple[backup_archive.Manifest, recovery.Stored, tuple[backup_archive.Artifact, ...]]:
+) -> tuple[backup_archive.Manifest, recovery.StoredState, tuple[backup_archive.Artifact, ...]]:
     """Read the whole archive. Return its manifest, its store, and the artifacts whose content it lacks."""
     with request.file.open("rb") as file:
         reader = backup_archive.Reader(file, request.passphrases, _progress("verifying the archive", say))
@@ -99,7 +99,7 @@ def _verify(
         raise errors.DamagedError(f"the archive's store cannot be used: {findings[0]}")
     record = backups.LastBackup(manifest.created, "server restore", manifest.version)
     state = adoption.with_puts(loaded.state, (commands.put(keys.LAST_BACKUP, msgspec.json.encode(record)),))
-    return manifest, recovery.Stored(state, loaded.header.end), missing
+    return manifest, recovery.StoredState(state, loaded.header.end), missing
 
 
 def _unpack_artifacts(request: Request, artifacts: store.Store, say: Say) -> None:

@@ -24,7 +24,7 @@ SERVER_ID_BYTES = 8
 check_unused = staging.check_unused  # kept because programs may import it by this name
 
 
-class First(msgspec.Struct, frozen=True, kw_only=True):
+class FirstServerOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The administrator's settings for the first server."""
 
     name: str
@@ -47,7 +47,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
 
 def initialise(
     layout: settings.Layout,
-    wanted: First,
+    wanted: FirstServerOptions,
     document: model.Document,
     clock: effects.Clock,
     random: effects.Random,
@@ -65,7 +65,7 @@ def initialise(
         wall = clock.wall()
         cluster = names.ClusterId(random.token(CLUSTER_BYTES))
         if etcd is not None:
-            store_etcd.check_ours(etcd, cluster)
+            store_etcd.check_prefix_owner(etcd, cluster)
         server_id = names.ServerId(random.token(SERVER_ID_BYTES))
         keys = authority.create_authority(cluster, wall)
         token = tokens.new_token(random)
@@ -88,7 +88,7 @@ def _first_ledger(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names
     cache.store(mirror.to_ledger(content), (content.digest, seed.body), ())
 
 
-def basic_document(wanted: First) -> model.Document:
+def basic_document(wanted: FirstServerOptions) -> model.Document:
     """Return the initial document, with the `mic`, `dc` and `ws` roles on the first server."""
     return initial_document.basic_document(
         server=names.ServerName(wanted.name),
@@ -119,7 +119,7 @@ def _bind_error(problem: OSError, address: str, port: int) -> errors.TiercastErr
     return errors.UsageError(f"{address} is not an address of this machine", hint=hint)
 
 
-def checked(document: model.Document) -> model.Document:
+def validate_document(document: model.Document) -> model.Document:
     """Validate the document and return it. Raises `UsageError` with the first validation error."""
     findings = [f for f in validation.validate(document, role_types.load()) if f.severity == "error"]
     if findings:

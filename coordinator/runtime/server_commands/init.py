@@ -112,8 +112,10 @@ def init(  # noqa: PLR0913 one parameter per option
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
     name, address = _name(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
-    wanted = bootstrap.First(name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn)
-    document = bootstrap.checked(bootstrap.basic_document(wanted))
+    wanted = bootstrap.FirstServerOptions(
+        name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn
+    )
+    document = bootstrap.validate_document(bootstrap.basic_document(wanted))
     path = contexts.path(os.environ)
     _check_writable(path)  # before anything is created: the token exists in this file alone
     etcd_access = engine.access_from_options(store, store_ca, store_user_file, store_cert, store_key)

@@ -70,7 +70,7 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
     """
     layout.check()
     staging.check_unused(layout.root)
-    backup = _opened(passphrases.unsealed(file, passphrase))
+    backup = _decode_backup(passphrases.unsealed(file, passphrase))
     with staging.stage_files(layout.root) as root:
         write_identity(root, backup.files)
     return backup
@@ -87,7 +87,7 @@ def write_identity(root: effects.Disk, files: Mapping[str, bytes]) -> None:
         raise errors.DamagedError("the backup contains keys from two different systems")
 
 
-def restore_by(layout: settings.Layout, file: bytes, readings: Sequence[str]) -> Backup:
+def restore_with_variants(layout: settings.Layout, file: bytes, readings: Sequence[str]) -> Backup:
     """Create the server's directory from a key backup. `readings` lists the possible variants of the passphrase,
     which are tried in order. Raises the same errors as `restore`.
     """
@@ -100,7 +100,7 @@ def restore_by(layout: settings.Layout, file: bytes, readings: Sequence[str]) ->
     return restore(layout, file, last)
 
 
-def _opened(data: bytes) -> Backup:
+def _decode_backup(data: bytes) -> Backup:
     format_number.check("the backup", format_number.of(data), FORMAT)
     try:
         backup = msgspec.msgpack.decode(data, type=Backup)

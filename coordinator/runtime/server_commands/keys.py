@@ -81,7 +81,9 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415 as above
 
     layout = _layout(directory)
-    backup = key_backup.restore_by(layout, file.read_bytes(), _passphrases(passphrase_file, new=False))
+    backup = key_backup.restore_with_variants(
+        layout, file.read_bytes(), _passphrases(passphrase_file, new=False)
+    )
     click.echo(f"restored  {layout.root}  cluster {backup.cluster}  server {backup.server_id}")
     click.echo("next:", err=True)
     click.echo(

@@ -26,7 +26,7 @@ YES = click.option(
 )
 
 
-def listen(default: str | None) -> Callable[[_Command], _Command]:
+def listen_option(default: str | None) -> Callable[[_Command], _Command]:
     return click.option(
         "--listen",
         "listen_s",
@@ -43,13 +43,15 @@ def print_progress(line: str) -> None:
     click.echo(line, err=True)
 
 
-def confirmed(result: "recovery.Found", revision: int | None, *, yes: bool) -> "recovery.Found":
+def confirm_recovery(
+    result: "recovery.SearchResult", revision: int | None, *, yes: bool
+) -> "recovery.SearchResult":
     """Print what the recovery will do, and return the result with the revision that the operator has confirmed.
     Raises `UsageError` if there is no terminal to ask on.
     """
     from coordinator.runtime.store import recovery_summary  # noqa: PLC0415 heavy, and only these commands need it
 
-    result = result if revision is None else result.choosing(revision)
+    result = result if revision is None else result.with_revision(revision)
     while True:
         for line in recovery_summary.summary(result):
             click.echo(line)
@@ -67,6 +69,6 @@ def confirmed(result: "recovery.Found", revision: int | None, *, yes: bool) -> "
         if not answer.removeprefix("r").isdecimal():
             raise click.Abort
         try:
-            result = result.choosing(int(answer.removeprefix("r")))
+            result = result.with_revision(int(answer.removeprefix("r")))
         except errors.NotFoundError as error:
             print_progress(f"{error.message}; {error.hint}")

@@ -40,7 +40,9 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     if odd := secret_input.whitespace_warning(password):
         click.echo(f"check the password: {odd}", err=True)
     path = layout.socket(control_socket.NAME)
-    answer = control_socket.ask(path, control_socket.Ask("reset-admin", name=name, password=password))
+    answer = control_socket.send_request(
+        path, control_socket.ControlRequest("reset-admin", name=name, password=password)
+    )
     if answer is None:
         raise errors.NoCoordinatorError(
             f"no coordinator is running on this machine (nothing is listening on {path})",

@@ -15,7 +15,7 @@ from coordinator.support import endpoints
 @click.command()
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @passphrase_option.OPTION
-@recovery_options.listen(default="2m")
+@recovery_options.listen_option(default="2m")
 @recovery_options.REVISION
 @click.option(
     "--address",
@@ -55,7 +55,7 @@ def restore(  # noqa: PLR0913 one parameter per option
     passphrases = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
     archive_restore.restore(
         archive_restore.Request(file, passphrases, layout, listen_s, address),
-        lambda found: recovery_options.confirmed(found, revision, yes=yes),
+        lambda found: recovery_options.confirm_recovery(found, revision, yes=yes),
         click.echo,
         recovery_options.print_progress,
     )

@@ -26,7 +26,7 @@ _INTERRUPTED = 130
 _ENDED = {"converged": 0, "failed": 5, "aborted": 5, "superseded": 4}
 
 
-class Level(enum.StrEnum):
+class WaitLevel(enum.StrEnum):
     """Which servers must be ready before the command stops waiting."""
 
     NONE = "none"
@@ -51,7 +51,7 @@ class Level(enum.StrEnum):
 @click.option(
     "--wait",
     "level",
-    type=click.Choice([level.value for level in Level]),
+    type=click.Choice([level.value for level in WaitLevel]),
     default="reachable",
     show_default=True,
     help="Choose which servers to wait for.",
@@ -93,39 +93,39 @@ def rollback(  # noqa: PLR0913 one parameter per option
     base = planned.applied.version
     if planned.applied.unchanged:
         click.echo(f"unchanged: revision {base.revision} already has this configuration")
-        if dry_run or level == Level.NONE or not planned.applied.rollout:
+        if dry_run or level == WaitLevel.NONE or not planned.applied.rollout:
             return 0
-        return _Waiter(client, planned.applied.rollout, clock.SystemClock()).wait(Level(level), timeout_s)
+        return _Waiter(client, planned.applied.rollout, clock.SystemClock()).wait(WaitLevel(level), timeout_s)
     if dry_run:
         click.echo("dry run: nothing was changed")
         return 0
     if not yes and not click.confirm(f"roll back from revision {base.revision}?", err=True):
-        _message("nothing was changed")
+        _print_message("nothing was changed")
         return 0
     request = apitypes_base.Rollback(
         to=planned.to, if_revision=base.revision, if_generation=base.generation, message=message
     )
     applied = client.rollback(request).applied
     new = applied.version.revision
-    _message(
+    _print_message(
         f"revision {new} is active and restores revision {planned.to}; rollout "
         f"{applied.rollout}; audited as {local_rollback.NAME}"
     )
-    if level == Level.NONE:
+    if level == WaitLevel.NONE:
         click.echo(f"started: rollout {applied.rollout}")
         return 0
-    return _Waiter(client, applied.rollout, clock.SystemClock()).wait(Level(level), timeout_s)
+    return _Waiter(client, applied.rollout, clock.SystemClock()).wait(WaitLevel(level), timeout_s)
 
 
-def _show_plan(client: "_ControlClient", request: apitypes_base.Rollback) -> local_rollback.Undone:
+def _show_plan(client: "_ControlClient", request: apitypes_base.Rollback) -> local_rollback.RollbackResult:
     """Request a dry run of the rollback, and print the resulting plan. Raises `TiercastError` if the coordinator
     rejects the rollback or does not respond.
     """
     planned = client.rollback(request)
-    _message(f"rollback to revision {planned.to}")
-    _message(planned.applied.plan_text.rstrip())
+    _print_message(f"rollback to revision {planned.to}")
+    _print_message(planned.applied.plan_text.rstrip())
     for warning in planned.applied.warnings:
-        _message(f"warning: {warning}")
+        _print_message(f"warning: {warning}")
     return planned
 
 
@@ -135,11 +135,11 @@ class _ControlClient:
     def __init__(self, path: str) -> None:
         self._path = path
 
-    def rollback(self, request: apitypes_base.Rollback) -> local_rollback.Undone:
+    def rollback(self, request: apitypes_base.Rollback) -> local_rollback.RollbackResult:
         """Ask the coordinator to roll the configuration back, and return the result. Raises `TiercastError` if the
         coordinator rejects the request or is not running on this machine.
         """
-        answer = self._request(control_socket.Ask("rollback", back=request))
+        answer = self._request(control_socket.ControlRequest("rollback", back=request))
         assert answer.undone is not None, "a successful response must contain the result"
         return answer.undone
 
@@ -147,12 +147,12 @@ class _ControlClient:
         """Ask the coordinator for the state of a rollout. Raises `TiercastError` if the coordinator rejects the
         request or is not running on this machine.
         """
-        answer = self._request(control_socket.Ask("rollout", awaited=request))
+        answer = self._request(control_socket.ControlRequest("rollout", awaited=request))
         assert answer.rollout is not None, "a successful response must contain the result"
         return answer.rollout
 
-    def _request(self, ask: control_socket.Ask) -> control_socket.Answer:
-        answer = control_socket.ask(self._path, ask)
+    def _request(self, ask: control_socket.ControlRequest) -> control_socket.ControlResponse:
+        answer = control_socket.send_request(self._path, ask)
         if answer is None:
             raise errors.NoCoordinatorError(
                 f"no coordinator is running on this machine (nothing is listening on {self._path})",
@@ -172,12 +172,12 @@ class _Waiter:
         self._view: apitypes_base.RolloutView | None = None
         self._reported = ""
 
-    def wait(self, level: Level, timeout_s: float) -> int:
+    def wait(self, level: WaitLevel, timeout_s: float) -> int:
         """Wait for the rollout, print the final status line to stdout, and return the exit code."""
         try:
-            settled = self._until(level, self._clock.monotonic() + timeout_s)
+            settled = self._wait_until(level, self._clock.monotonic() + timeout_s)
         except KeyboardInterrupt:
-            _message(
+            _print_message(
                 f"stopped waiting; the rollout continues. Follow it with: tiercast status {self._rollout} -w"
             )
             return _INTERRUPTED
@@ -185,17 +185,17 @@ class _Waiter:
         if view is None:
             click.echo(f"timed out waiting for the status of rollout {self._rollout}")
             return 6
-        click.echo(_line(view))
+        click.echo(_status_line(view))
         if not settled:
-            _message(
+            _print_message(
                 "the rollout continues; check it with `tiercast status`, or with `tiercast server "
                 "status` on this machine"
             )
         if view.state == "reached":
-            return 7 if level is Level.ALL else 0
+            return 7 if level is WaitLevel.ALL else 0
         return _ENDED.get(view.state, 6)
 
-    def _until(self, level: Level, end: float) -> bool:
+    def _wait_until(self, level: WaitLevel, end: float) -> bool:
         while (left_s := end - self._clock.monotonic()) > 0:
             before = self._view.index if self._view else 0
             try:
@@ -210,22 +210,22 @@ class _Waiter:
                 threading.Event().wait(min(PAUSE_S, left_s))
                 continue
             state = self._view.state
-            if state in _ENDED or (state == "reached" and level is not Level.ALL):
+            if state in _ENDED or (state == "reached" and level is not WaitLevel.ALL):
                 return True  # `wait` prints it
-            self._print_progress(_line(self._view))
+            self._print_progress(_status_line(self._view))
         return False
 
     def _print_progress(self, line: str) -> None:
         if line != self._reported:
-            _message(line)
+            _print_message(line)
         self._reported = line
 
 
-def _message(line: str) -> None:
+def _print_message(line: str) -> None:
     click.echo(line, err=True)
 
 
-def _line(view: apitypes_base.RolloutView) -> str:
+def _status_line(view: apitypes_base.RolloutView) -> str:
     """Return the status line: the rollout's state, its server counts, and the servers that are not ready."""
     line = f"{view.state}: revision {view.version.revision} ({wording.servers_ready(view.ready, view.reachable, view.asked)})"
     for label, servers in (("waiting for", view.blocking), ("absent", view.absent)):

@@ -64,7 +64,7 @@ def store() -> None:
     """Inspect, back up and recover the coordinator's store on this machine."""
 
 
-def _store(directory: str | None) -> "inspect.StoreAt":
+def _store(directory: str | None) -> "inspect.StoreCommands":
     from coordinator.runtime.store import etcd  # noqa: PLC0415 heavy, and only these commands need it
 
     return etcd.find(settings.Layout(settings.read(os.environ, {"dir": directory}).dir))
@@ -162,8 +162,8 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
     from coordinator.store import membership  # noqa: PLC0415
 
     local_store = _store(directory)
-    if isinstance(local_store, etcd.EtcdAt):
-        for line in etcd.share(
+    if isinstance(local_store, etcd.EtcdCommands):
+        for line in etcd.set_coordinators(
             _store_env(directory), local_store.used, membership.parse_addresses(wanted), output
         ):
             click.echo(line)
@@ -230,7 +230,7 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     """
     from coordinator.runtime.store import etcd, rejoin  # noqa: PLC0415 as above
 
-    if isinstance(_store(directory), etcd.EtcdAt):
+    if isinstance(_store(directory), etcd.EtcdCommands):
         raise errors.UsageError(
             "cannot rejoin a store that is in etcd", hint="use etcd's own commands to replace an etcd member"
         )
@@ -274,7 +274,7 @@ def _store_env(directory: str | None) -> "handover.StoreEnv":
 @_USER
 @_CERT
 @_KEY
-@recovery_options.listen(default=None)
+@recovery_options.listen_option(default=None)
 @recovery_options.REVISION
 @recovery_options.YES
 @_DIR
@@ -312,21 +312,21 @@ def recover(  # noqa: PLR0913 one parameter per option
             raise errors.UsageError(f"--ask: {address[:80]!r} is not an IP address or host name", hint=hint)
 
     current_store = _store(directory)
-    etcd_access = current_store.used if isinstance(current_store, etcd.EtcdAt) else None
+    etcd_access = current_store.used if isinstance(current_store, etcd.EtcdCommands) else None
     if into is not None:
         etcd_access = engine.access_from_options(into, ca_file, user_file, cert_file, key_file)
     if etcd_access is not None:
-        etcd.check_ours(etcd_access, current_store.cluster)
+        etcd.check_prefix_owner(etcd_access, current_store.cluster)
     env = _store_env(directory)
     if yes or sys.stdin.isatty():
         lock.DirectoryLock(
             env.layout.root
         ).release()  # refuses at once, and not after the wait for other servers
-    listening = None if listen_s is None else recovery.Listening(listen_s)
+    listening = None if listen_s is None else recovery.ListenOptions(listen_s)
     result = recovery.find_newest_config(
         env, file, addresses, etcd_access, recovery_options.print_progress, listen=listening
     )
-    result = recovery_options.confirmed(result, revision, yes=yes)
+    result = recovery_options.confirm_recovery(result, revision, yes=yes)
     note = adoption.adopt(env, result, etcd_access)
     click.echo(f"adopted   {result.version}" + (f"; {note}" if note else ""))
     click.echo(f"engine    {etcd_access.address if etcd_access is not None else 'raft'}")

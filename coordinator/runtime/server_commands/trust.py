@@ -33,7 +33,7 @@ def rotate_ca(directory: str | None) -> None:
     Every server receives a certificate from the new CA. The old CA is removed once all servers have a new
     certificate.
     """
-    _show(_ask(directory, "rotate-ca"))
+    _show(_request_rotation(directory, "rotate-ca"))
 
 
 @click.command(name="rotate-keys")
@@ -45,7 +45,7 @@ def rotate_keys(directory: str | None) -> None:
     Everything that the old key signed is signed again with the new key. The old key is removed once all servers
     have received the new signatures.
     """
-    _show(_ask(directory, "rotate-keys"))
+    _show(_request_rotation(directory, "rotate-keys"))
 
 
 @click.command(name="rotation")
@@ -59,19 +59,19 @@ def rotate_keys(directory: str | None) -> None:
 @_DIR
 def rotation(directory: str | None, file: IO[str] | None) -> None:
     """Show which servers still depend on an old CA or signing key."""
-    result = _ask(directory, "rotation")
+    result = _request_rotation(directory, "rotation")
     if file is None:
         _show(result)
     else:
         file.write(result.newest_ca)
 
 
-def _ask(directory: str | None, verb: str) -> "servers_rotate_keys.Progress":
+def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.Progress":
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only these commands need it
 
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
-    request = control_socket.Ask(verb)  # type: ignore[arg-type]  # one of its literals, named by the command
-    answer = control_socket.ask(layout.socket(control_socket.NAME), request)
+    request = control_socket.ControlRequest(verb)  # type: ignore[arg-type]  # one of its literals, named by the command
+    answer = control_socket.send_request(layout.socket(control_socket.NAME), request)
     if answer is None or answer.rotation is None:
         raise errors.NoCoordinatorError(
             f"no coordinator is running on the server in {layout.root}",
@@ -94,14 +94,14 @@ def _show(progress: "servers_rotate_keys.Progress") -> None:
     )
     click.echo(f"waiting for   {server_names}")
     for blocker in progress.waits_for:
-        click.echo(f"  {blocker.name}: {_why(blocker)}")
+        click.echo(f"  {blocker.name}: {_wait_reason(blocker)}")
     click.echo(
         "the old CA or key stays trusted until every server has updated, and all servers keep working",
         err=True,
     )
 
 
-def _why(waited: "servers_rotate_keys.LaggingServer") -> str:
+def _wait_reason(waited: "servers_rotate_keys.LaggingServer") -> str:
     """Return why the rotation is waiting for a server, and what the operator can do."""
     if waited.held:
         return "needs the old signing key until it has started a waiting change; see `tiercast status`"

@@ -32,7 +32,7 @@ from coordinator.trust import authority, certificates, sealing, signing
 ROLLOUT_BYTES = 3
 
 
-def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access | None = None) -> str:
+def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access.Access | None = None) -> str:
     """Create a new store from the configuration that the search found, and record that configuration as accepted by
     this server. The store is created in etcd if `into` is given, and otherwise as a single Raft member.
 
@@ -42,7 +42,7 @@ def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access
     """
     with lock.DirectoryLock(ground.layout.root):
         local_state = server_state.load(ground.layout, ground.clock)
-        puts = _puts(ground, local_state, result)
+        puts = _initial_puts(ground, local_state, result)
         if (
             renewed := server_state.with_current_certificate(local_state, result.trust, ground.clock)
         ) is not local_state:
@@ -51,7 +51,7 @@ def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access
         if into is None:
             text = _into_raft(ground, local_state, result, state)
         else:
-            text = etcd.begin(into, local_state.identity.cluster, state)
+            text = etcd.replace_store(into, local_state.identity.cluster, state)
             text += _put_aside(ground)
         engine.save(local_state.root, into)
         _write_local_cache(ground, local_state, result, {put.key: put.value for put in puts})
@@ -59,15 +59,18 @@ def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access
 
 
 def _into_raft(
-    env: handover.StoreEnv, local_state: server_state.ServerState, result: recovery.Found, state: mvcc.State
+    env: handover.StoreEnv,
+    local_state: server_state.ServerState,
+    result: recovery.SearchResult,
+    state: mvcc.State,
 ) -> str:
     header = snapshot.Header(snapshot.FORMAT, local_state.identity.cluster, result.end, ())
     member = env.random.token(membership.TOKEN_BYTES)
-    handover.begin(
+    handover.stage_member(
         env, local_state.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state))
     )
     text = _put_aside(env)
-    member_setup.rename(env.next, env.layout.store)
+    member_setup.rename(env.staging_directory, env.layout.store)
     return text
 
 
@@ -76,7 +79,7 @@ def _put_aside(env: handover.StoreEnv) -> str:
     if not env.layout.store.exists():
         return ""
     aside = env.layout.root / f"store.before-{env.random.token(membership.TOKEN_BYTES)}"
-    with files.held(env.layout.store) as store_files:
+    with files.lock_directory(env.layout.store) as store_files:
         has_journal = journal.exists(store_files)
         member_setup.rename(env.layout.store, aside)
     return f"the old store's files are in {aside}" if has_journal else ""
@@ -85,7 +88,7 @@ def _put_aside(env: handover.StoreEnv) -> str:
 def _write_local_cache(
     env: handover.StoreEnv,
     local_state: server_state.ServerState,
-    result: recovery.Found,
+    result: recovery.SearchResult,
     values: Mapping[bytes, bytes],
 ) -> None:
     """Write the recovered configuration to the server's local configuration cache. Without this step, a server that
@@ -111,8 +114,8 @@ def with_puts(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.S
     return after
 
 
-def _puts(
-    env: handover.StoreEnv, local_state: server_state.ServerState, result: recovery.Found
+def _initial_puts(
+    env: handover.StoreEnv, local_state: server_state.ServerState, result: recovery.SearchResult
 ) -> tuple[commands.Put, ...]:
     signer, wall = _signer(local_state.root, local_state.identity, result), env.clock.wall()
     rollout = names.RolloutId(f"r{result.version.revision}-{env.random.token(ROLLOUT_BYTES)}")
@@ -154,7 +157,7 @@ def _puts(
 
 
 def _reissue(
-    result: recovery.Found, signer: signing.Signer, rollout: names.RolloutId, wall: float
+    result: recovery.SearchResult, signer: signing.Signer, rollout: names.RolloutId, wall: float
 ) -> tuple[mirror.SignedRecord, mirror.SignedTarget]:
     """Sign the chosen revision in the new generation.
 
@@ -186,7 +189,7 @@ def _reissue(
         recent_mode=best.content.target.recent_mode,
         second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
         window=_recovered_window(result, wall),
-        recovered=result.recovered,
+        recovered=result.recovered_serials,
         freezes=holds.for_target(result.holds(wall), wall),
         applications=recovered_limits.applications(old_target, holds.for_target(result.holds(wall), wall)),
     )
@@ -194,12 +197,12 @@ def _reissue(
     return signed, signed_revision.sign_target(signer, target, signed)
 
 
-def _recovered_window(result: recovery.Found, wall: float) -> objects.RestartPolicy | None:
+def _recovered_window(result: recovery.SearchResult, wall: float) -> objects.RestartPolicy | None:
     assert result.best.content.target is not None
     chosen, document = result.best.content.target.content, model.decode(result.body)
     window = recovered_limits.window(chosen)
     window = recovered_limits.with_return_conditions(
-        window, result.newest, chosen.active, document, result.admissions
+        window, result.newest_target, chosen.active, document, result.admissions
     )
     frozen = holds.for_target(result.holds(wall), wall)
     return None if window is None else msgspec.structs.replace(window, frozen=frozen)
@@ -227,7 +230,9 @@ def _corrected_admissions(
     return servers.assign_serials(content, tuple(changed.values()))
 
 
-def _signer(root: effects.Disk, identity: authority.Identity, result: recovery.Found) -> signing.Signer:
+def _signer(
+    root: effects.Disk, identity: authority.Identity, result: recovery.SearchResult
+) -> signing.Signer:
     """Return a signer for the newest signing key. The key comes either from the server's directory, or from the
     encrypted copy that the store keeps for this server.
 
@@ -256,7 +261,7 @@ def _message(version: names.Version, former: str) -> str:
     return f"recovered from {version}: {former}" if former else f"recovered from {version}"
 
 
-def _trust(result: recovery.Found, signer: signing.Signer, version: names.Version) -> bytes:
+def _trust(result: recovery.SearchResult, signer: signing.Signer, version: names.Version) -> bytes:
     """Return the newest trust bundle that the recovery found. If other sources have revoked further servers or retired
     further keys, the bundle is signed again with those.
     """

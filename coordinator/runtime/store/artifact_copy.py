@@ -38,7 +38,7 @@ class ArtifactCopy:
             else ""
         )
 
-    def expect(self, artifacts: Sequence[tuple[str, str]]) -> None:
+    def set_expected(self, artifacts: Sequence[tuple[str, str]]) -> None:
         """Set the artifacts that this server must copy from the coordinator, as pairs of digest and name."""
         self._missing = [(digest, name) for digest, name in artifacts if not self._store.has(digest)]
 
@@ -47,10 +47,10 @@ class ArtifactCopy:
         async with anyio.create_task_group() as tasks:
             artifacts = artifact_cache.ArtifactCache(self._store, self._uplink, tasks.start_soon)
             while True:
-                await replication.pull(artifacts, self._missing, self._note)
-                self.expect(self._missing)
+                await replication.pull(artifacts, self._missing, self._record_progress)
+                self.set_expected(self._missing)
                 await anyio.sleep(POLL_INTERVAL_S)
 
-    def _note(self, name: str, progress: messages.Progress) -> None:
-        self.expect(self._missing)
+    def _record_progress(self, name: str, progress: messages.Progress) -> None:
+        self.set_expected(self._missing)
         self._progress = f"; {name}: {progress.text}" if progress.text else ""

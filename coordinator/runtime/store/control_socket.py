@@ -37,7 +37,7 @@ ANSWER_S = 120.0  # a snapshot of 50 MB takes a few seconds, and a slow disk ten
 _LOG = logs.Log("store")
 
 
-class Ask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ControlRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A request on the control socket."""
 
     verb: Literal[
@@ -66,7 +66,7 @@ class Ask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return f"Ask({self.verb!r})"
 
 
-class Answer(msgspec.Struct, frozen=True):
+class ControlResponse(msgspec.Struct, frozen=True):
     """A response on the control socket. It contains either the result, or the code and message of an error from
     `coordinator.errors`.
     """
@@ -82,11 +82,11 @@ class Answer(msgspec.Struct, frozen=True):
     rotation: rotate_keys.Progress | None = None
     told: str = ""
     """A sentence for the user that describes the result of the request."""
-    undone: local_rollback.Undone | None = None
+    undone: local_rollback.RollbackResult | None = None
     rollout: base.RolloutView | None = None
 
 
-class Served(msgspec.Struct, frozen=True):
+class Handlers(msgspec.Struct, frozen=True):
     """The functions that handle the requests on the control socket."""
 
     member: str
@@ -97,7 +97,7 @@ class Served(msgspec.Struct, frozen=True):
     """Starts a rotation of the CA or the signing key, or only returns the progress of the current one."""
     reset: Callable[[str, str], Awaitable[str]]
     """Sets the password of an administrator of the master domain, given the name and the password."""
-    rollback: Callable[[base.Rollback], Awaitable[local_rollback.Undone]]
+    rollback: Callable[[base.Rollback], Awaitable[local_rollback.RollbackResult]]
     rollout: Callable[[base.WaitRollout], Awaitable[base.RolloutView]]
     raised: Callable[[], Awaitable[int]]
     """Raises the store's feature level and returns it."""
@@ -105,14 +105,14 @@ class Served(msgspec.Struct, frozen=True):
     """Prepares a move of the store, and returns what the move is still waiting for."""
 
 
-async def serve(path: str, served: Served) -> None:
+async def serve(path: str, served: Handlers) -> None:
     """Serve requests on the control socket at `path` until cancelled. A stale socket file is replaced. Raises
     `OSError` if the socket cannot be opened.
     """
     await unix_socket.serve(path, functools.partial(_serve_connection, served))
 
 
-async def _serve_connection(served: Served, stream: anyio.abc.SocketStream) -> None:
+async def _serve_connection(served: Handlers, stream: anyio.abc.SocketStream) -> None:
     async with stream:
         try:
             link.unix_peer(stream.extra(anyio.abc.SocketAttribute.raw_socket))  # noqa: S610 anyio's, no query
@@ -124,14 +124,14 @@ async def _serve_connection(served: Served, stream: anyio.abc.SocketStream) -> N
         ):
             with anyio.move_on_after(ANSWER_S):
                 line = await buffered.BufferedByteReceiveStream(stream).receive_until(b"\n", LINE_BYTES)
-                await stream.send(msgspec.json.encode(await _answer(served, line)) + b"\n")
+                await stream.send(msgspec.json.encode(await _handle_line(served, line)) + b"\n")
 
 
-async def _answer(served: Served, line: bytes) -> Answer:
+async def _handle_line(served: Handlers, line: bytes) -> ControlResponse:
     try:
-        return await _execute(served, msgspec.json.decode(line, type=Ask))
+        return await _execute(served, msgspec.json.decode(line, type=ControlRequest))
     except errors.TiercastError as problem:
-        return Answer(problem.code, problem.message, problem.hint)
+        return ControlResponse(problem.code, problem.message, problem.hint)
     except OSError as problem:
         prefix = f"{problem.filename}: " if problem.filename else ""
         hint = (
@@ -139,41 +139,41 @@ async def _answer(served: Served, line: bytes) -> Answer:
             if errors.lacking(problem) == "disk_full"
             else ""
         )
-        return Answer("internal", prefix + redaction.reason(problem), hint)
+        return ControlResponse("internal", prefix + redaction.reason(problem), hint)
     except msgspec.MsgspecError as problem:
-        return Answer("internal", redaction.reason(problem))
+        return ControlResponse("internal", redaction.reason(problem))
     except Exception:  # noqa: BLE001 a question must not end MIC
         _LOG.crashed("a control-socket request failed")
-        return Answer(
+        return ControlResponse(
             "internal", "the coordinator hit an internal error while handling this command; see its log"
         )
 
 
-async def _execute(served: Served, ask: Ask) -> Answer:
+async def _execute(served: Handlers, ask: ControlRequest) -> ControlResponse:
     """Carry out a request from the control socket. Raises `TiercastError` if the request is invalid or fails."""
     member = served.member
     match ask.verb:
         case "status":
-            return Answer(member=member, mic=served.mic(), status=await served.status())
+            return ControlResponse(member=member, mic=served.mic(), status=await served.status())
         case "snapshot":
-            return Answer(member=member, revision=await served.snapshot(pathlib.Path(ask.file)))
+            return ControlResponse(member=member, revision=await served.snapshot(pathlib.Path(ask.file)))
         case "raise-level":
-            return Answer(member=member, revision=await served.raised())
+            return ControlResponse(member=member, revision=await served.raised())
         case "move":
-            return Answer(member=member, told="; ".join(await served.moves(ask.members)))
+            return ControlResponse(member=member, told="; ".join(await served.moves(ask.members)))
         case "reset-admin":
-            return Answer(member=member, told=await served.reset(ask.name, ask.password))
+            return ControlResponse(member=member, told=await served.reset(ask.name, ask.password))
         case "rollback" if ask.back is not None:
-            return Answer(member=member, undone=await served.rollback(ask.back))
+            return ControlResponse(member=member, undone=await served.rollback(ask.back))
         case "rollout" if ask.awaited is not None:
-            return Answer(member=member, rollout=await served.rollout(ask.awaited))
+            return ControlResponse(member=member, rollout=await served.rollout(ask.awaited))
         case "rotation" | "rotate-ca" | "rotate-keys":
-            return Answer(member=member, rotation=await served.rotated(ask.verb))
+            return ControlResponse(member=member, rotation=await served.rotated(ask.verb))
         case _:
             raise errors.UsageError(f"the {ask.verb} request is missing its arguments")
 
 
-def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
+def send_request(path: str, request: ControlRequest, timeout_s: float = ANSWER_S) -> ControlResponse | None:
     """Send a request to the coordinator on this machine, or return None if none is listening. The call blocks.
     Raises `TiercastError` if the coordinator reports an error or does not respond.
     """
@@ -190,7 +190,7 @@ def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
                 f"the coordinator does not respond on {path}: {redaction.reason(error)}"
             ) from error
     try:
-        answer = msgspec.json.decode(line, type=Answer)
+        answer = msgspec.json.decode(line, type=ControlResponse)
     except msgspec.DecodeError as error:
         raise errors.ProtocolError(
             "the coordinator closed the connection before it responded", hint="try again"
@@ -200,7 +200,7 @@ def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
     return answer
 
 
-def _error(answer: Answer) -> errors.TiercastError:
+def _error(answer: ControlResponse) -> errors.TiercastError:
     """Rebuild the error that the coordinator reported."""
     error_types = [kind for kind in vars(errors).values() if isinstance(kind, type)]
     kinds = {kind.code: kind for kind in error_types if issubclass(kind, errors.TiercastError)}

@@ -53,13 +53,13 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     trouble: str = ""
 
 
-class Refused(msgspec.Struct, frozen=True, array_like=True, tag=4):
+class CopyRefused(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """A message that tells a server that this coordinator will not send it a copy of the store now."""
 
     reason: str
 
 
-class External(msgspec.Struct, frozen=True, array_like=True, tag=5):
+class ExternalStore(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """A message that tells a new coordinator server that the store is in etcd, so there is nothing to copy. The
     message is secret: it contains the etcd credentials, and the authority keys encrypted to that server.
     """
@@ -68,7 +68,7 @@ class External(msgspec.Struct, frozen=True, array_like=True, tag=5):
     authority: bytes
 
 
-class Late(msgspec.Struct, frozen=True, array_like=True, tag=6):
+class LateJoin(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """A message that tells a new store member that the new Raft group is already running. The member then starts
     empty and catches up from the other members.
     """
@@ -86,29 +86,29 @@ class Artifacts(msgspec.Struct, frozen=True, array_like=True, tag=7):
     stored: tuple[tuple[str, str], ...]
 
 
-Frame = copying.Begin | copying.Part | copying.Entries | Refused | External | Late | Artifacts
+Frame = copying.Begin | copying.Part | copying.Entries | CopyRefused | ExternalStore | LateJoin | Artifacts
 FRAME = msgspec.msgpack.Decoder(Frame)
 _PROGRESS_DECODER = msgspec.msgpack.Decoder(CopyProgress)
 
 
-class Taking(msgspec.Struct, frozen=True):
+class ReceivedProgress(msgspec.Struct, frozen=True):
     """The latest progress report from a server that is copying the store, and the time at which the report arrived."""
 
     said: CopyProgress
     heard: float
 
 
-class Gives(Protocol):
+class CopySource(Protocol):
     """A source from which other servers can copy the store: either the open store or the final state of a closed
     Raft group.
     """
 
     def source(self) -> copying.Source: ...
 
-    async def moved(self) -> None: ...
+    async def wait_for_change(self) -> None: ...
 
 
-class Copies:
+class CopyServer:
     """Serves copies of the store from one coordinator. Use `beside` to share the port with the join endpoint."""
 
     def __init__(
@@ -116,7 +116,7 @@ class Copies:
         cluster: names.ClusterId,
         own: credentials.Credentials,
         clock: effects.Clock,
-        gives: Callable[[], Gives | None],
+        gives: Callable[[], CopySource | None],
     ) -> None:
         """Create the service that sends copies of the store. `gives` returns the source of the copies, which is
         either the open store or the old Raft group's final state.
@@ -124,8 +124,8 @@ class Copies:
         self._gives = gives
         self._probe_listener: probe.Listener | None = None
         self._open: set[anyio.CancelScope] = set()
-        self.late: Callable[[names.ServerId], Late | None] = _never_late
-        self.external: Callable[[names.ServerId], Awaitable[External]] | None = None
+        self.late: Callable[[names.ServerId], LateJoin | None] = _never_late
+        self.external: Callable[[names.ServerId], Awaitable[ExternalStore]] | None = None
         self.artifacts: Callable[[], tuple[tuple[str, str], ...]] = tuple
         self.active = False
         self.reads: Reads = _no_key
@@ -133,7 +133,7 @@ class Copies:
         self._cluster = cluster
         self._own = own
         self._clock = clock
-        self._taking: dict[names.ServerId, Taking] = {}
+        self._taking: dict[names.ServerId, ReceivedProgress] = {}
 
     def progress_of(self, server: names.ServerId) -> CopyProgress | None:
         """Return the latest progress report of a server that is copying the store, or None if the server has not
@@ -157,7 +157,7 @@ class Copies:
         ):
             self._probe_listener = await probe.listen(address, limits.PORT_RAFT, self._own)
 
-    def deaf(self) -> None:
+    def stop_probe_listener(self) -> None:
         """Stop listening for connectivity checks on the Raft port, so that the store member can use the port."""
         if self._probe_listener is not None:
             self._probe_listener.close()
@@ -170,16 +170,16 @@ class Copies:
         with anyio.CancelScope() as scope:
             self._open.add(scope)
             try:
-                await self._attend(connected, until)
+                await self._serve_connection(connected, until)
             finally:
                 self._open.discard(scope)
 
-    def cut(self) -> None:
+    def disconnect_all(self) -> None:
         """Close the connections of all servers that are copying the store. The servers will reconnect."""
         for scope in tuple(self._open):
             scope.cancel()
 
-    async def _attend(self, connected: socket.socket, until: float) -> None:
+    async def _serve_connection(self, connected: socket.socket, until: float) -> None:
         server = ""
         try:
             stream = await streams.accept(connected, until, self._own)
@@ -193,16 +193,16 @@ class Copies:
 
     async def _send_copy(self, stream: streams.Stream) -> None:
         progress = _PROGRESS_DECODER.decode(await stream.receive())
-        problem = await self._refusal(stream.peer)
+        problem = await self._denial_reason(stream.peer)
         if problem:
-            await stream.send(_encode(Refused(problem)))
+            await stream.send(_encode(CopyRefused(problem)))
             return
         announced = self.artifacts()
         if announced:
             await stream.send(_encode(Artifacts(announced)))
         try:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._listen, stream, progress)
+                tasks.start_soon(self._receive_progress, stream, progress)
                 tasks.start_soon(self._announce_artifacts, stream, announced)
                 if self.external is not None:
                     await stream.send(_encode(await self.external(stream.peer.server_id)))
@@ -211,7 +211,7 @@ class Copies:
                 if late is not None:
                     await stream.send(_encode(late))
                     await anyio.sleep_forever()
-                await self._feed(stream, copying.Giver(progress.have))
+                await self._send_frames(stream, copying.Giver(progress.have))
         except BaseExceptionGroup as several:
             raise several.exceptions[0] from None
 
@@ -227,13 +227,13 @@ class Copies:
                 announced = stored
                 await stream.send(_encode(Artifacts(stored)))
 
-    async def _listen(self, stream: streams.Stream, progress: CopyProgress) -> None:
+    async def _receive_progress(self, stream: streams.Stream, progress: CopyProgress) -> None:
         server = stream.peer.server_id
         while True:
-            self._taking[server] = Taking(progress, self._clock.monotonic())
+            self._taking[server] = ReceivedProgress(progress, self._clock.monotonic())
             progress = _PROGRESS_DECODER.decode(await stream.receive())
 
-    async def _feed(self, stream: streams.Stream, giver: copying.Giver) -> None:
+    async def _send_frames(self, stream: streams.Stream, giver: copying.Giver) -> None:
         while (copy_source := self._gives()) is not None:
             source = copy_source.source()
             frame = giver.next(source)
@@ -241,16 +241,16 @@ class Copies:
                 await stream.send(_encode(frame))
                 continue
             with anyio.move_on_after(BEAT_S) as waited:
-                await copy_source.moved()
+                await copy_source.wait_for_change()
             if waited.cancelled_caught:
                 await stream.send(_encode(copying.Entries((), source.applied)))
 
-    async def _refusal(self, peer: peers.PeerIdentity) -> str:
+    async def _denial_reason(self, peer: peers.PeerIdentity) -> str:
         """Return why `peer` is not allowed to copy the store from this coordinator, or an empty string if it is
         allowed.
         """
         if self.external is not None:
-            return await refusal(self.reads, self._cluster, peer) if self.active else _PASSIVE
+            return await denial_reason(self.reads, self._cluster, peer) if self.active else _PASSIVE
         copy_source = self._gives()
         if copy_source is None:
             return "this server has no store to copy"
@@ -261,18 +261,18 @@ class Copies:
         async def local(key: bytes) -> port.KeyValue | None:
             return state.keys.get(key)
 
-        return await refusal(local, self._cluster, peer)
+        return await denial_reason(local, self._cluster, peer)
 
 
 async def _no_key(_key: bytes) -> None:
-    """Return None for every key. It is the default for `Copies.reads` while no store is open."""
+    """Return None for every key. It is the default for `CopyServer.reads` while no store is open."""
 
 
 def _never_late(_server: names.ServerId) -> None:
-    """Return None for every server. It is the default for `Copies.late`, and means that no member joins late."""
+    """Return None for every server. It is the default for `CopyServer.late`, and means that no member joins late."""
 
 
-async def refusal(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdentity) -> str:
+async def denial_reason(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdentity) -> str:
     """Return why `peer` is not allowed to copy the store, or an empty string if it is allowed. `reads` reads a
     key from that store.
     """

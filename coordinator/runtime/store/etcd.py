@@ -21,14 +21,14 @@ from coordinator.store.backends.etcd import store as etcd
 R = TypeVar("R")
 
 
-class EtcdAt(inspect.StoreAt, frozen=True):
+class EtcdCommands(inspect.StoreCommands, frozen=True):
     """Runs the `tiercast store` commands for a server whose coordinator keeps its store in etcd."""
 
     used: access.Access
 
     def status(self) -> Iterator[str]:
         """Yield the status lines from the running coordinator or, if it is stopped, from etcd."""
-        answer = self._request(control_socket.Ask("status"))
+        answer = self._request(control_socket.ControlRequest("status"))
         if answer is not None and answer.status is not None:
             yield f"source    the running coordinator ({answer.mic})"
             store_status = answer.status
@@ -46,13 +46,13 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         """
         scan = self._run(lambda store: store.scan(b""))
         yield f"keys      {len(scan.items)} at etcd revision {scan.revision}; all large values are complete"
-        yield from inspect.inspected(consistency_check.inspect(scan.items, self.cluster))
+        yield from inspect.report_lines(consistency_check.inspect(scan.items, self.cluster))
 
     def snapshot(self, file: pathlib.Path) -> str:
         """Write a snapshot of the store to `file`, and return the message to print. Raises `InUseError` if the file
         exists, and `OSError` if it cannot be written.
         """
-        inspect.make_room(file)
+        inspect.prepare_new_file(file)
         revision = self._run(lambda store: store.snapshot(file))
         file.chmod(0o600)
         return f"saved etcd revision {revision} to {file}"
@@ -62,7 +62,7 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         corrupt, `IdentityError` if it belongs to another cluster, and `InUseError` if the etcd prefix already has a
         store.
         """
-        loaded, items, inspected = self._restorable(file)
+        loaded, items, inspected = self._load_for_restore(file)
 
         async def act(store: etcd.EtcdStore) -> None:
             if await administration.find(store.gateway, self.used.address.prefix, self.cluster) is not None:
@@ -77,20 +77,26 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         yield from self._older_than_issued(inspected.version)
 
     def _run(self, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
-        return done(self.used, self.cluster, act)
+        return run_with_store(self.used, self.cluster, act)
 
 
-def find(layout: settings.Layout) -> inspect.StoreAt:
+def find(layout: settings.Layout) -> inspect.StoreCommands:
     """Return the object that runs the `tiercast store` commands for a server, according to the server's store
     backend. Raises `NotFoundError` if the directory is not a server directory, and `DamagedError` if the server's
     files are corrupt.
     """
     raft_store = inspect.find(layout)
     etcd_access = engine.load(disk.DirectoryDisk(layout.root))
-    return raft_store if etcd_access is None else EtcdAt(raft_store.layout, raft_store.identity, etcd_access)
+    return (
+        raft_store
+        if etcd_access is None
+        else EtcdCommands(raft_store.layout, raft_store.identity, etcd_access)
+    )
 
 
-def done(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
+def run_with_store(
+    used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]
+) -> R:
     """Connect to the store in etcd, call the async function `act` with the store, and return the function's result.
     A missing store is not created.
     """
@@ -108,7 +114,7 @@ def done(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.Etcd
 # --- creating ---------------------------------------------------------------------------------------------------------
 
 
-def check_ours(used: access.Access, cluster: names.ClusterId) -> None:
+def check_prefix_owner(used: access.Access, cluster: names.ClusterId) -> None:
     """Check that etcd is usable and that no other cluster has keys under the configured prefix. Raises
     `TiercastError` if either check fails.
     """
@@ -116,22 +122,24 @@ def check_ours(used: access.Access, cluster: names.ClusterId) -> None:
     async def act(store: etcd.EtcdStore) -> None:
         await administration.find(store.gateway, used.address.prefix, cluster)
 
-    done(used, cluster, act)
+    run_with_store(used, cluster, act)
 
 
-def begin(used: access.Access, cluster: names.ClusterId, state: mvcc.State) -> str:
+def replace_store(used: access.Access, cluster: names.ClusterId, state: mvcc.State) -> str:
     """Replace the store in etcd with the keys in `state`. Return a note for the operator that says where the old
     keys remain, or an empty string if there was no store.
     """
     items = tuple(item for _key, item in state.keys.pairs())
-    before = done(used, cluster, lambda store: store.replace_content(items, state.level, state.revision))
+    before = run_with_store(
+        used, cluster, lambda store: store.replace_content(items, state.level, state.revision)
+    )
     return f"the old keys are under {used.address.prefix}/{before}/ in etcd; " if before else ""
 
 
-def stored(used: access.Access, cluster: names.ClusterId) -> tuple[mvcc.State, str]:
+def read_state(used: access.Access, cluster: names.ClusterId) -> tuple[mvcc.State, str]:
     """Read the store in etcd into memory. If it cannot be read, return an empty state and the reason."""
     try:
-        return done(used, cluster, _state), ""
+        return run_with_store(used, cluster, _state), ""
     except errors.TiercastError as problem:
         return mvcc.State(), problem.message
 
@@ -143,7 +151,7 @@ async def _state(store: etcd.EtcdStore) -> mvcc.State:
 # --- several MICs -----------------------------------------------------------------------------------------------------
 
 
-def share(
+def set_coordinators(
     ground: handover.StoreEnv,
     used: access.Access,
     wanted: dict[names.ServerName, str],
@@ -165,7 +173,7 @@ def share(
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
 
     async def act(store: etcd.EtcdStore) -> dict[names.ServerName, names.ServerId]:
-        servers = await handover.servers_of(store, local_state, wanted)
+        servers = await handover.resolve_server_ids(store, local_state, wanted)
         puts = [commands.put(keys.member(server), b"") for server in servers.values()]
         current_members = (await store.scan(keys.MEMBERS)).items
         deletes = [
@@ -174,7 +182,7 @@ def share(
         await store.commit(commands.Txn(success=(*puts, *deletes)))
         return servers
 
-    servers = done(used, local_state.identity.cluster, act)
+    servers = run_with_store(used, local_state.identity.cluster, act)
     member_ids = [
         membership.MemberId(ground.random.token(membership.TOKEN_BYTES), servers[name], address)
         for name, address in wanted.items()

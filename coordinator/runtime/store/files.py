@@ -17,7 +17,7 @@ from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
 
 
-class Image(msgspec.Struct, frozen=True):
+class MemberImage(msgspec.Struct, frozen=True):
     """The content of a store member's directory."""
 
     identity: journal.Identity
@@ -36,7 +36,7 @@ class Image(msgspec.Struct, frozen=True):
 
 
 @contextlib.contextmanager
-def held(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
+def lock_directory(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
     """Lock the store's directory and yield its files. Raises `NotFoundError` if there is no store, and
     `InUseError` if another process has it open.
     """
@@ -51,7 +51,7 @@ def held(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
         result.close()
 
 
-def read(directory: files.Files, cluster: names.ClusterId) -> Image:
+def read(directory: files.Files, cluster: names.ClusterId) -> MemberImage:
     """Read a store member's directory, and verify the checksum or digest of every record. Raises `NotFoundError` if
     there is no store, `DamagedError` if a check fails, and `IdentityError` if the store belongs to another cluster.
     """
@@ -73,7 +73,9 @@ def read(directory: files.Files, cluster: names.ClusterId) -> Image:
         if entry.kind == log.COMMAND:
             state, _result = mvcc.apply(state, commands.decode(entry.data))
     size = sum(len(directory.read(name)) for name in directory.names())
-    return Image(recovered.identity, recovered.term, recovered.vote, held_log.last, state, records, size)
+    return MemberImage(
+        recovered.identity, recovered.term, recovered.vote, held_log.last, state, records, size
+    )
 
 
 def load_snapshot(file: pathlib.Path) -> snapshot.Loaded:

@@ -50,13 +50,13 @@ class QueryTarget(msgspec.Struct, frozen=True):
     port: int = limits.PORT_SHELL
 
     @property
-    def title(self) -> str:
+    def label(self) -> str:
         return self.server or self.address
 
 
-def announced(places: Sequence[QueryTarget]) -> str:
+def progress_message(places: Sequence[QueryTarget]) -> str:
     """Return the progress message to show while the servers in `places` are being queried."""
-    listing = wording.listing(place.title for place in places)
+    listing = wording.listing(place.label for place in places)
     longest_s = math.ceil(len(places) / AT_ONCE) * ANSWER_S
     return f"querying {listing}; this takes at most {durations.format_duration(longest_s)}"
 
@@ -83,7 +83,7 @@ class _RecordingSubscriber:
         return ()
 
 
-async def ask(
+async def query_servers(
     here: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,
@@ -116,7 +116,7 @@ async def _query(
         content,
         body_cache,
         local_state.identity.cluster,
-        server_state.check,
+        server_state.check_readable,
         own=local_state.identity.server_id,
     )
     me = subscriber.Me(

@@ -69,9 +69,9 @@ class StoreEnv(msgspec.Struct, frozen=True):
     random: effects.Random
 
     @property
-    def next(self) -> pathlib.Path:
+    def staging_directory(self) -> pathlib.Path:
         """Return the directory in which the new Raft group's store is prepared before it replaces the old store."""
-        return member_setup.next_to(self.layout.store)
+        return member_setup.staging_directory(self.layout.store)
 
 
 def decode(data: bytes) -> HandOver:
@@ -105,9 +105,9 @@ def hand_over(
     of the current members, and `DamagedError` if the store is corrupt.
     """
     local_state = server_state.load(ground.layout, ground.clock)
-    if member_setup.finish(ground.layout.store):
+    if member_setup.finish_handover(ground.layout.store):
         yield "done      completed an interrupted handover"
-    with files.held(ground.layout.store) as store_files:
+    with files.lock_directory(ground.layout.store) as store_files:
         image = files.read(store_files, local_state.identity.cluster)
     if len(wanted) > 1 and output is None:
         raise errors.UsageError(
@@ -137,12 +137,12 @@ def hand_over(
         None,
     )
     if own is not None:
-        begin(ground, local_state.identity.cluster, own.member, members, data)
-    aside = ground.layout.root / f"store.before-{_short(image.identity.member)}"
+        stage_member(ground, local_state.identity.cluster, own.member, members, data)
+    aside = ground.layout.root / f"store.before-{_short_id(image.identity.member)}"
     member_setup.rename(ground.layout.store, aside)
     yield f"kept      the old group's files in {aside}"
     if own is not None:
-        member_setup.rename(ground.next, ground.layout.store)
+        member_setup.rename(ground.staging_directory, ground.layout.store)
     for member in members:
         yield f"member    {member}" + ("  (this)" if own is not None and member == own.member else "")
 
@@ -167,7 +167,7 @@ async def _seal_and_snapshot(
                 hint="start the coordinator (or `tiercast store join`) on the other members first. If a "
                 "majority is lost permanently, run `tiercast store recover`",
             )
-        servers = await servers_of(store, local_state, wanted)
+        servers = await resolve_server_ids(store, local_state, wanted)
         # Do not check the files instead: their last entry may be a seal that no majority accepted and that was
         # discarded.
         if not store.sealed:
@@ -188,7 +188,7 @@ async def _seal_and_snapshot(
     return members
 
 
-def _named_members(image: files.Image) -> set[tuple[names.ServerName, str]]:
+def _named_members(image: files.MemberImage) -> set[tuple[names.ServerName, str]]:
     """Return the server name and address of each current member that has a membership record."""
     by_id = {admission.content.server_id: admission.content.name for admission in _admissions(image)}
     member_ids = [membership.parse_member(member) for member in image.identity.members]
@@ -199,7 +199,7 @@ def _named_members(image: files.Image) -> set[tuple[names.ServerName, str]]:
     }
 
 
-def _admissions(image: files.Image) -> list[mirror.SignedAdmission]:
+def _admissions(image: files.MemberImage) -> list[mirror.SignedAdmission]:
     """Return the verified membership records in the store."""
     values = {item.key: item.value for item in image.items}
     if keys.TRUST not in values:
@@ -229,7 +229,7 @@ async def _has_quorum(store: raft.RaftStore) -> bool:
     return True
 
 
-async def servers_of(
+async def resolve_server_ids(
     store: port.Store, here: server_state.ServerState, wanted: dict[names.ServerName, str]
 ) -> dict[names.ServerName, names.ServerId]:
     """Return the ids of the given servers. Raises `NotFoundError` if one of them is not enrolled."""
@@ -281,16 +281,16 @@ def write(
 # --- a member of the new group --------------------------------------------------------------------------------------
 
 
-def begin(
+def stage_member(
     ground: StoreEnv, cluster: names.ClusterId, member: str, members: tuple[str, ...], data: bytes
 ) -> None:
     """Create this server's member of the new Raft group from the snapshot `data`, in a directory next to the
     current store. Raises `DamagedError` if the snapshot is corrupt.
     """
-    shutil.rmtree(ground.next, ignore_errors=True)
-    ground.next.mkdir(mode=0o700, parents=True)
+    shutil.rmtree(ground.staging_directory, ignore_errors=True)
+    ground.staging_directory.mkdir(mode=0o700, parents=True)
     loaded = snapshot.decode("the snapshot", data)
-    with files.held(ground.next) as store_files:
+    with files.lock_directory(ground.staging_directory) as store_files:
         recovery.begin_from(store_files, journal.Identity(cluster, member, members), ground.random, loaded)
 
 
@@ -315,8 +315,8 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
         yield f"etcd      {content.etcd.address}, for {len(member_ids)} servers"
         return
     if _clear_store_directory(ground, cluster, own.member):
-        begin(ground, cluster, own.member, content.members, content.snapshot)
-        member_setup.rename(ground.next, ground.layout.store)
+        stage_member(ground, cluster, own.member, content.members, content.snapshot)
+        member_setup.rename(ground.staging_directory, ground.layout.store)
     yield f"member    {own.member} of {len(member_ids)}"
 
 
@@ -327,10 +327,10 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
     Return True if the new member must still be created, and False if it already exists. Raises `InUseError` if the
     directory holds another group that is not sealed.
     """
-    member_setup.finish(env.layout.store)
+    member_setup.finish_handover(env.layout.store)
     if not env.layout.store.exists():
         return True
-    with files.held(env.layout.store) as store_files:
+    with files.lock_directory(env.layout.store) as store_files:
         identity = journal.identity(store_files)
         sealed = identity is not None and bool(files.read(store_files, cluster).state.sealed)
     if identity is None:
@@ -344,7 +344,7 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
             f"over (member {identity.member})",
             hint=f"if the other Raft group is no longer in use, move {env.layout.store} aside manually",
         )
-    member_setup.rename(env.layout.store, env.layout.root / f"store.before-{_short(identity.member)}")
+    member_setup.rename(env.layout.store, env.layout.root / f"store.before-{_short_id(identity.member)}")
     return True
 
 
@@ -354,10 +354,10 @@ def _take_authority(local_state: server_state.ServerState, content: HandOver) ->
     )
     if content.authority:
         authority_keys = authority.Authority.decode(content.authority)
-    keep_authority(local_state, authority_keys)
+    save_authority(local_state, authority_keys)
 
 
-def keep_authority(here: server_state.ServerState, given: authority.Authority) -> None:
+def save_authority(here: server_state.ServerState, given: authority.Authority) -> None:
     """Save the authority keys `given` on this server, unless the server's own keys are at least as new. Raises
     `IdentityError` if this server has the keys of another cluster.
     """
@@ -377,21 +377,21 @@ async def serve(ground: StoreEnv) -> names.Version | None:
     of that revision.
     """
     local_state = server_state.load(ground.layout, ground.clock)
-    if placed(local_state):
+    if has_mic_role(local_state):
         return local_state.content.version
     store = await member_setup.open_store(ground.layout.store, local_state, ground.clock, ground.random)
     async with store, anyio.create_task_group() as tasks:
-        tasks.start_soon(credentials.follow, local_state, ground.layout)
-        tasks.start_soon(authority_keys.pin, local_state, store)
+        tasks.start_soon(credentials.watch, local_state, ground.layout)
+        tasks.start_soon(authority_keys.refresh_pinned_keys, local_state, store)
         now = local_state
-        while not placed(now):
+        while not has_mic_role(now):
             await anyio.sleep(POLL_INTERVAL_S)
             now = await anyio.to_thread.run_sync(server_state.load, ground.layout, ground.clock)
         tasks.cancel_scope.cancel()
     return now.content.version
 
 
-def placed(here: server_state.ServerState) -> bool:
+def has_mic_role(here: server_state.ServerState) -> bool:
     """Return whether this server has the `mic` role in the configuration document that it has accepted."""
     own = here.content.admissions.get(here.identity.server_id)
     if own is None or here.body is None:
@@ -399,7 +399,7 @@ def placed(here: server_state.ServerState) -> bool:
     return own.content.name in {parent.server for parent in server_state.coordinators(here, here.body)}
 
 
-def _short(member: str) -> str:
+def _short_id(member: str) -> str:
     return member.partition("/")[0]
 
 

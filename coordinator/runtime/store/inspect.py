@@ -23,10 +23,10 @@ from coordinator.support import wording
 from coordinator.trust import authority
 
 MEMBER_BYTES = 8
-_Loaded = snapshot.Loaded  # inside `StoreAt`, a method hides the module's name
+_Loaded = snapshot.Loaded  # inside `StoreCommands`, a method hides the module's name
 
 
-class StoreAt(msgspec.Struct, frozen=True):
+class StoreCommands(msgspec.Struct, frozen=True):
     """Runs the `tiercast store` commands for the built-in Raft store of one server."""
 
     layout: settings.Layout
@@ -46,9 +46,9 @@ class StoreAt(msgspec.Struct, frozen=True):
         """Yield the output lines of `tiercast store status`. If the coordinator is running, any error that it
         reports is raised. If the coordinator is stopped, errors from reading the store's files are raised.
         """
-        answer = self._request(control_socket.Ask("status"))
+        answer = self._request(control_socket.ControlRequest("status"))
         if answer is None:
-            yield from _offline(self._read())
+            yield from _offline_status_lines(self._read())
             return
         assert answer.status is not None
         yield f"source    the running coordinator ({answer.mic})"
@@ -61,20 +61,20 @@ class StoreAt(msgspec.Struct, frozen=True):
         image = self._read()
         yield f"records   {image.records}, {image.bytes_read} bytes; all checksums are valid"
         yield f"keys      {len(image.items)} at store revision {image.state.revision}"
-        yield from inspected(consistency_check.inspect(image.items, self.cluster))
+        yield from report_lines(consistency_check.inspect(image.items, self.cluster))
 
-    def _read(self) -> files.Image:
-        with files.held(self.directory) as store_files:
+    def _read(self) -> files.MemberImage:
+        with files.lock_directory(self.directory) as store_files:
             return files.read(store_files, self.cluster)
 
-    def _request(self, ask: control_socket.Ask) -> control_socket.Answer | None:
-        return control_socket.ask(self.layout.socket(control_socket.NAME), ask)
+    def _request(self, ask: control_socket.ControlRequest) -> control_socket.ControlResponse | None:
+        return control_socket.send_request(self.layout.socket(control_socket.NAME), ask)
 
     def upgrade(self) -> Iterator[str]:
         """Raise the feature level and yield the output lines. Raises `NotFoundError` if no coordinator is running
         here, or `RefusedError` if there is no higher level.
         """
-        answer = self._request(control_socket.Ask("raise-level"))
+        answer = self._request(control_socket.ControlRequest("raise-level"))
         if answer is None:
             raise errors.NotFoundError(
                 "no coordinator is running on this machine",
@@ -92,8 +92,8 @@ class StoreAt(msgspec.Struct, frozen=True):
         """Write a snapshot of the store to `file`, and return the message to print. Raises `InUseError` if the file
         exists, and `OSError` if it cannot be written.
         """
-        make_room(file)
-        answer = self._request(control_socket.Ask("snapshot", str(file)))
+        prepare_new_file(file)
+        answer = self._request(control_socket.ControlRequest("snapshot", str(file)))
         if answer is not None:
             file.chmod(0o600)
             return f"saved store revision {answer.revision} to {file}, written by the running coordinator"
@@ -107,10 +107,10 @@ class StoreAt(msgspec.Struct, frozen=True):
         snapshot is corrupt, `IdentityError` if it belongs to another cluster, and `InUseError` if the server
         already has a store.
         """
-        loaded, _, inspected = self._restorable(file)
+        loaded, _, inspected = self._load_for_restore(file)
         member = clock.SystemRandom().token(MEMBER_BYTES)
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with files.held(self.directory) as store_files:
+        with files.lock_directory(self.directory) as store_files:
             if store_files.names():
                 current, aside = shlex.quote(str(self.directory)), shlex.quote(f"{self.directory}.old")
                 raise errors.InUseError(
@@ -122,7 +122,7 @@ class StoreAt(msgspec.Struct, frozen=True):
         yield f"restored  {inspected.version}, {inspected.keys} keys, one member ({member})"
         yield from self._older_than_issued(inspected.version)
 
-    def _restorable(
+    def _load_for_restore(
         self, file: pathlib.Path
     ) -> tuple[_Loaded, tuple[port.KeyValue, ...], consistency_check.CheckResult]:
         """Read a snapshot file, check that it can be restored, and raise its revision. Raises `DamagedError` if the
@@ -173,7 +173,7 @@ def _has_published_keys(items: Sequence[port.KeyValue]) -> bool:
     return False
 
 
-def make_room(file: pathlib.Path) -> None:
+def prepare_new_file(file: pathlib.Path) -> None:
     """Prepare to write a new file, by creating its parent directory. Raises `InUseError` if the file already
     exists, and `OSError` if the directory cannot be created.
     """
@@ -182,7 +182,7 @@ def make_room(file: pathlib.Path) -> None:
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
-def find(layout: settings.Layout) -> StoreAt:
+def find(layout: settings.Layout) -> StoreCommands:
     """Return the object that runs the `tiercast store` commands for a server's Raft store. Raises `NotFoundError`
     if the directory is not a server directory, and `DamagedError` if the server's identity is corrupt.
     """
@@ -190,10 +190,10 @@ def find(layout: settings.Layout) -> StoreAt:
         raise errors.NotFoundError(
             f"{layout.root} is not a server directory", hint="specify the server's directory with --dir"
         )
-    return StoreAt(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)))
+    return StoreCommands(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)))
 
 
-def inspected(inspected: consistency_check.CheckResult) -> Iterator[str]:
+def report_lines(inspected: consistency_check.CheckResult) -> Iterator[str]:
     """Yield the report lines of a consistency check, and then raise `DamagedError` if it found any fault."""
     yield f"signed    {inspected.signed} objects, {inspected.bodies} documents"
     yield f"active    {inspected.version}"
@@ -243,7 +243,7 @@ def _next_level(status: port.StoreStatus) -> str:
     return f"; all members support level {status.next_level}: run `tiercast store upgrade` to raise it now"
 
 
-def _offline(image: files.Image) -> Iterator[str]:
+def _offline_status_lines(image: files.MemberImage) -> Iterator[str]:
     yield "source    the files (no coordinator is running on this machine, so leader and lag are unknown)"
     yield f"revision  {image.state.revision} (compacted before {image.state.compacted})"
     yield f"size      {image.state.size_bytes} bytes in {len(image.state.keys)} keys"

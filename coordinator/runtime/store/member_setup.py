@@ -38,7 +38,7 @@ async def open_store(
     `DamagedError` or `IdentityError` if the files are corrupt or belong elsewhere, and `NoSpaceError` or
     `OSError` if the disk fails.
     """
-    await anyio.to_thread.run_sync(finish, directory)
+    await anyio.to_thread.run_sync(finish_handover, directory)
     first = (
         here.root.read(bootstrap.FILE) is not None
         and len(server_state.coordinators(here, here.body or b"")) <= 1
@@ -50,20 +50,20 @@ async def open_store(
             hint="run `tiercast store members --set ...` on a current member, then `tiercast store join "
             "FILE` on this server",
         )
-    group = None if identity is None or len(identity.members) == 1 else group_of(identity, here, clock)
+    group = None if identity is None or len(identity.members) == 1 else group_settings(identity, here, clock)
     return await raft.open_store(
         directory, cluster=here.identity.cluster, clock=clock, random=random, create=first, group=group
     )
 
 
-def finish(directory: pathlib.Path) -> bool:
+def finish_handover(directory: pathlib.Path) -> bool:
     """Complete a store handover that crashed just before its last step. That step renames the new store to
     `directory`. Return whether a handover was completed.
 
     After such a crash, `directory` is missing, because the old store has already been moved aside. Without this
     repair, the first server (where `init` ran) would create a new, empty store there.
     """
-    next_directory = next_to(directory)
+    next_directory = staging_directory(directory)
     if directory.exists() or not next_directory.exists():
         return False
     store_files = files.DiskFiles(next_directory)
@@ -76,7 +76,7 @@ def finish(directory: pathlib.Path) -> bool:
     return is_complete
 
 
-def next_to(directory: pathlib.Path) -> pathlib.Path:
+def staging_directory(directory: pathlib.Path) -> pathlib.Path:
     """Return the directory in which the new Raft group's store is prepared before it replaces the store in
     `directory`.
     """
@@ -113,7 +113,7 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
             store_files.close()
 
 
-def group_of(
+def group_settings(
     identity: journal.Identity, here: server_state.ServerState, clock: effects.Clock
 ) -> transport.Group:
     """Return the addresses and TLS settings for this store member's connections to the other members. Raises
@@ -130,11 +130,11 @@ def group_of(
         {member_id.member: (member_id.address, limits.PORT_RAFT) for member_id in member_ids},
         lambda: here.own.server_context,
         lambda: here.own.client,
-        _identify(here, {member_id.server: member_id.member for member_id in member_ids}, clock),
+        _peer_identifier(here, {member_id.server: member_id.member for member_id in member_ids}, clock),
     )
 
 
-def _identify(
+def _peer_identifier(
     local_state: server_state.ServerState, members: dict[names.ServerId, str], clock: effects.Clock
 ) -> Callable[[bytes], str]:
     local_state.own.trust(local_state.content.trust.content.roots, local_state.content.trust.content.revoked)

@@ -1,6 +1,6 @@
 """Creates a server's member of the new Raft group after a store move, and reads the old group's remaining files.
 
-All functions block, except for the methods of `Ended`.
+All functions block, except for the methods of `SealedGroup`.
 
 Invariants:
 
@@ -32,7 +32,7 @@ BEFORE: Final = "store.before-"
 ANSWER_S: Final = 5.0
 
 
-class Ended:
+class SealedGroup:
     """The final state of a sealed (permanently closed) Raft group. The state never changes, so it can be read
     without a quorum.
     """
@@ -48,7 +48,7 @@ class Ended:
     def source(self) -> copying.Source:
         return self._source
 
-    async def moved(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait for the state to change. The call never returns, because the final state of a closed Raft group
         never changes.
         """
@@ -78,7 +78,7 @@ def member_on_server(members: Iterable[str], server: names.ServerId) -> membersh
 
 
 @contextlib.contextmanager
-def alone(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
+def lock_directory(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
     """Hold the lock that prevents the coordinator and the store-copying process from replacing the store's
     directory at the same time.
 
@@ -98,7 +98,7 @@ def alone(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
         os.close(order)
 
 
-def create(
+def create_and_install(
     layout: settings.Layout,
     cluster: names.ClusterId,
     server: names.ServerId,
@@ -109,20 +109,20 @@ def create(
     local store with that member. The call is safe to repeat.
 
     Raises `RefusedError` if the local store belongs to a Raft group that has not been sealed (permanently closed),
-    and `InUseError` if the coordinator is running on this server. The errors of `make` are propagated.
+    and `InUseError` if the coordinator is running on this server. The errors of `stage_member` are propagated.
     """
-    with alone(layout, wait=False):
-        member_setup.finish(layout.store)
+    with lock_directory(layout, wait=False):
+        member_setup.finish_handover(layout.store)
         own = member_on_server(ended.sealed, server)
         if own is not None and _stored_member(layout) == own.member:
             return
-        make(layout, cluster, server, ended, random)
+        stage_member(layout, cluster, server, ended, random)
         if layout.store.exists():
             _check_ended(layout, cluster)
         install_member(layout, server, ended)
 
 
-def make(
+def stage_member(
     layout: settings.Layout,
     cluster: names.ClusterId,
     server: names.ServerId,
@@ -136,35 +136,35 @@ def make(
     own = member_on_server(ended.sealed, server)
     if own is None:
         raise errors.IdentityError("the store's new Raft group has no member on this server")
-    next_directory = member_setup.next_to(layout.store)
+    next_directory = member_setup.staging_directory(layout.store)
     shutil.rmtree(next_directory, ignore_errors=True)
     next_directory.mkdir(mode=0o700, parents=True)
-    with files.held(next_directory) as store_files:
+    with files.lock_directory(next_directory) as store_files:
         identity = journal.Identity(cluster, own.member, ended.sealed)
         recovery.begin_from(store_files, identity, random, copying.first(cluster, ended))
 
 
 def install_member(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
-    """Move the old store member's directory aside, and put the new member that `make` created in its place. The old
+    """Move the old store member's directory aside, and put the new member that `stage_member` created in its place. The old
     member must be closed. Raises `OSError` on failure.
     """
     own = member_on_server(ended.sealed, server)
     assert own is not None, "`make` has checked that this server is a member"
     if layout.store.exists():
-        aside = _aside(layout, own.member)
+        aside = _previous_directory(layout, own.member)
         shutil.rmtree(aside, ignore_errors=True)
         member_setup.rename(layout.store, aside)
-    member_setup.rename(member_setup.next_to(layout.store), layout.store)
+    member_setup.rename(member_setup.staging_directory(layout.store), layout.store)
 
 
-def late(layout: settings.Layout) -> pathlib.Path:
+def late_member_directory(layout: settings.Layout) -> pathlib.Path:
     """Return the staging directory for a store member that joins an already running Raft group. The member's files
     stay in that directory while the local coordinator has the old member open.
     """
     return layout.root / "store.late"
 
 
-def begin_late(layout: settings.Layout, identity: journal.Identity, random: effects.Random) -> None:
+def stage_late_member(layout: settings.Layout, identity: journal.Identity, random: effects.Random) -> None:
     """Create an empty, non-voting member of a Raft group that is already running. Do nothing if this server already
     has that member.
 
@@ -181,18 +181,18 @@ def begin_late(layout: settings.Layout, identity: journal.Identity, random: effe
     part = layout.root / "store.late.part"
     shutil.rmtree(part, ignore_errors=True)
     part.mkdir(mode=0o700)
-    with files.held(part) as store_files:
+    with files.lock_directory(part) as store_files:
         catching_up.begin_anew(store_files, identity, random)
-    shutil.rmtree(late(layout), ignore_errors=True)
-    member_setup.rename(part, late(layout))
+    shutil.rmtree(late_member_directory(layout), ignore_errors=True)
+    member_setup.rename(part, late_member_directory(layout))
     if not is_open:
         install_late_member(layout)
 
 
 def _running_member(layout: settings.Layout) -> str:
     """Ask the coordinator on this server for the id of the store member that it has open."""
-    answer = control_socket.ask(
-        layout.socket(control_socket.NAME), control_socket.Ask("status"), timeout_s=ANSWER_S
+    answer = control_socket.send_request(
+        layout.socket(control_socket.NAME), control_socket.ControlRequest("status"), timeout_s=ANSWER_S
     )
     if answer is None or not answer.member:
         raise errors.UnreachableError(
@@ -201,40 +201,40 @@ def _running_member(layout: settings.Layout) -> str:
     return answer.member
 
 
-def is_late(layout: settings.Layout, member: str) -> bool:
+def has_staged_replacement(layout: settings.Layout, member: str) -> bool:
     """Return whether a replacement for the running store member `member` is ready on disk. A member needs a
     replacement if it has missed the move to a new Raft group.
 
     If the replacement's files are incomplete or belong to `member` itself, delete them and return False.
     """
-    if not late(layout).exists():
+    if not late_member_directory(layout).exists():
         return False
-    with files.held(late(layout)) as store_files:
+    with files.lock_directory(late_member_directory(layout)) as store_files:
         identity = journal.identity(store_files)
     if identity is not None and identity.member != member:
         return True
-    shutil.rmtree(late(layout))
+    shutil.rmtree(late_member_directory(layout))
     return False
 
 
 def install_late_member(layout: settings.Layout) -> None:
-    """Replace the local store with the new member in the staging directory (see `late`). This step lets the server
+    """Replace the local store with the new member in the staging directory (see `late_member_directory`). This step lets the server
     join a Raft group that is already running. Raises `OSError` on failure.
     """
-    with files.held(late(layout)) as store_files:
+    with files.lock_directory(late_member_directory(layout)) as store_files:
         identity = journal.identity(store_files)
     assert identity is not None, "the directory is renamed only after the member is complete"
     if layout.store.exists():
-        aside = _aside(layout, identity.member)
+        aside = _previous_directory(layout, identity.member)
         shutil.rmtree(aside, ignore_errors=True)
         member_setup.rename(layout.store, aside)
-    member_setup.rename(late(layout), layout.store)
+    member_setup.rename(late_member_directory(layout), layout.store)
 
 
 def _stored_member(layout: settings.Layout) -> str | None:
     if not layout.store.exists():
         return None
-    with files.held(layout.store) as store_files:
+    with files.lock_directory(layout.store) as store_files:
         identity = journal.identity(store_files)
     if identity is None:
         shutil.rmtree(layout.store)
@@ -242,7 +242,7 @@ def _stored_member(layout: settings.Layout) -> str | None:
 
 
 def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
-    with files.held(layout.store) as store_files:
+    with files.lock_directory(layout.store) as store_files:
         image = files.read(store_files, cluster)
     if not image.state.sealed:
         raise errors.RefusedError(
@@ -252,33 +252,33 @@ def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
         )
 
 
-def _aside(layout: settings.Layout, member: str) -> pathlib.Path:
+def _previous_directory(layout: settings.Layout, member: str) -> pathlib.Path:
     """Return the directory that holds the previous Raft group's files after a store move. `member` is this server's
     member of the new group.
     """
     return layout.root / f"{BEFORE}{member.partition('/')[0]}"
 
 
-def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> Ended | None:
+def load_previous(layout: settings.Layout, cluster: names.ClusterId, member: str) -> SealedGroup | None:
     """Return the final state of the previous Raft group, or None if this server does not have that group's files.
     `member` is this server's member of the new group. Raises `DamagedError` if the files are corrupt.
     """
-    directory = _aside(layout, member)
+    directory = _previous_directory(layout, member)
     if not directory.exists():
         return None
-    with files.held(directory) as store_files:
+    with files.lock_directory(directory) as store_files:
         image = files.read(store_files, cluster)
     source = copying.Source(image.identity.members, log.Log(image.last), image.last.index, image.state)
-    return Ended(source) if image.state.sealed else None
+    return SealedGroup(source) if image.state.sealed else None
 
 
-def forget(layout: settings.Layout, member: str) -> None:
+def remove_previous(layout: settings.Layout, member: str) -> None:
     """Remove the files of the previous Raft group after a store move. `member` is this server's member of the new
     group.
     """
-    shutil.rmtree(_aside(layout, member), ignore_errors=True)
+    shutil.rmtree(_previous_directory(layout, member), ignore_errors=True)
 
 
-def placed(layout: settings.Layout) -> bool:
+def has_mic_role(layout: settings.Layout) -> bool:
     """Return whether this server has the `mic` role in the configuration document that it has accepted."""
-    return handover.placed(server_state.load(layout, clock.SystemClock()))
+    return handover.has_mic_role(server_state.load(layout, clock.SystemClock()))

@@ -50,7 +50,7 @@ NEEDED: Final = 2  # multiple of the state's size: the current and the next snap
 _LOG = logs.Log("store")
 
 
-class Order(msgspec.Struct, frozen=True):
+class CopyOrder(msgspec.Struct, frozen=True):
     """An instruction to copy the store. It lists the coordinators to copy from, and gives this server's address in
     the new Raft group.
     """
@@ -59,10 +59,10 @@ class Order(msgspec.Struct, frozen=True):
     parents: tuple[tuple[str, int], ...]
 
 
-class Receiving:
+class StoreReceiver:
     """Copies the store from the coordinator to this server."""
 
-    def __init__(self, layout: settings.Layout, order: Order, here: server_state.ServerState) -> None:
+    def __init__(self, layout: settings.Layout, order: CopyOrder, here: server_state.ServerState) -> None:
         self._layout = layout
         self._order = order
         self._here = here
@@ -80,17 +80,17 @@ class Receiving:
     async def run(self) -> None:
         """Copy the store, and return once a revision assigns the `mic` role to this server."""
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(credentials.follow, self._here, self._layout)
+            tasks.start_soon(credentials.watch, self._here, self._layout)
             tasks.start_soon(self._check_readiness)
             tasks.start_soon(self._artifacts.run)
-            tasks.start_soon(self._follow)
-            while not (self._whole and next_group.placed(self._layout)):  # noqa: ASYNC110 another process writes the ledger
+            tasks.start_soon(self._copy_loop)
+            while not (self._whole and next_group.has_mic_role(self._layout)):  # noqa: ASYNC110 another process writes the ledger
                 await anyio.sleep(SOON_S)
             tasks.cancel_scope.cancel()
 
     # --- the connection -------------------------------------------------------------------------------------------
 
-    async def _follow(self) -> None:
+    async def _copy_loop(self) -> None:
         """Try to copy the store from each coordinator in turn, until cancelled."""
         while True:
             for place in self._order.parents:
@@ -116,13 +116,13 @@ class Receiving:
 
     async def _handle_frame(self, stream: streams.Stream, frame: copies.Frame) -> None:
         match frame:
-            case copies.Refused(reason):
+            case copies.CopyRefused(reason):
                 raise errors.RefusedError(reason)
             case copies.Artifacts(stored):
-                self._artifacts.expect(stored)
-            case copies.External():
+                self._artifacts.set_expected(stored)
+            case copies.ExternalStore():
                 await anyio.to_thread.run_sync(self._take_access, frame)
-            case copies.Late():
+            case copies.LateJoin():
                 await anyio.to_thread.run_sync(self._begin_late, frame)
             case _:
                 await self._apply_frame(frame)
@@ -212,7 +212,9 @@ class Receiving:
             encrypted_keys = state.keys.get(keys.sealed(identity.server_id))
             if encrypted_keys is not None:
                 self._take_authority(encrypted_keys.value)
-            next_group.create(self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom())
+            next_group.create_and_install(
+                self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom()
+            )
         except errors.InUseError as problem:
             _LOG.info(
                 "the coordinator on this server will switch to the new store itself", reason=problem.message
@@ -224,7 +226,7 @@ class Receiving:
         self._whole, self._problem = True, ""
         _LOG.info("finished copying the store", revision=state.revision)
 
-    def _begin_late(self, message: copies.Late) -> None:
+    def _begin_late(self, message: copies.LateJoin) -> None:
         """Create an empty member of a group that is already running. Raises `OSError` or `DamagedError` if the
         member cannot be created.
         """
@@ -235,10 +237,10 @@ class Receiving:
         if message.authority:
             self._take_authority(message.authority)
         identity = journal.Identity(own.cluster, member_id.member, message.members)
-        next_group.begin_late(self._layout, identity, clock.SystemRandom())
+        next_group.stage_late_member(self._layout, identity, clock.SystemRandom())
         self._whole, self._problem = True, ""
 
-    def _take_access(self, message: copies.External) -> None:
+    def _take_access(self, message: copies.ExternalStore) -> None:
         self._take_authority(message.authority)
         engine.save(self._here.root, message.etcd)
         self._whole = True
@@ -246,7 +248,7 @@ class Receiving:
     def _take_authority(self, encrypted_keys: bytes) -> None:
         own = self._here.own.identity
         opened = authority.Authority.decode(sealing.opened(own.key_pem, encrypted_keys, own.server_id))
-        handover.keep_authority(self._here, opened)
+        handover.save_authority(self._here, opened)
 
 
 def _space_problem(directory: pathlib.Path, needed: int) -> str:
@@ -259,9 +261,9 @@ def _space_problem(directory: pathlib.Path, needed: int) -> str:
 async def _main() -> None:
     layout = settings.Layout(sys.argv[1])
     logs.configure(form="json", facts={"directory": str(layout.root)})
-    order = msgspec.json.decode((layout.root / ORDER).read_bytes(), type=Order)
+    order = msgspec.json.decode((layout.root / ORDER).read_bytes(), type=CopyOrder)
     local_state = await anyio.to_thread.run_sync(server_state.load, layout, clock.SystemClock())
-    await Receiving(layout, order, local_state).run()
+    await StoreReceiver(layout, order, local_state).run()
 
 
 if __name__ == "__main__":

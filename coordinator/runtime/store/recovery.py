@@ -38,7 +38,7 @@ from coordinator.trust import signing
 STORE = "the store"
 
 
-class Source(msgspec.Struct, frozen=True):
+class ConfigSource(msgspec.Struct, frozen=True):
     """A configuration that was found during a recovery, and the name of its source."""
 
     name: str
@@ -48,7 +48,7 @@ class Source(msgspec.Struct, frozen=True):
     """The other server that has reported the configuration, if it was not found on this machine."""
 
     @property
-    def order(self) -> tuple[names.Version, names.Serial]:
+    def sort_key(self) -> tuple[names.Version, names.Serial]:
         return self.version, self.content.numbers.target
 
     @property
@@ -59,7 +59,7 @@ class Source(msgspec.Struct, frozen=True):
         return names.NO_VERSION if self.body is None or self.content.record is None else self.content.version
 
 
-class Running(msgspec.Struct, frozen=True):
+class RunningConfig(msgspec.Struct, frozen=True):
     """The document that a server runs, and the serial number of the server's newest target."""
 
     digest: names.Digest
@@ -68,16 +68,16 @@ class Running(msgspec.Struct, frozen=True):
     """The documents that the server runs for its other applications."""
 
 
-class Found(msgspec.Struct, frozen=True, dict=True):
+class SearchResult(msgspec.Struct, frozen=True, dict=True):
     """The results of the search for the newest configuration. The operator reviews them before confirming the
     recovery.
     """
 
-    best: Source
+    best: ConfigSource
     trust: mirror.SignedTrust
     revoked: tuple[names.ServerId, ...]
     admissions: Mapping[names.ServerId, mirror.SignedAdmission]
-    sources: tuple[Source, ...]
+    sources: tuple[ConfigSource, ...]
     silent: tuple[str, ...]
     """The names or addresses of the servers that did not respond."""
     state: mvcc.State
@@ -91,11 +91,11 @@ class Found(msgspec.Struct, frozen=True, dict=True):
     """The name of this server."""
     address: str = ""
     """The address of this machine if the recovery has listened, and otherwise an empty string."""
-    running: Mapping[names.ServerName, Running] = {}
+    running: Mapping[names.ServerName, RunningConfig] = {}
     refusals: tuple[str, ...] = ()
     """The servers that connected and were denied, each with the reason."""
 
-    def choosing(self, revision: int) -> "Found":
+    def with_revision(self, revision: int) -> "SearchResult":
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
         best = _best([source for source in self.sources if source.version.revision == revision])
         if best is None:
@@ -119,7 +119,7 @@ class Found(msgspec.Struct, frozen=True, dict=True):
         return self.best.body if moved is document else model.canonical(moved)
 
     @property
-    def newest(self) -> objects.Target:
+    def newest_target(self) -> objects.Target:
         """Return the last target that the lost coordinator is known to have signed."""
         targets = (one.content.target.content for one in self.sources if one.content.target)
         return max(targets, key=lambda target: target.serial)
@@ -129,16 +129,17 @@ class Found(msgspec.Struct, frozen=True, dict=True):
         item = self.state.keys.get(keys.HOLDS)
         stored = records.HOLDS.decode(item.value) if item else ()
         is_current = any(
-            one.name == STORE and one.content.numbers.target == self.newest.serial for one in self.sources
+            one.name == STORE and one.content.numbers.target == self.newest_target.serial
+            for one in self.sources
         )
-        return recovered_limits.all_holds(self.newest, stored, wall, is_backup_older=not is_current)
+        return recovered_limits.all_holds(self.newest_target, stored, wall, is_backup_older=not is_current)
 
     @property
     def is_moved(self) -> bool:
         return self.body != self.best.body
 
     @property
-    def recovered(self) -> tuple[names.Serial, ...]:
+    def recovered_serials(self) -> tuple[names.Serial, ...]:
         """Return the value for `Target.recovered`. A recovery that has listened protects the revisions that are
         newer than all that it found. The protections of earlier recoveries stay.
         """
@@ -157,12 +158,12 @@ class Found(msgspec.Struct, frozen=True, dict=True):
         revision = self.best.version.revision
         if self.is_moved:  # a changed document needs a new revision number
             revision = 1 + max(
-                *history_revision(self.state), *(one.version.revision for one in self.sources), 0
+                *history_revisions(self.state), *(one.version.revision for one in self.sources), 0
             )
         return names.Version(highest + 1, revision)
 
     @property
-    def missing(self) -> tuple[names.ServerName, ...]:
+    def missing_admissions(self) -> tuple[names.ServerName, ...]:
         """Return the servers in the document for which no membership record was found."""
         document = model.decode(self.best.body or b"")
         known = {item.content.name for item in self.admissions.values()}
@@ -172,7 +173,7 @@ class Found(msgspec.Struct, frozen=True, dict=True):
 # --- searching --------------------------------------------------------------------------------------------------------
 
 
-class Listening(msgspec.Struct, frozen=True):
+class ListenOptions(msgspec.Struct, frozen=True):
     """The request to let the sites connect before a configuration is chosen."""
 
     limit_s: float
@@ -187,8 +188,8 @@ def find_newest_config(
     into: access.Access | None = None,
     say: Callable[[str], None] = lambda _line: None,
     *,
-    listen: Listening | None = None,
-) -> Found:
+    listen: ListenOptions | None = None,
+) -> SearchResult:
     """Search for the newest configuration in the local store and on the running servers. If `file` is given, that
     snapshot is read instead of the local store. If the local store is unreadable, the etcd store `into` is read
     instead.
@@ -201,10 +202,10 @@ def find_newest_config(
     """
     local_state = server_state.load(ground.layout, ground.clock)
     state, end, reason = _read_stored(ground, local_state, file, into)
-    return search(ground, Stored(state, end, reason), addresses, say, listen)
+    return search(ground, StoredState(state, end, reason), addresses, say, listen)
 
 
-class Stored(NamedTuple):
+class StoredState(NamedTuple):
     """The state of the store or snapshot, the end of its log, and the reason why it could not be read."""
 
     state: mvcc.State
@@ -214,11 +215,11 @@ class Stored(NamedTuple):
 
 def search(
     ground: handover.StoreEnv,
-    stored: Stored,
+    stored: StoredState,
     addresses: Sequence[str],
     say: Callable[[str], None],
-    listen: Listening | None,
-) -> Found:
+    listen: ListenOptions | None,
+) -> SearchResult:
     """Search for a newer configuration than the one in `stored`. Raises the same errors as `find_newest_config`."""
     progress = _Search(ground, stored.state, say)
     places = [fleet_query.QueryTarget(names.ServerName(""), address) for address in addresses]
@@ -229,8 +230,10 @@ def search(
         progress.listen(address, listen.limit_s)
         progress.query([])
     sources = progress.sources
-    best = _confirmed(progress.best, sources)
-    admissions = _newest(admission for source in sources for admission in source.content.admissions.values())
+    best = _confirmed_source(progress.best, sources)
+    admissions = _newest_admissions(
+        admission for source in sources for admission in source.content.admissions.values()
+    )
     revoked = {server for source in sources for server in source.content.trust.content.revoked}
     expelled = objects.AdmissionState.EXPELLED
     revoked |= {server for server, signed in admissions.items() if signed.content.state is expelled}
@@ -243,7 +246,7 @@ def search(
             hint="use a newer backup, or recover on a server that runs the coordinator in the newest revision",
         )
     responders = {source.server for source in sources} | progress.running.keys()
-    return Found(
+    return SearchResult(
         best=best,
         trust=max((source.content.trust for source in sources), key=lambda signed: signed.content.serial),
         revoked=tuple(sorted(revoked)),
@@ -273,20 +276,20 @@ class _Search:
             *_of_seed(local_state),
         ]
         if local_state.content.target is not None:
-            self.sources.append(Source("this server", local_state.content, local_state.body))
+            self.sources.append(ConfigSource("this server", local_state.content, local_state.body))
         local_state = _with_newest_admission(local_state, self.sources)
         self.local_state = server_state.with_current_certificate(
             local_state, local_state.content.trust, env.clock
         )
         own = self.local_state.content.admissions.get(local_state.identity.server_id)
         self.server = names.ServerName("") if own is None else own.content.name
-        self.running: dict[names.ServerName, Running] = {}
+        self.running: dict[names.ServerName, RunningConfig] = {}
         self.unanswered: list[str] = []
         self.refusals: list[str] = []
         self._queried: set[fleet_query.QueryTarget] = set()
 
     @property
-    def best(self) -> Source:
+    def best(self) -> ConfigSource:
         best = _best(self.sources)
         if best is None:
             raise errors.NotFoundError(
@@ -303,13 +306,13 @@ class _Search:
             for place in (*places, *_query_targets(_best(self.sources), self.local_state))
             if place not in self._queried and place.server not in self.running
         ]:
-            self._print_progress(fleet_query.announced(places))
-            replies = anyio.run(fleet_query.ask, self.local_state, env.clock, env.random, places)
+            self._print_progress(fleet_query.progress_message(places))
+            replies = anyio.run(fleet_query.query_servers, self.local_state, env.clock, env.random, places)
             self._queried.update(places)
-            self.unanswered += [place.title for place in places if place not in replies]
+            self.unanswered += [place.label for place in places if place not in replies]
             for reply in replies.values():
                 content, own = reply.content.with_object(reply.admission), reply.admission.content
-                self.sources.append(Source(f"server {reply.server}", content, reply.body, reply.server))
+                self.sources.append(ConfigSource(f"server {reply.server}", content, reply.body, reply.server))
                 if content.target is not None and content.target.content.unconfirmed is None:
                     pointer = effective.running_revision(content.target.content, own.server_id, own.site)
                     views = (
@@ -319,14 +322,14 @@ class _Search:
                     others = frozenset(
                         effective.running_revision(one, own.server_id, own.site).digest for one in views
                     )
-                    self.running[reply.server] = Running(pointer.digest, content.numbers.target, others)
+                    self.running[reply.server] = RunningConfig(pointer.digest, content.numbers.target, others)
 
-    def own_address(self, listen: Listening) -> str:
+    def own_address(self, listen: ListenOptions) -> str:
         return listen.address(model.decode(self.best.body or b"").servers[self._coordinator().server])
 
     def _coordinator(self) -> topology.Parent:
         """Return this server's coordinator role according to the newest configuration that has one."""
-        for source in sorted(self.sources, key=lambda source: source.order, reverse=True):
+        for source in sorted(self.sources, key=lambda source: source.sort_key, reverse=True):
             expanded = authorization.Reader().read(source.content.digest, source.body)
             for parent in () if expanded is None else topology.coordinator_parents(expanded):
                 if parent.server == self.server:
@@ -341,28 +344,32 @@ class _Search:
         at, document = self._coordinator(), model.decode(self.best.body or b"")
         if at.address == expansion.control_address(document.servers[self.server]):
             at = msgspec.structs.replace(at, address=address)
-        known = _newest(signed for source in self.sources for signed in source.content.admissions.values())
+        known = _newest_admissions(
+            signed for source in self.sources for signed in source.content.admissions.values()
+        )
         content = msgspec.structs.replace(
             self.local_state.content, admissions=known | dict(self.local_state.content.admissions)
         )
         listen = functools.partial(
-            listening.listen, at=at, limit_s=limit_s, missing=self._missing, say=self._print_progress
+            listening.listen, at=at, limit_s=limit_s, missing=self._missing_sites, say=self._print_progress
         )
         local_state = msgspec.structs.replace(self.local_state, content=content)
         responses = anyio.run(listen, local_state, self._env.clock, self._env.random)
         self.sources += _of_offers(responses)
         for trust in (content.trust, *responses.trusts.values()):
-            self.sources.append(Source("", mirror.Content(trust, admissions=responses.admissions), None))
+            self.sources.append(
+                ConfigSource("", mirror.Content(trust, admissions=responses.admissions), None)
+            )
         names_by_id = {server: signed.content.name for server, signed in responses.admissions.items()}
         for server, ack in responses.acks.items():
             if server in names_by_id and ack.outcome is not messages.Outcome.REFUSED:
                 others = frozenset(part.digest for part in ack.applications)
-                self.running[names_by_id[server]] = Running(ack.digest, ack.holds.target, others)
+                self.running[names_by_id[server]] = RunningConfig(ack.digest, ack.holds.target, others)
         self.refusals = [
             f"{names_by_id.get(server, server)} ({why})" for server, why in responses.refusals.items()
         ]
 
-    def _missing(self, responses: roll_call.RollCall) -> tuple[names.SiteName, ...]:
+    def _missing_sites(self, responses: roll_call.RollCall) -> tuple[names.SiteName, ...]:
         sources = [*self.sources, *_of_offers(responses)]
         best = _best(sources)
         assert best is not None
@@ -371,9 +378,9 @@ class _Search:
         return unreported_sites(expanded.document, sources, self.server)
 
 
-def _of_offers(responses: roll_call.RollCall) -> list[Source]:
+def _of_offers(responses: roll_call.RollCall) -> list[ConfigSource]:
     return [
-        Source(
+        ConfigSource(
             f"server {one.server}", one.content, responses.offers.bodies.get(one.content.digest), one.server
         )
         for one in responses.offers.by_child.values()
@@ -381,7 +388,7 @@ def _of_offers(responses: roll_call.RollCall) -> list[Source]:
 
 
 def unreported_sites(
-    document: model.Document, sources: Iterable[Source], own: names.ServerName
+    document: model.Document, sources: Iterable[ConfigSource], own: names.ServerName
 ) -> tuple[names.SiteName, ...]:
     """Return the sites from which no server has reported its revision. A site that has no other server than this
     one, `own`, is left out.
@@ -391,12 +398,12 @@ def unreported_sites(
     return tuple(sorted({site for server, site in sites.items() if server != own and site not in reported}))
 
 
-def _best(sources: Sequence[Source]) -> Source | None:
+def _best(sources: Sequence[ConfigSource]) -> ConfigSource | None:
     usable = [source for source in sources if source.version > names.NO_VERSION]
-    return max(usable, key=lambda source: source.order, default=None)
+    return max(usable, key=lambda source: source.sort_key, default=None)
 
 
-def _confirmed(newest: Source, sources: Sequence[Source]) -> Source:
+def _confirmed_source(newest: ConfigSource, sources: Sequence[ConfigSource]) -> ConfigSource:
     """Return the newest source. If its revision awaits a confirmation that nobody can give any more, return the
     revision to which the servers revert instead, provided that it was found.
     """
@@ -408,14 +415,16 @@ def _confirmed(newest: Source, sources: Sequence[Source]) -> Source:
 
 
 def _with_newest_admission(
-    local_state: server_state.ServerState, sources: list[Source]
+    local_state: server_state.ServerState, sources: list[ConfigSource]
 ) -> server_state.ServerState:
     """Return a copy of this server's local state (`local_state`), updated from the recovery's `sources`. The copy has the
     newest trust bundle and this server's newest membership record. The other servers check that record when this
     server connects to them.
     """
     me = local_state.identity.server_id
-    result = _newest([admission for source in sources for admission in source.content.admissions.values()])
+    result = _newest_admissions(
+        [admission for source in sources for admission in source.content.admissions.values()]
+    )
     trust = max(
         (source.content.trust for source in sources),
         key=lambda signed_trust: signed_trust.content.serial,
@@ -428,7 +437,9 @@ def _with_newest_admission(
     return msgspec.structs.replace(local_state, content=msgspec.structs.replace(content, admissions=own))
 
 
-def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId, mirror.SignedAdmission]:
+def _newest_admissions(
+    admissions: Iterable[mirror.SignedAdmission],
+) -> dict[names.ServerId, mirror.SignedAdmission]:
     result: dict[names.ServerId, mirror.SignedAdmission] = {}
     for admission in admissions:
         newest = result.get(admission.content.server_id)
@@ -438,7 +449,7 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
 
 
 def _query_targets(
-    best: Source | None, local_state: server_state.ServerState
+    best: ConfigSource | None, local_state: server_state.ServerState
 ) -> list[fleet_query.QueryTarget]:
     """Return the servers that the recovery should ask for their configuration. These are the other servers listed
     in `best`, the newest configuration found so far. If a newer configuration is found later, it may list different
@@ -479,18 +490,18 @@ def _read_stored(
         return loaded.state, loaded.header.end, ""
     etcd_access = engine.load(local_state.root)
     if etcd_access is not None:
-        state, reason = etcd.stored(etcd_access, local_state.identity.cluster)
+        state, reason = etcd.read_state(etcd_access, local_state.identity.cluster)
         return state, log.NOTHING, reason
     try:
-        with files.held(env.layout.store) as store_files:
+        with files.lock_directory(env.layout.store) as store_files:
             image = files.read(store_files, local_state.identity.cluster)
     except (errors.NotFoundError, errors.DamagedError) as problem:
-        state = mvcc.State() if into is None else etcd.stored(into, local_state.identity.cluster)[0]
+        state = mvcc.State() if into is None else etcd.read_state(into, local_state.identity.cluster)[0]
         return state, log.NOTHING, "" if state.revision else problem.message
     return image.state, image.last, ""
 
 
-def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple[Source, ...]:
+def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
     """Return the configuration in the store's `state` as a recovery source. Return an empty tuple if any part of
     the configuration is missing or fails verification.
     """
@@ -513,23 +524,23 @@ def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple
         return ()
     if body is None or model.digest(body) != content.digest:
         return ()
-    return (Source(STORE, content, body),)
+    return (ConfigSource(STORE, content, body),)
 
 
-def _of_seed(local_state: server_state.ServerState) -> tuple[Source, ...]:
+def _of_seed(local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
     """Return the configuration that `init` created, which includes a membership record for this server."""
     data = local_state.root.read(bootstrap.FILE)
     if data is None:
         return ()
     first = bootstrap.decode(data)
     return (
-        Source(
+        ConfigSource(
             "the initial configuration", bootstrap.content(first, local_state.identity.cluster), first.body
         ),
     )
 
 
-def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -> Iterator[Source]:
+def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -> Iterator[ConfigSource]:
     """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
     membership records.
     """
@@ -541,10 +552,10 @@ def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -
         except errors.SignatureError:
             continue
         body = None if content.target is None else cache.body(content.digest)
-        yield Source(f"role {head.parent.name}", content, body)
+        yield ConfigSource(f"role {head.parent.name}", content, body)
 
 
-def history_revision(state: mvcc.State) -> Iterator[int]:
+def history_revisions(state: mvcc.State) -> Iterator[int]:
     """Yield the numbers of the configuration revisions that are recorded in the state."""
     for key, _item in state.keys.pairs(keys.RECORDS, commands.prefix_end(keys.RECORDS)):
         yield int(key.removeprefix(keys.RECORDS))

@@ -14,14 +14,14 @@ from coordinator.runtime.store import recovery
 from coordinator.support import wording
 
 
-def summary(result: recovery.Found) -> Iterator[str]:
+def summary(result: recovery.SearchResult) -> Iterator[str]:
     """Yield the summary that the operator reads before confirming the recovery."""
     expanded = expansion.expand(model.decode(result.body))
     if result.reason:
         yield f"store     cannot be read: {result.reason}"
-    yield from _found(result)
+    yield from _source_lines(result)
     if result.address:
-        yield f"sites     {_sites(result, expanded.document)}"
+        yield f"sites     {_sites_sentence(result, expanded.document)}"
     else:
         yield f"offline   {', '.join(result.silent) or 'none: every queried server responded'}"
         if result.private:
@@ -38,11 +38,11 @@ def summary(result: recovery.Found) -> Iterator[str]:
             )
     if result.server and all(one.server != result.server for one in topology.coordinator_parents(expanded)):
         yield f"warning   this revision does not run the coordinator on {result.server}"
-    yield from _restarts(result, expanded)
-    yield from _losses(result)
+    yield from _restart_lines(result, expanded)
+    yield from _loss_lines(result)
 
 
-def _found(result: recovery.Found) -> Iterator[str]:
+def _source_lines(result: recovery.SearchResult) -> Iterator[str]:
     places = collections.defaultdict[tuple[names.Version, str], dict[str, None]](dict)
     for source in result.sources:
         if source.content.target is not None:
@@ -52,7 +52,7 @@ def _found(result: recovery.Found) -> Iterator[str]:
         yield f"found     {version} {digest[:12]}  {wording.listing(holders)}"
 
 
-def _sites(result: recovery.Found, document: model.Document) -> str:
+def _sites_sentence(result: recovery.SearchResult, document: model.Document) -> str:
     """Return a sentence such as `98 sites run revision 13, the backup has 11, and 2 sites have not connected`."""
     sites, newest = topology.site_by_server(document), dict[names.SiteName, names.Version]()
     for source in result.sources:
@@ -74,11 +74,11 @@ def _sites(result: recovery.Found, document: model.Document) -> str:
     return f"{', '.join(parts)}, and {last}" if parts else last
 
 
-def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[str]:
+def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) -> Iterator[str]:
     """Yield the lines that say on which servers the recovered revision restarts roles, or may restart them."""
     digests, recovered = (
         {digest for one in result.running.values() for digest in (one.digest, *one.others)},
-        result.recovered,
+        result.recovered_serials,
     )
     bodies = {
         one.content.digest: one.body for one in result.sources if one.content.digest in digests and one.body
@@ -112,13 +112,13 @@ def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[
         )
     if not changed and not unknown:
         yield "restart   nothing restarts: every other server has reported what it runs"
-    yield from _unconfirmed(result)
+    yield from _unconfirmed_lines(result)
     if target is not None and recovered_limits.is_halted(target.content):
         yield f"paused    the rollout of revision {revision} stays paused until you run `tiercast rollout resume`"
 
 
-def _unconfirmed(result: recovery.Found) -> Iterator[str]:
-    newest = max((one for one in result.sources if one.body), key=lambda source: source.order)
+def _unconfirmed_lines(result: recovery.SearchResult) -> Iterator[str]:
+    newest = max((one for one in result.sources if one.body), key=lambda source: source.sort_key)
     unconfirmed = newest.content.target and newest.content.target.content.unconfirmed
     if not unconfirmed or unconfirmed.previous.digest == newest.content.digest:
         return
@@ -129,20 +129,20 @@ def _unconfirmed(result: recovery.Found) -> Iterator[str]:
         yield f"revert    revision {revision} was never confirmed; to keep it, choose it with --revision {revision}"
 
 
-def _losses(result: recovery.Found) -> Iterator[str]:
+def _loss_lines(result: recovery.SearchResult) -> Iterator[str]:
     if result.state.revision == 0:
         yield (
             "lost      history, drafts, the audit log and all tokens except the first: no store or "
             "snapshot was readable"
         )
     else:
-        first = max(recovery.history_revision(result.state), default=0) + 1
+        first = max(recovery.history_revisions(result.state), default=0) + 1
         last = result.best.version.revision - (0 if result.is_moved else 1)
         if first <= last:
             revision_range = f"revision {first}" if first == last else f"revisions {first} to {last}"
             yield f"lost      records of {revision_range}, if there were any"
-    if result.missing:
+    if result.missing_admissions:
         yield (
-            f"lost      the membership records for {wording.listing(result.missing)}, if they had "
+            f"lost      the membership records for {wording.listing(result.missing_admissions)}, if they had "
             "joined: running servers restore their own records; enroll the other servers again"
         )

@@ -33,30 +33,30 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     the coordinator is running.
     """
     local_state = server_state.load(at.layout, at.clock)
-    member_setup.finish(at.layout.store)
+    member_setup.finish_handover(at.layout.store)
     identity = _identity(at) if file is None else _identity_from_file(local_state, file)
     if len(identity.members) == 1:
         raise errors.RefusedError(
             "the store has only one member, so there is no other member to copy from",
             hint="run `tiercast store recover` to rebuild the store from the running servers",
         )
-    shutil.rmtree(at.next, ignore_errors=True)
-    at.next.mkdir(mode=0o700, parents=True)
-    with files.held(at.next) as store_files:
+    shutil.rmtree(at.staging_directory, ignore_errors=True)
+    at.staging_directory.mkdir(mode=0o700, parents=True)
+    with files.lock_directory(at.staging_directory) as store_files:
         catching_up.begin_anew(store_files, identity, at.random)
     if at.layout.store.exists():
         aside = at.layout.root / f"store.before-{at.random.token(membership.TOKEN_BYTES)}"
-        with files.held(at.layout.store):
+        with files.lock_directory(at.layout.store):
             member_setup.rename(at.layout.store, aside)
         yield f"kept      the old files in {aside}"
-    member_setup.rename(at.next, at.layout.store)
+    member_setup.rename(at.staging_directory, at.layout.store)
     yield f"member    {identity.member} of {len(identity.members)}, without a vote until it has caught up"
 
 
 def _identity(at: handover.StoreEnv) -> journal.Identity:
     """Read the member's identity from the local store files."""
     try:
-        with files.held(at.layout.store) as store_files:
+        with files.lock_directory(at.layout.store) as store_files:
             identity = journal.identity(store_files)
     except errors.DamagedError as problem:
         raise errors.DamagedError(problem.message, hint=_FILE_HINT) from problem

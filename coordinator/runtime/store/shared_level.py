@@ -26,7 +26,7 @@ POLL_INTERVAL_S: Final = 60.0
 _LOG = logs.Log("mic")
 
 
-async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
+async def blocking_servers(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the other coordinator servers that block an upgrade of the store, because they are offline or run an
     older version.
     """
@@ -38,7 +38,7 @@ async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Await
     """Raise the store's feature level and return the new level. Raises `RefusedError` if another coordinator server
     is offline or runs an older version. Store errors are propagated.
     """
-    if (await ctx.store.status()).shared and (blockers := await behind(ctx)):
+    if (await ctx.store.status()).shared and (blockers := await blocking_servers(ctx)):
         raise errors.RefusedError(
             f"cannot upgrade the store now: {', '.join(blockers)} may be offline or may still run an "
             "older version",
@@ -47,7 +47,7 @@ async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Await
     return await raise_level()
 
 
-class Wait:
+class UpgradeTimer:
     """Times the waiting period before an automatic upgrade of the store's feature level. The period starts again
     whenever something blocks the upgrade.
     """
@@ -55,7 +55,7 @@ class Wait:
     def __init__(self) -> None:
         self._since: float | None = None
 
-    def over(self, *, free: bool, now: float) -> bool:
+    def is_due(self, *, free: bool, now: float) -> bool:
         """Return whether the store's feature level should be raised now. `free` says whether all servers with
         access to the store are online and run the newest version.
         """
@@ -66,19 +66,19 @@ class Wait:
         return now - self._since >= commands.RISE_AFTER_S
 
 
-async def keep_raising(
+async def run_upgrade_loop(
     active: Callable[[], context.RequestContext | None], raise_level: Callable[[], Awaitable[int]]
 ) -> None:
     """Check periodically whether the store's feature level is due to be raised, and raise it if so, until
     cancelled. `active` returns the local coordinator's request context if that coordinator is the leader, and None
     otherwise.
     """
-    wait = Wait()
+    wait = UpgradeTimer()
     while True:
         ctx = active()
         if ctx is not None and ctx.store.level < commands.LEVEL:
             try:
-                if wait.over(free=not await behind(ctx), now=ctx.clock.monotonic()):
+                if wait.is_due(free=not await blocking_servers(ctx), now=ctx.clock.monotonic()):
                     _LOG.info("raised the store's feature level", level=await raise_now(ctx, raise_level))
             except (errors.TiercastError, OSError) as problem:
                 _LOG.warning("cannot raise the store's feature level", reason=redaction.reason(problem))

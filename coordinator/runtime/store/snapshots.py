@@ -35,7 +35,7 @@ class Source(Protocol):
     async def snapshot(self, target: pathlib.Path) -> int: ...
 
 
-async def keep_saving(store: Source, root: pathlib.Path) -> None:
+async def save_periodically(store: Source, root: pathlib.Path) -> None:
     """Save a snapshot every `EVERY_S` seconds, until cancelled."""
     await anyio.sleep(FIRST_S)
     while True:
@@ -55,10 +55,10 @@ async def save(store: Source, directory: pathlib.Path) -> pathlib.Path:
     part = directory / _PART
     await anyio.Path(part).unlink(missing_ok=True)
     revision = await store.snapshot(part)
-    return await anyio.to_thread.run_sync(_keep, directory, part, revision)
+    return await anyio.to_thread.run_sync(_publish_and_prune, directory, part, revision)
 
 
-def _keep(directory: pathlib.Path, part: pathlib.Path, revision: int) -> pathlib.Path:
+def _publish_and_prune(directory: pathlib.Path, part: pathlib.Path, revision: int) -> pathlib.Path:
     name = directory / f"{PREFIX}{revision:016d}"
     part.replace(name)
     for old in sorted(directory.glob(f"{PREFIX}*"))[:-KEPT]:

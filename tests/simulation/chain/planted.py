@@ -360,7 +360,7 @@ def recovered_rollout_shows_an_earlier_generation():
 
 @bug(stored("restore_during_an_unconfirmed_change"))
 def restore_keeps_an_unconfirmed_change():
-    replace(recovery, "_confirmed", lambda newest, _sources: newest)
+    replace(recovery, "_confirmed_source", lambda newest, _sources: newest)
 
 
 @bug(stored("backup_in_the_middle_of_a_rotation"))

@@ -218,7 +218,7 @@ class RaftStore:
             running.opened.identity.members, running.core.log, running.applied, running.state
         )
 
-    async def moved(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until this member may have applied more log entries."""
         await self._member.machine.moved()
 

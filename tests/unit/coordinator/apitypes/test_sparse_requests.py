@@ -29,8 +29,8 @@ class StatusOfTomorrow(base.Status, frozen=True, forbid_unknown_fields=True, kw_
         base.Upload((base.File("a.yaml", ""), base.File("b.yaml", "x: 1"))),
         TXN,
         kv.Put(key="/a", value=""),
-        control_socket.Ask("rollback", back=base.Rollback()),
-        control_socket.Ask("rollout", awaited=base.WaitRollout(rollout=names.RolloutId("r1"))),
+        control_socket.ControlRequest("rollback", back=base.Rollback()),
+        control_socket.ControlRequest("rollout", awaited=base.WaitRollout(rollout=names.RolloutId("r1"))),
     ],
 )
 def test_a_request_is_read_as_it_was_made(request_: msgspec.Struct) -> None:

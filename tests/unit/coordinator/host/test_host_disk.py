@@ -250,4 +250,4 @@ def test_descriptors_of_files_that_are_replaced_often_go_with_their_disk(tmp_pat
 def test_a_reader_in_another_process_repeats_a_read_that_two_writes_overtook() -> None:
     reads = iter((b"old and ne", b"newest", b"newest"))
     below = types.SimpleNamespace(read=lambda _name: next(reads))
-    assert server_state.Untouched(below).read(ledger.NEWEST) == b"newest"
+    assert server_state.ReadOnlyDisk(below).read(ledger.NEWEST) == b"newest"

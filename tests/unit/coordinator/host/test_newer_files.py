@@ -72,7 +72,7 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
     ),
     "backup": (
         msgspec.msgpack.encode({"format": 2}),
-        lambda place: key_backup._opened(_read(place, "backup")),
+        lambda place: key_backup._decode_backup(_read(place, "backup")),
     ),
 }
 

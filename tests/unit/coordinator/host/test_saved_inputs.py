@@ -76,13 +76,13 @@ def passphrase_by_stdin(given: Given) -> Any:
 
 
 def password_of_reset_admin(given: Given) -> Any:
-    requests: list[control_socket.Ask] = []
+    requests: list[control_socket.ControlRequest] = []
 
-    def ask(_path: str, ask: control_socket.Ask) -> control_socket.Answer:
+    def ask(_path: str, ask: control_socket.ControlRequest) -> control_socket.ControlResponse:
         requests.append(ask)
-        return control_socket.Answer()
+        return control_socket.ControlResponse()
 
-    given.patched.setattr(control_socket, "ask", ask)
+    given.patched.setattr(control_socket, "send_request", ask)
     words = ["--password-stdin", "--dir", str(given.file.parent)]
     done = click.testing.CliRunner().invoke(reset_admin.reset_admin, words, input=given.data)
     if done.exception:

@@ -52,8 +52,8 @@ async def test_a_group_that_another_member_has_ended_has_ended_here_too() -> Non
     moving = store_move.StoreMove(server_state, layout, mic_world.Clock())
     store: Any = EndedElsewhere()
     moving._store = store
-    assert await moving.end_group()
-    assert moving.stays()
+    assert await moving.seal_group()
+    assert moving.is_in_next_group()
 
 
 @pytest.mark.parametrize(
@@ -96,14 +96,14 @@ async def test_a_leadership_that_is_free_because_the_store_moves_is_not_acquired
         is_late=False, end_group=end_group, stays=lambda: True, over=lambda: None
     )
     role._begin_next, role._pass_on, role._stand_by = note("next"), note("pass"), note("by")
-    role._serve = note("serve")
+    role._become_leader = note("serve")
     checks = iter([None, role._waits])
 
     async def looked(_store: object) -> object:
         return next(checks)
 
-    role._looked = looked
-    await role._stand()
+    role._check_eligibility = looked
+    await role._campaign()
     assert done == ["pass", "next", "pass", "by"]
 
 
@@ -112,9 +112,9 @@ def test_mic_and_the_copy_replace_the_store_one_after_the_other(tmp_path: pathli
     layout, never = settings.Layout(tmp_path), cast("Any", None)
     (tmp_path / next_group.ORDER).write_bytes(b"{}")
     with (
-        next_group.alone(layout, wait=True),
+        next_group.lock_directory(layout, wait=True),
         pytest.raises(errors.InUseError, match="is replacing its store"),
     ):
-        next_group.create(layout, names.ClusterId("acme"), names.ServerId("s1"), never, never)
-    with next_group.alone(layout, wait=False):
+        next_group.create_and_install(layout, names.ClusterId("acme"), names.ServerId("s1"), never, never)
+    with next_group.lock_directory(layout, wait=False):
         pass

@@ -28,7 +28,7 @@ def quick() -> Iterator[None]:
 @pytest.fixture(scope="module")
 def first(tmp_path_factory: pytest.TempPathFactory) -> settings.Layout:
     layout = settings.Layout(tmp_path_factory.mktemp("keys") / "c1")
-    wanted = bootstrap.First(
+    wanted = bootstrap.FirstServerOptions(
         name="c1", address="127.0.83.2", site="central", master_domain="acme", fqdn="acme.example"
     )
     document = bootstrap.basic_document(wanted)

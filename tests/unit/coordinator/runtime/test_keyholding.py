@@ -41,15 +41,15 @@ async def test_a_mic_that_stands_by_opens_what_is_sealed_to_its_server_and_keeps
     publics = {one.server_id: certificates.public_pem(one.key_pem) for one in (first, second)}
     async with world.running() as (served, _tree):
         held = authority.Authority.load(root)
-        assert await authority_keys.newest(world.store, root, second, held) is held
+        assert await authority_keys.load_newest(world.store, root, second, held) is held
         await rotate_keys.rotate_ca(served.ctx, publics, CALLER)
         await rotate_keys.rotate_keys(served.ctx, publics, CALLER)
         newest = served.ctx.deps.authority
-        found = await authority_keys.newest(world.store, root, second, held)
+        found = await authority_keys.load_newest(world.store, root, second, held)
         assert found == newest == authority.Authority.load(root)
-        assert await authority_keys.newest(world.store, root, second, found) is found
+        assert await authority_keys.load_newest(world.store, root, second, found) is found
         other = msgspec.structs.replace(first, server_id=SECOND)
-        assert await authority_keys.newest(world.store, root, other, held) is held
+        assert await authority_keys.load_newest(world.store, root, other, held) is held
     modes = {path.name: path.stat().st_mode & 0o777 for path in (tmp_path / "identity/authority").iterdir()}
     assert modes["current"] == 0o600
     assert {"ca.key", "signing.key"}.isdisjoint(modes)
@@ -64,7 +64,7 @@ async def test_an_older_authority_never_takes_the_place_of_a_newer_one(tmp_path:
     )
     await world.store.commit(commands.Txn((), (commands.put(keys.sealed(own.server_id), box),), (), None))
     root = disk.DirectoryDisk(tmp_path)
-    assert await authority_keys.newest(world.store, root, own, newer) is newer
+    assert await authority_keys.load_newest(world.store, root, own, newer) is newer
     assert root.names() == []
 
 
@@ -85,7 +85,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
             membership.MemberId(f"t{number}", server, f"127.0.0.{number}").member
             for number, server in enumerate((mic_world.FIRST, second), 1)
         )
-        group = member_setup.group_of(
+        group = member_setup.group_settings(
             journal.Identity(mic_world.CLUSTER, members[0], members), here, world.clock
         )
 
@@ -96,7 +96,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
 
         monkeypatch.setattr(world.store, "status", functools.partial(_members, members))
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(authority_keys.pin, here, world.store)
+            tasks.start_soon(authority_keys.refresh_pinned_keys, here, world.store)
             await mic_world.until(lambda: second in here.own.pins)
             tasks.cancel_scope.cancel()
         assert group.identify(shown(key)) == members[1]
@@ -121,7 +121,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     authority.enrolled(first, mic_world.FIRST, world.clock.wall() - 400 * 86_400).save(root)
     root.write(authority.TRUST_FILE, first.first_trust())
     here = server_state.load(layout, world.clock)
-    received: list[runtime_credentials.Papers] = []
+    received: list[runtime_credentials.Credentials] = []
     before = here.own.server_context
     after = first.with_new_ca(world.clock.wall())
     body = signing.TrustBody(
@@ -129,7 +129,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     )
     raw = first.signer().sign(objects.Kind.TRUST, objects.encode(body))
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(functools.partial(runtime_credentials.follow, here, layout, received.append))
+        tasks.start_soon(functools.partial(runtime_credentials.watch, here, layout, received.append))
         await mic_world.until(lambda: received)
         renewed = authority.enrolled(after, mic_world.FIRST, world.clock.wall())
         renewed.replace(root)

@@ -17,7 +17,7 @@ def shown(held, own, name):
     """The names in the certificate that a client gets that asks by this name."""
     issuer = trustme.CA()
     front = tls.https_context(*written(issuer.issue_cert("built.in")))
-    front.sni_callback = held.choose
+    front.sni_callback = held.select_for_host
     client_context = ssl.create_default_context()
     client_context.check_hostname = False
     issuer.configure_trust(client_context)

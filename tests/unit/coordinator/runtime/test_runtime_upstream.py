@@ -109,7 +109,7 @@ def test_whoever_asks_is_answered_that_it_may_not() -> None:
 
 
 def test_a_relay_validates_a_document_before_it_accepts_it() -> None:
-    assert server_state.check(model.canonical(mic_world.basic())) is None
-    refusal = server_state.check(b"{}")
+    assert server_state.check_readable(model.canonical(mic_world.basic())) is None
+    refusal = server_state.check_readable(b"{}")
     assert refusal is not None
     assert refusal.code == "invalid_document"

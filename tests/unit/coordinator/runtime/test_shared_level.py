@@ -31,7 +31,7 @@ def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monke
         server = await world.enroll(served, "n1")
         for one in (mic_world.FIRST, server):
             await world.store.commit(commands.Txn(success=(commands.put(keys.MEMBERS + one.encode(), b""),)))
-        assert await shared_level.behind(served.ctx) == ("n1",)
+        assert await shared_level.blocking_servers(served.ctx) == ("n1",)
         with pytest.raises(errors.RefusedError, match="n1 may be offline or may still run an older version"):
             await shared_level.raise_now(served.ctx, raise_level)
         tree.connect(server)
@@ -40,18 +40,18 @@ def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monke
             content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1)
         )
         tree.say(server, msgspec.structs.replace(state, speaks=1))
-        assert await shared_level.behind(served.ctx) == ("n1",)
+        assert await shared_level.blocking_servers(served.ctx) == ("n1",)
         tree.say(server, msgspec.structs.replace(state, epoch=names.Epoch(1, 2), speaks=messages.PROTOCOL))
-        assert await shared_level.behind(served.ctx) == ()
+        assert await shared_level.blocking_servers(served.ctx) == ()
         assert await shared_level.raise_now(served.ctx, raise_level) == 3
 
     anyio.run(main)
 
 
 def test_the_wait_for_a_new_level_begins_anew_when_an_older_program_is_back():
-    wait, day = shared_level.Wait(), commands.RISE_AFTER_S
-    assert not wait.over(free=True, now=0)
-    assert not wait.over(free=True, now=day - 1)
-    assert not wait.over(free=False, now=day)
-    assert not wait.over(free=True, now=day + 1)
-    assert wait.over(free=True, now=2 * day + 1)
+    wait, day = shared_level.UpgradeTimer(), commands.RISE_AFTER_S
+    assert not wait.is_due(free=True, now=0)
+    assert not wait.is_due(free=True, now=day - 1)
+    assert not wait.is_due(free=False, now=day)
+    assert not wait.is_due(free=True, now=day + 1)
+    assert wait.is_due(free=True, now=2 * day + 1)

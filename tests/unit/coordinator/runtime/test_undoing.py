@@ -84,8 +84,8 @@ async def test_whoever_takes_its_own_ws_away_is_answered_before_that_is_publishe
 # --- the socket -------------------------------------------------------------------------------------------------------
 
 
-def served_by(undone: local_rollback.Undone | errors.TiercastError) -> control_socket.Served:
-    async def rollback(_request: base.Rollback) -> local_rollback.Undone:
+def served_by(undone: local_rollback.RollbackResult | errors.TiercastError) -> control_socket.Handlers:
+    async def rollback(_request: base.Rollback) -> local_rollback.RollbackResult:
         if isinstance(undone, errors.TiercastError):
             raise undone
         return undone
@@ -93,23 +93,25 @@ def served_by(undone: local_rollback.Undone | errors.TiercastError) -> control_s
     async def never(*_: object) -> None:
         raise AssertionError("not asked for")
 
-    return control_socket.Served(
+    return control_socket.Handlers(
         "m", lambda: "active", never, never, never, never, rollback, never, never, never
     )  # type: ignore[arg-type]  # never answers
 
 
-UNDONE = local_rollback.Undone(base.Applied(names.Version(1, 3), "d", "r3-a", unchanged=False), 1)
-ASK = control_socket.Ask("rollback", back=base.Rollback())
+UNDONE = local_rollback.RollbackResult(base.Applied(names.Version(1, 3), "d", "r3-a", unchanged=False), 1)
+ASK = control_socket.ControlRequest("rollback", back=base.Rollback())
 
 
-async def send_request(path: str, ask: control_socket.Ask) -> control_socket.Answer | None:
+async def send_request(
+    path: str, ask: control_socket.ControlRequest
+) -> control_socket.ControlResponse | None:
     while not conditions.listens(path):  # noqa: ASYNC110 the kernel tells nobody
         await anyio.sleep(0.005)
-    return await anyio.to_thread.run_sync(control_socket.ask, path, ask)
+    return await anyio.to_thread.run_sync(control_socket.send_request, path, ask)
 
 
 async def test_an_answer_and_a_refusal_with_its_hint_come_over_the_socket(tmp_path: pathlib.Path) -> None:
-    outcomes: list[local_rollback.Undone | errors.TiercastError] = [
+    outcomes: list[local_rollback.RollbackResult | errors.TiercastError] = [
         UNDONE,
         errors.RefusedError("refused by D3", hint="steps"),
     ]
@@ -122,7 +124,7 @@ async def test_an_answer_and_a_refusal_with_its_hint_come_over_the_socket(tmp_pa
                 assert answer is not None
                 assert answer.undone == UNDONE
                 with pytest.raises(errors.UsageError):
-                    await send_request(path, control_socket.Ask("rollback"))
+                    await send_request(path, control_socket.ControlRequest("rollback"))
             else:
                 with pytest.raises(errors.RefusedError) as refused:
                     await send_request(path, ASK)
@@ -141,7 +143,7 @@ async def test_what_the_disk_of_mic_refuses_comes_over_the_socket_as_a_sentence(
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(control_socket.serve, path, served)
         with pytest.raises(errors.TiercastError, match="permission denied"):
-            await send_request(path, control_socket.Ask("snapshot", "/x/snapshot"))
+            await send_request(path, control_socket.ControlRequest("snapshot", "/x/snapshot"))
         tasks.cancel_scope.cancel()
 
 
@@ -150,7 +152,9 @@ async def test_an_overlong_request_ends_only_its_own_connection(tmp_path):
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(control_socket.serve, path, served_by(UNDONE))
         with pytest.raises(errors.TiercastError):
-            await send_request(path, control_socket.Ask("snapshot", "x" * 32 * control_socket.LINE_BYTES))
+            await send_request(
+                path, control_socket.ControlRequest("snapshot", "x" * 32 * control_socket.LINE_BYTES)
+            )
         assert (await send_request(path, ASK)).undone == UNDONE
         tasks.cancel_scope.cancel()
 
@@ -169,5 +173,5 @@ async def test_another_user_is_not_answered(tmp_path: pathlib.Path, monkeypatch:
 
 
 def test_an_ask_does_not_show_its_password() -> None:
-    assert "secret" not in repr(control_socket.Ask("reset-admin", password="secret"))
-    assert msgspec.json.decode(msgspec.json.encode(ASK), type=control_socket.Ask) == ASK
+    assert "secret" not in repr(control_socket.ControlRequest("reset-admin", password="secret"))
+    assert msgspec.json.decode(msgspec.json.encode(ASK), type=control_socket.ControlRequest) == ASK

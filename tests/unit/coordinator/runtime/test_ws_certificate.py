@@ -35,14 +35,16 @@ class Stand:
     def identity(self, of: authority.Authority) -> authority.Identity:
         return authority.enrolled(of, mic_world.FIRST, self.clock.wall())
 
-    def certificate(self) -> ws_certificate.Certificate:
+    def certificate(self) -> ws_certificate.CertificateManager:
         raw = self.first.first_trust()
         body = signing.Keyring.trusting(raw, mic_world.CLUSTER).body
         content = mirror.Content(mirror.SignedTrust(raw, body))
         here = server_state.ServerState(self.disk, self.own.identity, raw, content, None, self.own)
         context = self.context()
-        link = mic_client.Upstream(here.me(messages.ChildKind.WS, context), content, here.driver_env(context))
-        return ws_certificate.Certificate(context, here, link)
+        link = mic_client.Upstream(
+            here.subscriber_identity(messages.ChildKind.WS, context), content, here.driver_env(context)
+        )
+        return ws_certificate.CertificateManager(context, here, link)
 
     def context(self) -> role.Context:
         place = str(self.state)
@@ -82,28 +84,28 @@ async def test_one_of_an_older_ca_is_shown_as_long_as_that_counts_and_another_is
     """The name of the CA was compared, which all of them share: it stayed for half a year."""
     stand.put(stand.first)
     one = stand.certificate()
-    kept = one.kept()
+    kept = one.load_saved()
     assert kept is not None
-    assert not one.due(kept)
+    assert not one.needs_renewal(kept)
     stand.own.trust((stand.first.ca_pem, stand.next.ca_pem))
     stand.own.renew(stand.identity(stand.next))
-    assert one.kept() == kept
-    assert one.due(kept)
+    assert one.load_saved() == kept
+    assert one.needs_renewal(kept)
     stand.own.trust((stand.next.ca_pem,))
-    assert one.kept() is None
+    assert one.load_saved() is None
 
 
 async def test_one_of_a_foreign_ca_of_the_same_name_is_not_shown(stand: Stand) -> None:
     foreign = authority.create_authority(mic_world.CLUSTER, stand.clock.wall())
     stand.put(foreign)
-    assert stand.certificate().kept() is None
+    assert stand.certificate().load_saved() is None
 
 
 async def test_a_server_on_which_mic_ran_once_issues_none_with_the_keys_of_those_days(stand: Stand) -> None:
     stand.first.save(stand.disk)
     one = stand.certificate()
-    made = one.here()
+    made = one.issue_locally()
     assert made is not None
     assert certificates.is_of(made.certificate, stand.first.ca_pem)
     stand.own.trust((stand.first.ca_pem, stand.next.ca_pem))
-    assert one.here() is None
+    assert one.issue_locally() is None

@@ -19,7 +19,7 @@ from tests.support import builders, mic_world
 A, B = names.ServerId("id-a"), names.ServerId("id-b")
 
 
-def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recovery.Found:
+def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recovery.SearchResult:
     assert world.seed is not None
     content = bootstrap.content(world.seed, mic_world.CLUSTER)
     trusts = [
@@ -29,11 +29,13 @@ def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recov
         for number, one in enumerate(revoked)
     ]
     sources = tuple(
-        recovery.Source(f"s{number}", msgspec.structs.replace(content, trust=trust), world.seed.body)
+        recovery.ConfigSource(f"s{number}", msgspec.structs.replace(content, trust=trust), world.seed.body)
         for number, trust in enumerate(trusts)
     )
     together = tuple(sorted({server for one in revoked for server in one}))
-    return recovery.Found(sources[-1], trusts[-1], together, {}, sources, (), mvcc.State(), "", log.NOTHING)
+    return recovery.SearchResult(
+        sources[-1], trusts[-1], together, {}, sources, (), mvcc.State(), "", log.NOTHING
+    )
 
 
 def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() -> None:
@@ -55,7 +57,7 @@ def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
     world = mic_world.World()
     survey = found(world, ())
     assert survey.version == names.Version(2, 1)
-    assert survey.missing == ("c1",)
+    assert survey.missing_admissions == ("c1",)
     lines = "\n".join(recovery_summary.summary(survey))
     assert "adopt     r1 of s0, as g2.r1" in lines
     assert "the membership records for c1, if they had joined" in lines
@@ -89,9 +91,10 @@ def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(
 
 def test_the_output_names_the_queried_servers_and_the_timeout() -> None:
     places = [fleet_query.QueryTarget(names.ServerName(f"n{number}"), "10.1.0.1") for number in range(65)]
-    assert fleet_query.announced(places[:2]) == "querying n0, n1; this takes at most 15.0 s"
+    assert fleet_query.progress_message(places[:2]) == "querying n0, n1; this takes at most 15.0 s"
     assert (
-        fleet_query.announced(places) == "querying n0, n1, n2, n3, n4 and 60 more; this takes at most 30.0 s"
+        fleet_query.progress_message(places)
+        == "querying n0, n1, n2, n3, n4 and 60 more; this takes at most 30.0 s"
     )
 
 

@@ -46,7 +46,7 @@ def test_failed_periodic_snapshot_is_retried_at_the_next_interval(
         store = Store()
         store.failures = 2
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(snapshots.keep_saving, store, tmp_path)
+            tasks.start_soon(snapshots.save_periodically, store, tmp_path)
             await mic_world.until(lambda: list(tmp_path.glob("snapshots/store-*")))
             tasks.cancel_scope.cancel()
         assert store.failures == 0

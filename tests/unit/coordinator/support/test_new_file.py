@@ -61,8 +61,8 @@ def test_a_snapshot_that_finds_no_room_leaves_nothing_and_names_the_file(
         write(file, HEADER, mvcc.State())
         return 1
 
-    request = msgspec.json.encode(control_socket.Ask("snapshot", str(target)))
-    answer = anyio.run(control_socket._answer, types.SimpleNamespace(member="m", snapshot=save), request)
+    request = msgspec.json.encode(control_socket.ControlRequest("snapshot", str(target)))
+    answer = anyio.run(control_socket._handle_line, types.SimpleNamespace(member="m", snapshot=save), request)
     assert answer.detail == f"{target}: no space left on device"
     assert answer.hint == "free some space on that disk, or write to another disk"
     assert not list(tmp_path.iterdir())
