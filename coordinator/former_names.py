@@ -810,31 +810,189 @@ BY_MODULE: dict[str, str] = {
         "keep_raising=run_upgrade_loop"
     ),
     "coordinator.runtime.store.snapshots": "keep_saving=save_periodically",
-    "coordinator.store.backends.etcd.administration": "LOOKS=KEYS_PER_READ session_made=create_session_request",
-    "coordinator.store.backends.etcd.broken_connections": "told_by_tls=explain_tls_failure",
-    "coordinator.store.backends.etcd.members": "Member.looking=probe_lock Members.look=probe",
-    "coordinator.store.backends.etcd.reads": "Wanted=RangeQuery",
-    "coordinator.store.backends.etcd.refusals": "judge=classify",
-    "coordinator.store.backends.etcd.store": "EtcdStore.take_place=replace_content",
-    "coordinator.store.backends.etcd.watcher": "LOOK_S=POLL_INTERVAL_S",
-    "coordinator.store.backends.raft.catching_up": "TOLD=ALARM",
-    "coordinator.store.backends.raft.client_calls": "DOUBT_S=UNKNOWN_OUTCOME_S",
-    "coordinator.store.backends.raft.core": "Core.heir=pick_transferee Core.standing=raft_state Standing=RaftState",
-    "coordinator.store.backends.raft.disk.compaction": "Keeper=Compactor",
-    "coordinator.store.backends.raft.disk.records": "OFFICE=HARD_STATE",
-    "coordinator.store.backends.raft.forwarding": "Forwarding.doubt=fail_in_flight",
-    "coordinator.store.backends.raft.leadership": "Leading.heir=pick_transferee Leading.wanted=compaction_limit UNDER_WAY=MAX_IN_FLIGHT",
+    "coordinator.store.backends.etcd.administration": (
+        "Found=GuardRecord LOOKS=KEYS_PER_READ Opened=StoreHandle StoreHandle.of=from_guard "
+        "Whole=BulkStore begin=claim_prefix copied=copy_items find=read_guard in_force=decode_guard "
+        "opened=open_handle put_in_force=activate_root session_made=create_session_request "
+        "state=state_from_scan tidy=delete_unused_chunks"
+    ),
+    "coordinator.store.backends.etcd.broken_connections": "cause=diagnose told_by_tls=explain_tls_failure",
+    "coordinator.store.backends.etcd.gateway": "DoneBeforeError=AlreadyAppliedError Gateway.local=call_member Sending=RetryMode",
+    "coordinator.store.backends.etcd.history_marks": (
+        "Mark=WriteCounter Marks=WriteTracker WriteCounter.after=incremented_by "
+        "WriteCounter.lacks=is_missing WriteTracker.lost=has_lost_writes"
+    ),
+    "coordinator.store.backends.etcd.keys": (
+        "KeyLayout.data=data_key KeyLayout.end=range_end KeyLayout.holders=holders_key "
+        "KeyLayout.holding=holders_prefix KeyLayout.key=store_key KeyLayout.large=chunks_prefix "
+        "KeyLayout.mark=counter_key KeyLayout.piece=chunk_key KeyLayout.request=request_key "
+        "KeyLayout.requests=requests_prefix KeyLayout.session=session_key "
+        "KeyLayout.sessions=sessions_prefix Root=KeyLayout everything=cluster_range guard=guard_key"
+    ),
+    "coordinator.store.backends.etcd.large_values": "Parted=ChunkedTxn opened=decode_value part=split_txn sealed=encode_value",
+    "coordinator.store.backends.etcd.leases": "check=check_guard empty=delete_attached_keys",
+    "coordinator.store.backends.etcd.members": (
+        "BrokenOffError=ConnectionClosedError Member.looking=probe_lock Members.ask=request "
+        "Members.failed=mark_failed Members.look=probe Members.now=current"
+    ),
+    "coordinator.store.backends.etcd.messages": (
+        "Answer=HeaderResponse Deleted=DeleteResponse Done=OperationResponse "
+        "ErrorResponse.number=grpc_status Kept=KeepAliveResponse Leased=LeaseTtlResponse "
+        "Refusal=ErrorResponse StreamRefusal=StreamError Watched=WatchResponse "
+        "watch_line=decode_watch_line"
+    ),
+    "coordinator.store.backends.etcd.reads": (
+        "Reader.item=resolve_item Reader.items=resolve_items Reader.of_prefix=prefix_query Wanted=RangeQuery"
+    ),
+    "coordinator.store.backends.etcd.refusals": "Fate=ErrorOutcome Refused=Classification error=to_error judge=classify",
+    "coordinator.store.backends.etcd.store": (
+        "EtcdStore.connected=ensure_connected EtcdStore.forget=unregister_watch "
+        "EtcdStore.take_place=replace_content Held=HeldLock"
+    ),
+    "coordinator.store.backends.etcd.transactions": (
+        "OtherGuardError=GuardChangedError Ours=DataLocation compared=compare_clause "
+        "deleted=delete_request encoded=encode item=to_key_value known=resolve_skipped nested=fit_nested "
+        "outcome=decode_outcome outermost=fit_outermost put=put_request ranged=range_request "
+        "settled=encode_request_number"
+    ),
+    "coordinator.store.backends.etcd.watcher": "LOOK_S=POLL_INTERVAL_S Owner.connected=ensure_connected Owner.forget=unregister_watch",
+    "coordinator.store.backends.memory": "MemoryStore.empty=is_empty",
+    "coordinator.store.backends.raft.catching_up": (
+        "TOLD=ALARM begin_anew=recreate_member keep=update_marker marked=is_marked owed=lost_log_end "
+        "until_kept=retry_while_exhausted until_whole=wait_until_caught_up"
+    ),
+    "coordinator.store.backends.raft.client_calls": (
+        "AloneCalls=SingleMemberCalls Calls.carry=execute DOUBT_S=UNKNOWN_OUTCOME_S "
+        "GroupCalls.carry=execute SingleMemberCalls.carry=execute"
+    ),
+    "coordinator.store.backends.raft.commit_notes": "CommitIndexSchedule.plan=schedule CommitIndexSchedule.take=take_index Notes=CommitIndexSchedule",
+    "coordinator.store.backends.raft.copying": (
+        "Begin=BeginState CopyReceiver.take=apply_frame CopySender.end=last_sent "
+        "CopySender.next=next_frame Giver=CopySender Have=CopyPosition Part=StateChunk "
+        "Source.holds=can_resume_from Taker=CopyReceiver first=initial_snapshot"
+    ),
+    "coordinator.store.backends.raft.core": (
+        "Core.claim=log_summary Core.gives_up=would_discard_committed Core.heir=pick_transferee "
+        "Core.lacks=is_missing Core.outvoted=is_isolated Core.standing=raft_state "
+        "Core.without_room=is_quorum_disk_full Standing=RaftState"
+    ),
+    "coordinator.store.backends.raft.disk.compaction": (
+        "Compactor.busy=is_busy Compactor.keep=save_chunk Compactor.keep_before=save_for_downgrade "
+        "Compactor.piece=read_chunk Compactor.take=take_snapshot Compactor.undisturbed=run_exclusive "
+        "Keeper=Compactor"
+    ),
+    "coordinator.store.backends.raft.disk.files": (
+        "Appender.clear=zero_from Appender.cut=truncate Appender.reserved=reserved_bytes "
+        "DiskAppender.clear=zero_from DiskAppender.cut=truncate DiskAppender.reserved=reserved_bytes "
+        "forget=remove_if_exists"
+    ),
+    "coordinator.store.backends.raft.disk.journal": (
+        "Journal.note=write_commit_index Journal.replace=record_snapshot Journal.room=has_space "
+        "Journal.spare=has_space_with_margin Recovered=JournalContent identity=read_identity"
+    ),
+    "coordinator.store.backends.raft.disk.records": "Found=DecodedRecord OFFICE=HARD_STATE damage=find_damage framed=encode_parts",
+    "coordinator.store.backends.raft.disk.recovery": (
+        "Opened=OpenedMember begin=create_member begin_from=create_from_snapshot join=log_after_snapshot "
+        "load=load_snapshot resume=open_member"
+    ),
+    "coordinator.store.backends.raft.disk.snapshot": (
+        "Loaded=LoadedSnapshot end_of=last_position keep=save_for_downgrade name_of=file_name "
+        "newest=newest_name"
+    ),
+    "coordinator.store.backends.raft.disk.transfer": (
+        "Incoming=SnapshotReceiver Outgoing=SnapshotSender SnapshotReceiver.keep=save_chunk "
+        "SnapshotSender.piece=read_chunk drop=remove_partial"
+    ),
+    "coordinator.store.backends.raft.feature_levels": (
+        "Levels.common=common_level Levels.due=due_upgrade Levels.rises_at=next_upgrade_at "
+        "Levels.understands=record_level"
+    ),
+    "coordinator.store.backends.raft.forwarding": (
+        "Forwarder.carry=execute Forwarder.claim=log_summary Forwarder.claimed=on_log_summary "
+        "Forwarder.doubt=fail_in_flight Forwarder.led_anew=on_leader_changed "
+        "Forwarder.linked=on_connected Forwarder.received=on_frame Forwarder.silence=read_timeout_error "
+        "Forwarder.understands=record_level Forwarder.unlinked=on_disconnected Forwarding=Forwarder"
+    ),
+    "coordinator.store.backends.raft.leadership": (
+        "LeaderState.announce=announce_commit LeaderState.appended=on_append_response "
+        "LeaderState.ask=start_read_barrier LeaderState.claimed=on_log_summary "
+        "LeaderState.confirmed=complete_read_barriers LeaderState.heir=pick_transferee "
+        "LeaderState.installed=on_install_response LeaderState.lost=restart_replication "
+        "LeaderState.parted=record_conflict LeaderState.persisted=on_persisted "
+        "LeaderState.retire=decline_read_barriers LeaderState.roomier=pick_member_with_space "
+        "LeaderState.wanted=compaction_limit LeaderState.without_room=is_quorum_disk_full "
+        "Leading=LeaderState Mode=ReplicationMode Progress.note=disk_note UNDER_WAY=MAX_IN_FLIGHT"
+    ),
+    "coordinator.store.backends.raft.level_raising": (
+        "LevelUpgrader.changed=allow_retry LevelUpgrader.consider=advance "
+        "LevelUpgrader.now=prepare_upgrade Raising=LevelUpgrader"
+    ),
+    "coordinator.store.backends.raft.listener": "Accepting=Listener",
     "coordinator.store.backends.raft.liveness": "Liveness.heard=record_contact",
-    "coordinator.store.backends.raft.machine": "Machine.took_office=on_leader_changed",
-    "coordinator.store.backends.raft.member": "Member.heard=record_contact Member.keeper=compactor",
-    "coordinator.store.backends.raft.messages": "Office=LeaderChanged",
-    "coordinator.store.backends.raft.pending": "InDoubtError=OutcomeUnknownError OvertakenError=OverwrittenError Pending.doubt=fail_in_flight",
-    "coordinator.store.backends.raft.proposal_queue": "Intake=ProposalQueue",
-    "coordinator.store.backends.raft.room": "LOOK_S=RETRY_INTERVAL_S",
-    "coordinator.store.backends.raft.store": "RaftStore.moved=wait_for_change",
-    "coordinator.store.backends.raft.transport": "LOOK_S=CERT_CHECK_INTERVAL_S",
+    "coordinator.store.backends.raft.log": (
+        "Log.before=compaction_index Log.cut=truncate_from Log.recall=restore_term_starts "
+        "Log.terms=term_starts term_in=term_at_index"
+    ),
+    "coordinator.store.backends.raft.lost_commits": "group=group_id missing=find_missing point=commit_point refusal=recovery_error",
+    "coordinator.store.backends.raft.machine": (
+        "Machine=StateMachine StateMachine.due=due_lease_expiries StateMachine.moved=wait_for_change "
+        "StateMachine.rise=due_upgrade StateMachine.tell_moved=notify_change "
+        "StateMachine.took_office=on_leader_changed"
+    ),
+    "coordinator.store.backends.raft.member": (
+        "Member.applied=applied_index Member.applied_to=wait_applied Member.catching_up=record_catch_up "
+        "Member.check=check_available Member.claimed=on_log_summary Member.give=enqueue_input "
+        "Member.hand_to=transfer_leadership Member.header=snapshot_header Member.heard=record_contact "
+        "Member.keeper=compactor Member.understands=record_level"
+    ),
+    "coordinator.store.backends.raft.messages": (
+        "Answer=ReadIndexResponse Append=AppendEntries Appended=AppendResponse Ask=ReadIndexRequest "
+        "Claim=LogSummary Claimed=LogSummaryReceived Forwarded=ForwardResponse Install=InstallSnapshot "
+        "Installed=InstallResponse KeepPiece=SaveChunk Office=LeaderChanged Readable=ReadReady "
+        "Replaced=SnapshotInstalled SendPiece=SendChunk Space=DiskSpaceChanged Vote=VoteRequest "
+        "Voted=VoteResponse"
+    ),
+    "coordinator.store.backends.raft.peer_connection": "Host.ended=on_closed Host.greeted=on_greeting Host.received=on_frame Incoming=IncomingConnection",
+    "coordinator.store.backends.raft.pending": (
+        "InDoubtError=OutcomeUnknownError OvertakenError=OverwrittenError Pending=PendingCalls "
+        "PendingCalls.accepted=on_accepted PendingCalls.applied=on_applied "
+        "PendingCalls.ask=add_read_barrier PendingCalls.declined=on_declined "
+        "PendingCalls.doubt=fail_in_flight PendingCalls.end=fail_all "
+        "PendingCalls.forget=remove_read_barrier PendingCalls.propose=add_proposal "
+        "PendingCalls.readable=on_read_ready PendingCalls.skipped=fail_up_to refuse=fail_future"
+    ),
+    "coordinator.store.backends.raft.proposal_queue": (
+        "Intake=ProposalQueue ProposalQueue.batch=take_batch ProposalQueue.end=fail_all "
+        "ProposalQueue.full=is_full"
+    ),
+    "coordinator.store.backends.raft.room": (
+        "DiskSpace.admitted=admit_proposals DiskSpace.ask=reserve DiskSpace.asks=needs_reservation "
+        "DiskSpace.fitting=filter_inputs DiskSpace.refusal=no_space_error "
+        "DiskSpace.silence=read_timeout_error LOOK_S=RETRY_INTERVAL_S Room=DiskSpace"
+    ),
+    "coordinator.store.backends.raft.store": (
+        "RaftStore.empty=is_empty RaftStore.group=member_ids RaftStore.moved=wait_for_change "
+        "RaftStore.sealed=next_members"
+    ),
+    "coordinator.store.backends.raft.transport": (
+        "Events.claim=log_summary Events.claimed=on_log_summary Events.linked=on_connected "
+        "Events.received=on_frame Events.understands=record_level Events.unlinked=on_disconnected "
+        "Group=GroupSettings LOOK_S=CERT_CHECK_INTERVAL_S Outgoing=SendQueue SendQueue.cut=close "
+        "Transport.ended=on_closed Transport.greeted=on_greeting Transport.reaches=is_connected "
+        "Transport.received=on_frame"
+    ),
+    "coordinator.store.backends.replica": "Replica.closed=is_closed Replica.forget=remove_watch refusal=rejection_error",
+    "coordinator.store.backends.silence": "bound=set_timeout",
+    "coordinator.store.commands": (
+        "absent=compare_absent committed=decode_committed level=required_level risen=already_highest_error"
+    ),
+    "coordinator.store.history": "History.floor=oldest_readable History.oldest=oldest_complete History.since=changes_since",
+    "coordinator.store.leases": "LeaseClock.applied=on_applied LeaseClock.due=due_expiries",
     "coordinator.store.membership": "Seat=MemberId seat=parse_member seats=parse_members wanted=parse_addresses",
-    "coordinator.store.watch": "Wanted=ScanQuery",
+    "coordinator.store.mvcc": "holds=evaluate_compare",
+    "coordinator.store.port": "Point=CommitPoint",
+    "coordinator.store.revision_jump": "beyond=safe_revision jumped=apply_jump",
+    "coordinator.store.watch": "Hub=WatchHub Wanted=ScanQuery Watcher.take=take_batch Watcher.waiting=has_pending",
     "coordinator.support.decoding": "NotTextError.wanted=expected_encoding words=open_enum",
     "coordinator.support.rate_limit": "Buckets.look=peek",
     "coordinator.trust.certificate_renewal": "Wanted=VerifiedRequest",

@@ -190,4 +190,4 @@ async def _write_seed(
         commands.put(keys.admission(server), admission.raw)
         for server, admission in content.admissions.items()
     ]
-    await leader.commit(puts, (commands.absent(keys.TARGET),))
+    await leader.commit(puts, (commands.compare_absent(keys.TARGET),))

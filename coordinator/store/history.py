@@ -73,12 +73,12 @@ class History:
         """
 
     @property
-    def floor(self) -> int:
+    def oldest_readable(self) -> int:
         """Return the oldest revision whose keys can still be read."""
         return max(self._blocks[0].revision, self._compacted)
 
     @property
-    def oldest(self) -> int:
+    def oldest_complete(self) -> int:
         """Return the oldest revision from which all changes are known."""
         return max(self._blocks[0].revision + 1, self._compacted)
 
@@ -92,12 +92,12 @@ class History:
             self._revision = state.revision
             if block.keys:
                 self._blocks.append(_Block(state.revision, state.keys))
-        while len(self._blocks) > 1 and self._over(now):
+        while len(self._blocks) > 1 and self._is_over_limit(now):
             self._size_bytes -= self._blocks.pop(0).size_bytes
 
     def keys_at(self, revision: int) -> tree.Tree[port.KeyValue] | None:
         """Return the keys as of `revision`, or None if that revision is compacted or in the future."""
-        if not self.floor <= revision <= self._revision:
+        if not self.oldest_readable <= revision <= self._revision:
             return None
         block = self._blocks[self._block_index(revision)]
         position, keys = (
@@ -110,13 +110,13 @@ class History:
         self._last = revision, keys
         return keys
 
-    def since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]] | None:
+    def changes_since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]] | None:
         """Return the changes to keys with this prefix at or after `revision`, as one list per revision. Return
         None if some of those changes were compacted.
         """
-        return None if revision < self.oldest else self._since(revision, prefix)
+        return None if revision < self.oldest_complete else self._changes_since(revision, prefix)
 
-    def _since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]]:
+    def _changes_since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]]:
         first = self._block_index(revision - 1)
         for number in range(first, len(self._blocks)):
             block = self._blocks[number]
@@ -131,7 +131,7 @@ class History:
         """Return the index of the history block that contains the first change made after `revision`."""
         return max(bisect_right(self._blocks, revision, key=lambda block: block.revision) - 1, 0)
 
-    def _over(self, now: float) -> bool:
+    def _is_over_limit(self, now: float) -> bool:
         first = self._blocks[0]
         has_enough_revisions = self._revision - self._blocks[1].revision >= limits.STORE_HISTORY_REVISIONS
         return (

@@ -36,7 +36,7 @@ class LeaseClock:
             heapq.heappop(self._order)
         return self._order[0][0] if self._order else None
 
-    def applied(
+    def on_applied(
         self, command: commands.Command | None, result: mvcc.Result, state: mvcc.State, now: float
     ) -> None:
         """Update a lease's deadline after a command has changed the lease."""
@@ -51,7 +51,7 @@ class LeaseClock:
             case _:
                 pass
 
-    def due(self, now: float) -> tuple[commands.LeaseExpire, ...]:
+    def due_expiries(self, now: float) -> tuple[commands.LeaseExpire, ...]:
         """Return an expiry command for each lease whose time is up. A proposed command can be lost, so it is
         returned again if the lease still exists `RETRY_S` later.
         """

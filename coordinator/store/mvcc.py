@@ -189,7 +189,7 @@ def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
         return state, known
     succeeded = not _any_condition_fails(state, txn.compare)
     operations = txn.success if succeeded else txn.failure
-    refusal = _refusal(state, operations)
+    refusal = _check_operations(state, operations)
     if refusal is not None:
         return state, refusal
     draft = _Draft(state)
@@ -254,7 +254,7 @@ _RELATIONS: Final[dict[commands.Relation, Callable[[int], bool]]] = {
 }
 
 
-def holds(item: port.KeyValue | None, compare: commands.Compare) -> bool:
+def evaluate_compare(item: port.KeyValue | None, compare: commands.Compare) -> bool:
     """Return whether the condition is true for a key. `item` is None if the key does not exist."""
     operand = compare.operand
     if compare.target is commands.Target.VALUE:
@@ -264,12 +264,12 @@ def holds(item: port.KeyValue | None, compare: commands.Compare) -> bool:
     elif isinstance(operand, bytes):
         return False
     else:
-        actual = 0 if item is None else _number(item, compare.target)
+        actual = 0 if item is None else _compared_field(item, compare.target)
         sign = (actual > operand) - (actual < operand)
     return _RELATIONS[compare.relation](sign)
 
 
-def _number(item: port.KeyValue, target: commands.Target) -> int:
+def _compared_field(item: port.KeyValue, target: commands.Target) -> int:
     match target:
         case commands.Target.CREATE:
             return item.create_revision
@@ -281,7 +281,7 @@ def _number(item: port.KeyValue, target: commands.Target) -> int:
             return item.lease
 
 
-def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected | None:
+def _check_operations(state: State, operations: Iterable[commands.Operation]) -> Rejected | None:
     """Return a rejection if a transaction's operations are invalid, and None otherwise. As in etcd, a transaction
     must not change a key twice, and must not attach a key to a lease that does not exist.
     """
@@ -311,7 +311,7 @@ OVERRULED: Final = Rejected(
 
 def _any_condition_fails(state: State, guard: Iterable[commands.Compare]) -> bool:
     for compare in guard:  # noqa: SIM110 a generator would cost as much as the condition itself
-        if not holds(state.keys.get(compare.key), compare):
+        if not evaluate_compare(state.keys.get(compare.key), compare):
             return True
     return False
 

@@ -135,7 +135,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Any problem that the member has, or has had during the current leader's term."""
 
 
-class Point(msgspec.Struct, frozen=True):
+class CommitPoint(msgspec.Struct, frozen=True):
     """A committed position in a store's history. A store that lacks this position has lost acknowledged writes."""
 
     group: str
@@ -156,13 +156,13 @@ class Lineage(Protocol):
         """Return a counter that increases as this member learns of new writes to the store."""
         ...
 
-    def point(self) -> Point | None:
+    def point(self) -> CommitPoint | None:
         """Return the position of the store's last committed write, or None if the backend has not reported a
         position yet.
         """
         ...
 
-    async def lost(self, seen: Iterable[Point] = ()) -> tuple[str, ...]:
+    async def lost(self, seen: Iterable[CommitPoint] = ()) -> tuple[str, ...]:
         """Check whether the store has lost acknowledged writes, and return a message for each proven loss.
 
         The check compares the store's history with the logs of the other members. It also looks for each position

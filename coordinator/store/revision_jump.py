@@ -18,18 +18,18 @@ GAP: Final = (
 )
 
 
-def beyond(revision: int, wall: float) -> int:
+def safe_revision(revision: int, wall: float) -> int:
     """Return a revision above all that a store can have reached since it was at `revision`."""
     by_clock = int(wall * PER_SECOND)
     return by_clock if by_clock > max(revision, GAP) else revision + GAP
 
 
-def jumped(state: mvcc.State, wall: float) -> mvcc.State:
+def apply_jump(state: mvcc.State, wall: float) -> mvcc.State:
     """Return a restored state with a far higher revision, and with all earlier revisions compacted.
 
     The ids of leases and sessions jump too. Otherwise a client could renew or revoke another client's new lease.
     """
-    revision = beyond(state.revision, wall)
+    revision = safe_revision(state.revision, wall)
     return msgspec.structs.replace(
-        state, revision=revision, compacted=revision, counter=beyond(state.counter, wall)
+        state, revision=revision, compacted=revision, counter=safe_revision(state.counter, wall)
     )

@@ -1,7 +1,7 @@
 """Delivers each change in the store to the watchers of the changed key, with bounded queues for slow watchers. This
 module does no I/O.
 
-`Hub.publish` returns the watchers that have new data, and the caller wakes their tasks. A change to an unrelated
+`WatchHub.publish` returns the watchers that have new data, and the caller wakes their tasks. A change to an unrelated
 key wakes no watcher (compare hashicorp/consul#9449). Changes that do not fit in a watcher's queue are read from the
 change history once the queue is empty.
 
@@ -39,7 +39,7 @@ class Watcher:
         self._reset = False
 
     @property
-    def waiting(self) -> bool:
+    def has_pending(self) -> bool:
         return self._reset or bool(self._events)
 
     def overflow(self) -> None:
@@ -55,14 +55,14 @@ class Watcher:
         if self._reset or self._behind or not events or events[0].item.mod_revision < self._from_revision:
             return not self._behind
         size_bytes = history.size(events)
-        if self._events and self._full(len(events), size_bytes):
+        if self._events and self._is_full(len(events), size_bytes):
             self._behind = events[0].item.mod_revision
             return False
         self._events.extend(events)
         self._size_bytes += size_bytes
         return True
 
-    def take(self, state: mvcc.State, past: history.History) -> port.Batch:
+    def take_batch(self, state: mvcc.State, past: history.History) -> port.Batch:
         """Remove the watcher's queued changes and return them as a batch. The batch contains every undelivered
         change up to the batch's revision.
         """
@@ -70,7 +70,7 @@ class Watcher:
             self._reset = False
             self.revision = max(self.revision, state.revision)
             result = scan(state, ScanQuery(self.prefix))
-            return port.Batch(state.revision, reset=result, oldest=past.oldest)
+            return port.Batch(state.revision, reset=result, oldest=past.oldest_complete)
         events, self._events, self._size_bytes = tuple(self._events), [], 0
         reached = self._behind - 1 if self._behind else state.revision
         self.revision = max(self.revision, reached)
@@ -83,7 +83,7 @@ class Watcher:
         compacted, the next batch contains all current keys of the prefix instead (a reset).
         """
         self._behind = 0
-        changes = past.since(revision, self.prefix)
+        changes = past.changes_since(revision, self.prefix)
         if changes is None:
             self.overflow()
             return
@@ -91,14 +91,14 @@ class Watcher:
             if not self.offer(events):
                 return
 
-    def _full(self, count: int, size_bytes: int) -> bool:
+    def _is_full(self, count: int, size_bytes: int) -> bool:
         return (
             len(self._events) + count > limits.STORE_WATCH_EVENTS
             or self._size_bytes + size_bytes > limits.STORE_WATCH_BYTES
         )
 
 
-class Hub:
+class WatchHub:
     """Holds all watches of one store member, and the history of recent changes that lets a watch start at an
     earlier revision.
     """
@@ -118,7 +118,7 @@ class Hub:
         else:
             watcher.overflow()
         self._watchers.setdefault(prefix, []).append(watcher)
-        self._measure()
+        self._update_prefix_lengths()
         return watcher
 
     def close(self, watcher: Watcher) -> None:
@@ -128,7 +128,7 @@ class Hub:
             prefix_watchers.remove(watcher)
         if not prefix_watchers:
             self._watchers.pop(watcher.prefix, None)
-            self._measure()
+            self._update_prefix_lengths()
 
     def publish(self, state: mvcc.State, events: tuple[port.Event, ...], now: float = 0.0) -> list[Watcher]:
         """Deliver one command's changes, and return the watchers to wake. `now` is the monotonic time in seconds."""
@@ -156,7 +156,7 @@ class Hub:
             watcher.overflow()
         return watchers
 
-    def _measure(self) -> None:
+    def _update_prefix_lengths(self) -> None:
         self._lengths = tuple(sorted({len(prefix) for prefix in self._watchers}))
 
 

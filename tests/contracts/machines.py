@@ -87,8 +87,8 @@ class RaftMachine:
         source = store_disk.SeededRandom(1)
         try:
             if not journal.exists(self._files):
-                recovery.begin(self._files, journal.Identity(CLUSTER, OWN, tuple(members)), source)
-            self._opened = recovery.resume(self._files, CLUSTER, source)
+                recovery.create_member(self._files, journal.Identity(CLUSTER, OWN, tuple(members)), source)
+            self._opened = recovery.open_member(self._files, CLUSTER, source)
         except BaseException:
             self._files.close()
             raise
@@ -100,29 +100,29 @@ class RaftMachine:
 
     def follow(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
         entries = tuple(entry(prev.index + at, one) for at, one in enumerate(terms, start=1))
-        self._hear(leader, messages.Append(term, prev, entries, commit, 0))
+        self._hear(leader, messages.AppendEntries(term, prev, entries, commit, 0))
 
     def gives_vote(self, candidate: str, term: int, last: log.Position) -> bool:
         self._now += LONG_S
-        answers = self._hear(candidate, messages.Vote(term, last))
-        return messages.Voted(term, granted=True) in answers
+        answers = self._hear(candidate, messages.VoteRequest(term, last))
+        return messages.VoteResponse(term, granted=True) in answers
 
     def stand(self) -> None:
         self._now += LONG_S
         self._give(messages.Tick())
         for other in self._members[1 : len(self._members) // 2 + 1]:
-            self._hear(other, messages.Voted(self.core.term + 1, granted=True, pre=True))
+            self._hear(other, messages.VoteResponse(self.core.term + 1, granted=True, pre=True))
         assert self.core.raft_state is core.RaftState.CANDIDATE
 
     def voted(self, voter: str) -> None:
-        self._hear(voter, messages.Voted(self.core.term, granted=True))
+        self._hear(voter, messages.VoteResponse(self.core.term, granted=True))
 
     def propose(self) -> int:
         self._give(messages.Propose(((1, entry(0, 0).data),)))
         return self.core.log.last.index
 
     def agreed(self, follower: str, term: int, index: int) -> None:
-        self._hear(follower, messages.Appended(term, success=True, index=index, round=0))
+        self._hear(follower, messages.AppendResponse(term, success=True, index=index, round=0))
 
     @property
     def leads(self) -> bool:

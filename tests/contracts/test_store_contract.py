@@ -78,7 +78,7 @@ async def test_failed_compare_is_a_result_and_not_an_error(store: port.Store) ->
 async def test_exactly_one_concurrent_compare_and_swap_succeeds(store: port.Store) -> None:
     results = await asyncio.gather(
         *(
-            store.commit(txn(commands.put(b"/lock", b"%d" % at), when=(commands.absent(b"/lock"),)))
+            store.commit(txn(commands.put(b"/lock", b"%d" % at), when=(commands.compare_absent(b"/lock"),)))
             for at in range(50)
         )
     )

@@ -249,7 +249,7 @@ async def test_a_token_from_after_the_backup_does_not_hide_that_etcd_was_restore
                 await until_answered(store)
 
 
-async def marked(store: etcd.EtcdStore) -> port.Point:
+async def marked(store: etcd.EtcdStore) -> port.CommitPoint:
     """What the next sign of life says of the store."""
     assert await store.lost() == ()
     point = store.point()
@@ -416,13 +416,13 @@ async def test_what_nobody_names_any_more_is_swept(three: etcd_cluster.Cluster, 
     whole = commands.Txn(success=tuple(commands.put(b"/v/%d" % n, bytes([n]) * 500_000) for n in range(4)))
     for _ in range(3):
         await store.commit(whole)
-    at = await store.connected()
+    at = await store.ensure_connected()
     large = len(
         three.ask(three.names[0], "/v3/kv/range", key=at.root.all + b"large/", range_end=at.root.all + b"m")[
             "kvs"
         ]
     )
-    await administration.tidy(store.gateway, at.ours)
+    await administration.delete_unused_chunks(store.gateway, at.ours)
     left = three.ask(
         three.names[0], "/v3/kv/range", key=at.root.all + b"large/", range_end=at.root.all + b"m"
     )["kvs"]

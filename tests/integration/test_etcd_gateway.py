@@ -127,7 +127,7 @@ async def cluster(*members: Member, user: str = "") -> AsyncIterator[gateway.Gat
             await runner.cleanup()
 
 
-async def txn(through: gateway.Gateway, sending: gateway.Sending) -> messages.Txn:
+async def txn(through: gateway.Gateway, sending: gateway.RetryMode) -> messages.Txn:
     return await through.call(messages.TXN, {"success": []}, messages.Txn, sending)
 
 
@@ -136,14 +136,14 @@ async def test_a_write_that_may_have_been_done_is_not_sent_again() -> None:
     first, second = Member(broken), Member(good())
     async with cluster(first, second) as through:
         with pytest.raises(errors.UnknownOutcomeError):
-            await txn(through, gateway.Sending.ONCE)
+            await txn(through, gateway.RetryMode.ONCE)
     assert (first.count(messages.TXN), second.count(messages.TXN)) == (1, 0)
 
 
 @PATIENT
-@pytest.mark.parametrize("sending", [gateway.Sending.READ, gateway.Sending.REPEATABLE])
+@pytest.mark.parametrize("sending", [gateway.RetryMode.READ, gateway.RetryMode.REPEATABLE])
 async def test_an_idempotent_request_is_retried_at_the_next_member(
-    sending: gateway.Sending,
+    sending: gateway.RetryMode,
 ) -> None:
     first, second = Member(broken), Member(good())
     async with cluster(first, second) as through:
@@ -155,7 +155,7 @@ async def test_an_idempotent_request_is_retried_at_the_next_member(
 async def test_a_write_that_was_certainly_not_done_is_sent_again() -> None:
     first, second = Member(refusal(14, "etcdserver: no leader")), Member(good())
     async with cluster(first, second) as through:
-        assert (await txn(through, gateway.Sending.ONCE)).succeeded
+        assert (await txn(through, gateway.RetryMode.ONCE)).succeeded
     assert (first.count(messages.TXN), second.count(messages.TXN)) == (1, 1)
 
 
@@ -165,24 +165,32 @@ async def test_after_an_unknown_outcome_no_error_claims_that_nothing_was_done() 
     first, second = Member(broken), Member(full)
     async with cluster(first, second) as through:
         with pytest.raises(errors.UnknownOutcomeError):
-            await txn(through, gateway.Sending.REPEATABLE)
+            await txn(through, gateway.RetryMode.REPEATABLE)
     async with cluster(Member(full)) as through:
         with pytest.raises(errors.NoSpaceError):
-            await txn(through, gateway.Sending.REPEATABLE)
+            await txn(through, gateway.RetryMode.REPEATABLE)
 
 
 @PATIENT
 async def test_a_refusal_that_shows_that_an_earlier_try_did_it_is_no_refusal() -> None:
     gone = refusal(5, "etcdserver: requested lease not found")
     async with cluster(Member(broken, gone)) as through:
-        with pytest.raises(gateway.DoneBeforeError):
+        with pytest.raises(gateway.AlreadyAppliedError):
             await through.call(
-                messages.REVOKE, {}, messages.Answer, gateway.Sending.REPEATABLE, errors.NotFoundError
+                messages.REVOKE,
+                {},
+                messages.HeaderResponse,
+                gateway.RetryMode.REPEATABLE,
+                errors.NotFoundError,
             )
     async with cluster(Member(gone)) as through:
         with pytest.raises(errors.NotFoundError):
             await through.call(
-                messages.REVOKE, {}, messages.Answer, gateway.Sending.REPEATABLE, errors.NotFoundError
+                messages.REVOKE,
+                {},
+                messages.HeaderResponse,
+                gateway.RetryMode.REPEATABLE,
+                errors.NotFoundError,
             )
 
 
@@ -191,7 +199,7 @@ async def test_a_missing_leader_is_reported_within_two_seconds() -> None:
     with idle_time.at_most(2.0 + 2.0):
         async with cluster(Member(nobody), Member(nobody)) as through:
             with pytest.raises(errors.NoQuorumError, match="no leader"):
-                await txn(through, gateway.Sending.ONCE)
+                await txn(through, gateway.RetryMode.ONCE)
             assert through.doubtful
 
 
@@ -206,11 +214,11 @@ async def test_the_last_try_of_a_write_waits_for_the_refusal_of_a_distant_member
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with cluster(Distant(good(), refusal(14, "etcdserver: no leader"))) as through:
-        await txn(through, gateway.Sending.ONCE)
+        await txn(through, gateway.RetryMode.ONCE)
         monkeypatch.setattr(gateway, "CALL_S", 0.0)
         monkeypatch.setattr(gateway, "WRITE_S", 10.0)  # for a busy machine
         with pytest.raises(errors.NoQuorumError, match="no leader"):
-            await txn(through, gateway.Sending.ONCE)
+            await txn(through, gateway.RetryMode.ONCE)
 
 
 async def test_a_command_waits_longer_for_a_leader_than_mic_may(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -218,10 +226,10 @@ async def test_a_command_waits_longer_for_a_leader_than_mic_may(monkeypatch: pyt
     replies = (*[refusal(14, "etcdserver: no leader")] * 3, good())
     async with cluster(Member(*replies)) as through:
         with pytest.raises(errors.NoQuorumError):
-            await txn(through, gateway.Sending.READ)
+            await txn(through, gateway.RetryMode.READ)
     async with cluster(Member(*replies)) as through:
         through.patience_s = 60.0
-        assert (await txn(through, gateway.Sending.ONCE)).succeeded
+        assert (await txn(through, gateway.RetryMode.ONCE)).succeeded
 
 
 @PATIENT
@@ -230,7 +238,7 @@ async def test_a_token_that_is_too_old_is_fetched_anew_and_the_write_sent_again(
     member = Member(good(), stale, good(6))
     async with cluster(member, user="mic") as through:
         for _ in range(2):
-            assert (await txn(through, gateway.Sending.ONCE)).succeeded
+            assert (await txn(through, gateway.RetryMode.ONCE)).succeeded
     assert member.count(messages.LOGIN) == 2
     assert member.tokens == ["t1", "t1", "t2"]
 
@@ -241,7 +249,7 @@ async def test_an_unsupported_version_is_rejected_without_further_requests(versi
     member = Member(good(), version=version)
     async with cluster(member) as through:
         with pytest.raises(errors.RefusedError, match="version"):
-            await txn(through, gateway.Sending.READ)
+            await txn(through, gateway.RetryMode.READ)
     assert member.paths == [messages.VERSION]
 
 
@@ -251,7 +259,7 @@ async def test_one_member_of_an_unwanted_version_or_another_cluster_is_passed_ov
         own_member = Member(good(), refusal(14, "etcdserver: no leader"), good(6))
         async with cluster(own_member, outsider) as through:
             for _ in range(2):
-                assert (await txn(through, gateway.Sending.ONCE)).succeeded
+                assert (await txn(through, gateway.RetryMode.ONCE)).succeeded
         assert outsider.count(messages.TXN) == 0
 
 
@@ -260,10 +268,10 @@ async def test_one_member_of_an_unwanted_version_or_another_cluster_is_passed_ov
 async def test_an_answer_older_than_one_before_is_the_last(older: Reply) -> None:
     member = Member(good(revision=5, term=2), older, good(revision=50))
     async with cluster(member) as through:
-        await txn(through, gateway.Sending.READ)
+        await txn(through, gateway.RetryMode.READ)
         for _ in range(2):
             with pytest.raises(errors.NeedsRecoveryError, match="older data"):
-                await txn(through, gateway.Sending.READ)
+                await txn(through, gateway.RetryMode.READ)
     assert member.count(messages.TXN) == 2
 
 
@@ -271,7 +279,7 @@ async def test_a_server_that_is_not_etcd_is_reported() -> None:
     page: Reply = lambda _: web.Response(text="<html>", status=502)  # noqa: E731
     async with cluster(Member(page)) as through:
         with pytest.raises(errors.NoQuorumError, match="does not serve etcd's JSON API"):
-            await txn(through, gateway.Sending.READ)
+            await txn(through, gateway.RetryMode.READ)
     assert json.loads(messages.encode({"key": b"a"})) == {"key": "YQ=="}
 
 
@@ -279,11 +287,11 @@ async def test_a_try_that_the_end_of_a_call_cuts_short_hides_no_reason_before_it
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with cluster(Member(good())) as through:
-        call = gateway._Call(through, gateway.Sending.READ)
-        call.failed(errors.NoQuorumError("no leader"))
-        call.failed(errors.NoQuorumError("no leader yet"))
+        call = gateway._Call(through, gateway.RetryMode.READ)
+        call.record_failure(errors.NoQuorumError("no leader"))
+        call.record_failure(errors.NoQuorumError("no leader yet"))
         monkeypatch.setattr(through, "clock", mic_world.Clock(through.clock.monotonic() + 3600.0))
-        call.failed(errors.NoQuorumError("no answer within 0.1 s"))
+        call.record_failure(errors.NoQuorumError("no answer within 0.1 s"))
         assert call.last.message == "no leader yet"
 
 
@@ -297,7 +305,7 @@ async def test_an_etcd_that_answers_to_tokens_alone_renews_a_lease_after_the_tok
     member.stream = refusal_of_a_stream
     async with cluster(member, user="mic") as through:
         for _ in range(2):
-            kept = await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.Kept)
+            kept = await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.KeepAliveResponse)
             assert kept.result.TTL == 30
             through._token = "expired"
     assert member.count(messages.LOGIN) == 2
@@ -309,13 +317,13 @@ async def test_a_refusal_in_a_stream_that_had_begun_is_no_lease_without_time() -
     gone = {"error": {"code": 5, "message": "etcdserver: requested lease not found"}}
     async with cluster(Member(lambda _: web.json_response(gone))) as through:
         with pytest.raises(errors.NotFoundError, match="lease not found"):
-            await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.Kept)
+            await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.KeepAliveResponse)
 
 
 async def test_values_that_only_root_may_read_are_reported_as_unknown() -> None:
     member = Guarded(good(), version="3.6.0")
     async with cluster(member, user="mic") as through:
-        found = await status.read(through, transactions.Ours("/x", "root", 1), 0)
+        found = await status.read(through, transactions.DataLocation("/x", "root", 1), 0)
     assert found.hidden == status.HIDDEN
     assert [one.address for one in found.members] == [member.endpoint]
     shown = "\n".join(inspect.status_lines(found, ""))
@@ -329,6 +337,6 @@ async def test_a_ca_for_an_etcd_without_tls_is_rejected_immediately() -> None:
         used = access.Access(clear.access.address, trustme.CA().cert_pem.bytes().decode())
         through = gateway.Gateway(used, etcd_cluster.CLOCK)
         with pytest.raises(errors.RefusedError, match="does not use TLS") as refused:
-            await txn(through, gateway.Sending.ONCE)
+            await txn(through, gateway.RetryMode.ONCE)
         await through.close()
     assert "--store-ca" in refused.value.hint

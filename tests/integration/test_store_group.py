@@ -104,7 +104,7 @@ async def test_the_feature_level_rises_on_request_once_all_members_are_online(
     await group.open("m1", "m2")
     await group.put("m1", "/k")
     assert all(store._state.level < level for store in group.stores.values())
-    monkeypatch.setattr(commands, "level", lambda _command: level)
+    monkeypatch.setattr(commands, "required_level", lambda _command: level)
     with pytest.raises(errors.RefusedError):
         await group.put("m1", "/new")
     with pytest.raises(errors.RefusedError, match="the level that all members support is unknown"):
@@ -201,7 +201,7 @@ async def test_concurrent_swaps_through_all_members_have_one_winner_each(group: 
 
     async def swap(name: str, number: int) -> bool:
         txn = commands.Txn(
-            (commands.absent(b"/l/%d" % number),), (commands.put(b"/l/%d" % number, name.encode()),)
+            (commands.compare_absent(b"/l/%d" % number),), (commands.put(b"/l/%d" % number, name.encode()),)
         )
         return (await group.stores[name].commit(txn)).succeeded
 
@@ -247,9 +247,9 @@ async def test_a_sealed_group_transfers_its_data_to_a_new_group_of_one_member(
 ) -> None:
     leader = await group.leader()
     await group.put(leader, "/k", b"kept")
-    assert group.stores[leader].sealed == ()
+    assert group.stores[leader].next_members == ()
     await group.stores[leader].seal(("single",))
-    assert group.stores[leader].sealed == ("single",)
+    assert group.stores[leader].next_members == ("single",)
     with pytest.raises(errors.RefusedError):
         await group.put(leader, "/more")
     await group.stores[leader].snapshot(tmp_path / "handed-over")

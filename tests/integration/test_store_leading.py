@@ -72,7 +72,7 @@ async def test_a_leader_with_a_full_disk_transfers_the_leadership_or_reports_tha
         assert len((await group.stores[first].scan(b"/")).items) >= written, "it can be read all the same"
         assert (await group.stores[first].status()).alarms == ("NOSPACE: the store's disk is full",)
         for store in group.stores.values():
-            del store._member.opened.writer._refused  # type: ignore[attr-defined]
+            del store._member.opened.writer._try_reserve  # type: ignore[attr-defined]
             store._member.room._ahead = 0
 
         async def goes_on() -> bool:
@@ -90,5 +90,5 @@ async def test_a_leader_with_a_full_disk_transfers_the_leadership_or_reports_tha
 def fill(store: raft.RaftStore) -> None:
     """Prevent the member from reserving any more disk space."""
     held = store._member
-    held.opened.writer._refused = lambda _size: OSError(errno.ENOSPC, "full")  # type: ignore[method-assign]
+    held.opened.writer._try_reserve = lambda _size: OSError(errno.ENOSPC, "full")  # type: ignore[method-assign]
     held.room._ahead = 1 << 30

@@ -106,7 +106,7 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
         shutil.rmtree(tmp_path / name)
         held = files.DiskFiles(tmp_path / name)
         identity = journal.Identity(store_group.CLUSTER, name, group.members)
-        catching_up.begin_anew(held, identity, store_disk.SeededRandom(5))
+        catching_up.recreate_member(held, identity, store_disk.SeededRandom(5))
         held.close()
     await group.open(name)
 

@@ -176,7 +176,7 @@ async def test_a_forgotten_watch_names_the_oldest_revision_and_nothing_after_it_
         client.watch(1, b"a/", revisions[0])
         _created, cancelled = await answers(client, 2)
         assert cancelled.canceled
-        assert cancelled.compact_revision == world.store._replica.hub.history.oldest < revisions[-30]
+        assert cancelled.compact_revision == world.store._replica.hub.history.oldest_complete < revisions[-30]
         client.watch(1, b"a/", cancelled.compact_revision)
         await answers(client, 2)
         assert client.seen[1] == revisions[revisions.index(cancelled.compact_revision) :]

@@ -145,7 +145,7 @@ def test_watcher_that_applies_its_batches_has_the_content_of_the_prefix(
     log: list[commands.Command | None], prefix: bytes, start: int, seed: int
 ) -> None:
     source = random.Random(seed)
-    state, hub = mvcc.State(), watch.Hub(mvcc.State())
+    state, hub = mvcc.State(), watch.WatchHub(mvcc.State())
     watcher = None
     copy: dict[bytes, port.KeyValue] = {}
     for at, command in enumerate(log):
@@ -158,10 +158,10 @@ def test_watcher_that_applies_its_batches_has_the_content_of_the_prefix(
                 watcher is not None and any(e.item.key.startswith(prefix) for e in result.events)
             )
         if watcher is not None and source.random() < 0.3:
-            consume(watcher.take(state, hub.history), copy)
+            consume(watcher.take_batch(state, hub.history), copy)
             assert copy == held(state, prefix)
     if watcher is not None:
-        consume(watcher.take(state, hub.history), copy)
+        consume(watcher.take_batch(state, hub.history), copy)
         assert copy == held(state, prefix)
 
 
@@ -184,7 +184,9 @@ def put(number: int, key: bytes = b"/a/k") -> commands.Txn:
     return commands.Txn(success=(commands.put(key, b"%d" % number),))
 
 
-def published(hub: watch.Hub, state: mvcc.State, command: commands.Command, now: float = 0.0) -> mvcc.State:
+def published(
+    hub: watch.WatchHub, state: mvcc.State, command: commands.Command, now: float = 0.0
+) -> mvcc.State:
     state, result = mvcc.apply(state, command)
     assert isinstance(result, mvcc.Applied)
     hub.publish(state, result.events, now)
@@ -197,7 +199,7 @@ def test_a_slow_watcher_receives_every_change(
     log: list[commands.Command | None], prefix: bytes, start: int, seed: int
 ) -> None:
     """Regression test: changes that overflowed the watcher's queue were reduced to the last change of each key."""
-    source, state, hub = random.Random(seed), mvcc.State(), watch.Hub(mvcc.State())
+    source, state, hub = random.Random(seed), mvcc.State(), watch.WatchHub(mvcc.State())
     received: list[port.Event] = []
     wanted: list[port.Event] = []
     with pytest.MonkeyPatch.context() as small:
@@ -214,22 +216,22 @@ def test_a_slow_watcher_receives_every_change(
             ]
             if source.random() < 0.1:
                 take(watcher, hub, state, received)
-        while watcher.waiting:
+        while watcher.has_pending:
             take(watcher, hub, state, received)
     lost = len(wanted) - len(received)
     assert received == wanted[lost:]
     assert not lost or state.compacted, "only a compaction forgets"
 
 
-def take(watcher: watch.Watcher, hub: watch.Hub, state: mvcc.State, received: list[port.Event]) -> None:
-    batch = watcher.take(state, hub.history)
+def take(watcher: watch.Watcher, hub: watch.WatchHub, state: mvcc.State, received: list[port.Event]) -> None:
+    batch = watcher.take_batch(state, hub.history)
     if batch.reset is not None:
         received.clear()
         return
     received += batch.events
     last = received[-1].item.mod_revision if received else 0
     assert last <= batch.revision <= state.revision
-    assert not watcher.waiting or watcher._events[0].item.mod_revision > batch.revision
+    assert not watcher.has_pending or watcher._events[0].item.mod_revision > batch.revision
 
 
 def test_a_watcher_slower_than_the_history_is_reset_and_its_memory_stays_bounded(
@@ -237,53 +239,58 @@ def test_a_watcher_slower_than_the_history_is_reset_and_its_memory_stays_bounded
 ) -> None:
     monkeypatch.setattr(limits, "STORE_HISTORY_BYTES", 1000 * history.EVENT_BYTES)
     monkeypatch.setattr(limits, "STORE_WATCH_EVENTS", 100)
-    state, hub = mvcc.State(), watch.Hub(mvcc.State())
+    state, hub = mvcc.State(), watch.WatchHub(mvcc.State())
     watcher = hub.open(b"/a", 1)
     for number in range(3000):
         state = published(hub, state, put(number, b"/a/%d" % number))
-    first = watcher.take(state, hub.history)
+    first = watcher.take_batch(state, hub.history)
     assert (len(first.events), first.revision) == (100, 100)
-    batch = watcher.take(state, hub.history)
+    batch = watcher.take_batch(state, hub.history)
     assert batch.reset is not None
     assert len(batch.reset.items) == 3000
-    assert not watcher.waiting
-    again = hub.open(b"/a", batch.oldest).take(state, hub.history)
+    assert not watcher.has_pending
+    again = hub.open(b"/a", batch.oldest).take_batch(state, hub.history)
     assert again.events[0].item.mod_revision == batch.oldest
-    assert hub.open(b"/a", batch.oldest - 1).take(state, hub.history).reset is not None
+    assert hub.open(b"/a", batch.oldest - 1).take_batch(state, hub.history).reset is not None
 
 
 def test_history_is_kept_for_ten_minutes_within_its_memory_limit() -> None:
-    state, hub = mvcc.State(), watch.Hub(mvcc.State())
+    state, hub = mvcc.State(), watch.WatchHub(mvcc.State())
     for number in range(3 * limits.STORE_HISTORY_REVISIONS):
         state = published(hub, state, put(number), number / 20)
-    kept = state.revision - hub.history.oldest
+    kept = state.revision - hub.history.oldest_complete
     assert 0 <= kept - limits.STORE_HISTORY_S * 20 <= 2 * history.BLOCK
-    for revision in (hub.history.floor, hub.history.floor + 200, state.revision - 1, state.revision):
+    for revision in (
+        hub.history.oldest_readable,
+        hub.history.oldest_readable + 200,
+        state.revision - 1,
+        state.revision,
+    ):
         keys = hub.history.keys_at(revision)
         assert keys is not None
         assert [item.mod_revision for _key, item in keys.pairs()] == [revision]
 
 
 def test_compaction_discards_only_earlier_revisions() -> None:
-    state, hub = mvcc.State(), watch.Hub(mvcc.State())
+    state, hub = mvcc.State(), watch.WatchHub(mvcc.State())
     for number in range(300):
         state = published(hub, state, put(number))
     state = published(hub, state, commands.Compact(200))
-    assert (hub.history.floor, hub.history.oldest) == (200, 200)
-    assert hub.open(b"/a", 200).take(state, hub.history).events[0].item.mod_revision == 200
-    assert hub.open(b"/a", 199).take(state, hub.history).reset is not None
+    assert (hub.history.oldest_readable, hub.history.oldest_complete) == (200, 200)
+    assert hub.open(b"/a", 200).take_batch(state, hub.history).events[0].item.mod_revision == 200
+    assert hub.open(b"/a", 199).take_batch(state, hub.history).reset is not None
     assert hub.history.keys_at(199) is None
 
 
 def test_history_is_bounded_and_a_watch_from_before_it_begins_with_a_reset() -> None:
-    state, hub = mvcc.State(), watch.Hub(mvcc.State())
+    state, hub = mvcc.State(), watch.WatchHub(mvcc.State())
     late = 2 * limits.STORE_HISTORY_S
     for number in range(limits.STORE_HISTORY_REVISIONS + 2 * history.BLOCK):
         state = published(hub, state, put(number), late * (number > history.BLOCK))
-    floor = hub.history.floor
+    floor = hub.history.oldest_readable
     assert floor == history.BLOCK
-    assert hub.open(b"/a", floor).take(state, hub.history).reset is not None
-    assert len(hub.open(b"/a", floor + 1).take(state, hub.history).events) == state.revision - floor
+    assert hub.open(b"/a", floor).take_batch(state, hub.history).reset is not None
+    assert len(hub.open(b"/a", floor + 1).take_batch(state, hub.history).events) == state.revision - floor
     assert hub.history.keys_at(floor - 1) is None
     keys = hub.history.keys_at(floor + 2)
     assert keys is not None

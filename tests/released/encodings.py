@@ -93,7 +93,7 @@ def _files() -> dict[str, Any]:
         ],
         "ledger file": [ledger.HEAD, ledger.NEWEST, ledger.BOOT, ledger._body_name(names.Digest("digest"))],
         "ledger object": [mirror.TARGET_KEY, mirror.RECORD_KEY, mirror.TRUST_KEY, mirror.ADMISSION_PREFIX],
-        "store file": [journal._name(7), snapshot.name_of(7)],
+        "store file": [journal._name(7), snapshot.file_name(7)],
         "server file": [compatibility.MARKER, engine.FILE, snapshots.DIRECTORY, snapshots.PREFIX, high_water_mark.NAME],
         "role file": [dc.FILE, roles_ws_certificate.KEY_FILE, roles_ws_certificate.CERTIFICATE_FILE, role_runner.REMEMBERED],
         "node file": [spec.FILE, shell.PROCESS_FILE, orphans.RECORDS, orphans.MARK, orphans.ROLE_MARK],
@@ -124,13 +124,15 @@ def _store_keys() -> dict[str, Any]:
 
 
 def _etcd() -> dict[str, Any]:
-    root = etcd_keys.Root("prefix", "root")
+    root = etcd_keys.KeyLayout("prefix", "root")
     made = (
-        etcd_keys.guard("prefix"), root.all, root.data(b"/key"), root.session(7), root.request(7, 8),
-        root.piece(b"group", 7), root.holders(b"group"),
+        etcd_keys.guard_key("prefix"), root.all, root.data_key(b"/key"), root.session_key(7), root.request_key(7, 8),
+        root.chunk_key(b"group", 7), root.holders_key(b"group"),
     )  # fmt: skip
     put = commands.put(b"key", b"v" * large_values.INLINE_BYTES)
-    parted = large_values.part(commands.Txn(success=(put, commands.put(b"other", b"\0\xff"))), b"12345678")
+    parted = large_values.split_txn(
+        commands.Txn(success=(put, commands.put(b"other", b"\0\xff"))), b"12345678"
+    )
     return {
         "etcd key": [one.decode() for one in made],
         "etcd value": [one.value.hex() for one in parted.txn.success if isinstance(one, commands.Put)],

@@ -305,7 +305,7 @@ _JSON: dict[str, Any] = {
     "high-water mark": high_water_mark.Mark,
     "store.json": engine.Settings,
     "etcd guard": etcd_keys.Guard,
-    "etcd mark": history_marks.Mark,
+    "etcd mark": history_marks.WriteCounter,
     "saved plan": plan_file.SavedPlan,
     "line of exported keys": kv_copy.Line,
     "contexts": contexts.Contexts,
@@ -406,14 +406,14 @@ EXAMPLES: dict[str, Any] = {
 """Values of types that accept only some strings and numbers."""
 
 NOT_STORED = {
-    "in memory only": (login_limits.SavedLimits, port.Point),
+    "in memory only": (login_limits.SavedLimits, port.CommitPoint),
     "part of a request": (stages.Options,),
     "part of a document": (job_role._Sites,),
     "only its digest is stored": (rollout_summaries.Summaries,),
     "first part of any format": (format_number._Array,),
     "options of a command": (settings.Settings, review.ChangeOptions, plan._PrintOptions, parameters._Kind),
     "OpenID Connect": (provider._Failure,),
-    "API of etcd": (etcd_messages.Refusal, etcd_messages.WatchLine),
+    "API of etcd": (etcd_messages.ErrorResponse, etcd_messages.WatchLine),
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (review._PlanRemovals, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),

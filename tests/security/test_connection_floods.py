@@ -104,7 +104,7 @@ def test_a_member_connects_during_a_flood_at_the_store_port(monkeypatch: pytest.
         )
         me, other = test_store_hostile_peers.ME, test_store_hostile_peers.OTHER
         own, port = authority.enrolled(held, me, WALL), test_store_hostile_peers.free_port()
-        group = transport.Group(
+        group = transport.GroupSettings(
             {me: (ADDRESS, port), other: (ADDRESS, test_store_hostile_peers.free_port())},
             lambda: tls.server_context(own),
             lambda: tls.client_context(own),

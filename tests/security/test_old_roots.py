@@ -211,7 +211,7 @@ class Member:
         context = self.rotation.own(self.rotation.old, CHILD).client
         reader, writer = await asyncio.open_connection(ADDRESS, self.port, ssl=context, server_hostname="")
         reported = transport.Hello(transport.PROTOCOL, CLUSTER, self.members[1])
-        for frame in (reported, raft.Ask(7)):
+        for frame in (reported, raft.ReadIndexRequest(7)):
             writer.write(test_store_hostile_peers.framed(msgspec.msgpack.encode(frame)))
         return reader, writer
 

@@ -30,17 +30,17 @@ class FrameRecorder:
         self.frames: list[tuple[str, messages.Frame]] = []
         self.first = asyncio.Event()
 
-    def received(self, sender: str, frame: messages.Frame) -> None:
+    def on_frame(self, sender: str, frame: messages.Frame) -> None:
         self.frames.append((sender, frame))
         self.first.set()
 
-    def linked(self, member: str) -> None:
+    def on_connected(self, member: str) -> None:
         pass
 
-    def unlinked(self, member: str) -> None:
+    def on_disconnected(self, member: str) -> None:
         pass
 
-    def understands(self, member: str, level: int | None) -> None:
+    def record_level(self, member: str, level: int | None) -> None:
         """As above."""
 
 
@@ -66,7 +66,7 @@ def hello(member: str, cluster_id: str = cluster.CLUSTER, protocol: int = transp
     return framed(msgspec.msgpack.encode(reported))
 
 
-FRAME = framed(msgspec.msgpack.encode(messages.Ask(7)))
+FRAME = framed(msgspec.msgpack.encode(messages.ReadIndexRequest(7)))
 ME, OTHER = cluster.sid("c1"), cluster.sid("c2")
 ATTACKS: dict[str, tuple[Callable[[authority.Authority], ssl.SSLContext], bytes]] = {
     "no certificate": (nobody, hello(OTHER) + FRAME),
@@ -110,7 +110,7 @@ def test_the_store_port_accepts_only_members() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(str(context)))
         held, received = authority.create_authority(cluster.CLUSTER, WALL), FrameRecorder()
         own, port = authority.enrolled(held, ME, WALL), free_port()
-        group = transport.Group(
+        group = transport.GroupSettings(
             {ME: (ADDRESS, port), OTHER: (ADDRESS, free_port())},
             lambda: tls.server_context(own),
             lambda: tls.client_context(own),

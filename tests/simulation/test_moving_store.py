@@ -15,7 +15,7 @@ FAULTS_S = 12.0
 MOVES_S = 6.0
 LIVES_S = 8.0
 COPY_S = 0.02
-_FRAME = msgspec.msgpack.Decoder(copying.Begin | copying.Part | copying.Entries)
+_FRAME = msgspec.msgpack.Decoder(copying.BeginState | copying.StateChunk | copying.Entries)
 
 
 class Copy:
@@ -23,8 +23,8 @@ class Copy:
 
     def __init__(self, world: "Old") -> None:
         self.world = world
-        self.taker = copying.Taker()
-        self.giver: copying.Giver | None = None
+        self.taker = copying.CopyReceiver()
+        self.giver: copying.CopySender | None = None
         self.by, self.life = "", 0
         self.frames = self.begun = 0
         self.go_on()
@@ -33,7 +33,7 @@ class Copy:
         source = self.world.source
         if not self.taker.next_members:
             if source.random() < 0.01:
-                self.taker, self.giver = copying.Taker(), None
+                self.taker, self.giver = copying.CopyReceiver(), None
             for _ in range(source.randrange(1, 6)):
                 self.step()
             self.world.after(COPY_S, self.go_on)
@@ -45,20 +45,22 @@ class Copy:
             if not up:
                 return
             node = source.choice(up)
-            self.by, self.life, self.giver = node.name, node.life, copying.Giver(self.taker.have)
+            self.by, self.life, self.giver = node.name, node.life, copying.CopySender(self.taker.have)
         node = self.world.nodes[self.by]
         if not node.up or node.life != self.life:
             self.giver = None
             return
-        frame = self.giver.next(copying.Source(self.world.names, node.core.log, node.applied, node.state))
+        frame = self.giver.next_frame(
+            copying.Source(self.world.names, node.core.log, node.applied, node.state)
+        )
         if frame is None:
             self.giver = None if source.random() < 0.2 else self.giver
         elif source.random() < 0.03:
             self.giver = None  # the connection ends with the frame on its way
         else:
             self.frames += 1
-            self.begun += isinstance(frame, copying.Begin)
-            self.taker.take(_FRAME.decode(msgspec.msgpack.encode(frame)))
+            self.begun += isinstance(frame, copying.BeginState)
+            self.taker.apply_frame(_FRAME.decode(msgspec.msgpack.encode(frame)))
 
 
 class Old(raft_world.World):
@@ -105,7 +107,9 @@ def begun(seed: int, ended: list[mvcc.State], late: int) -> raft_world.World:
         node.disk = store_disk.FakeFiles()
         identity = journal.Identity(raft_world.CLUSTER, node.name, world.names)
         random = store_disk.SeededRandom(seed + number)
-        recovery.begin_from(node.disk, identity, random, copying.first(raft_world.CLUSTER, state))
+        recovery.create_from_snapshot(
+            node.disk, identity, random, copying.initial_snapshot(raft_world.CLUSTER, state)
+        )
         if number < len(ended) - late:
             node.start()
         else:

@@ -58,8 +58,8 @@ def test_where_no_disk_was_put_back_nobody_speaks_of_a_loss(seed: int) -> None:
 
 def test_a_planted_silence_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug as it was: nobody compares what the others say with the own log, and what is committed is given up."""
-    monkeypatch.setattr(core.Core, "_differs", lambda *_given: False)
-    monkeypatch.setattr(core.Core, "lacks", lambda *_given: False)
+    monkeypatch.setattr(core.Core, "_is_conflicting", lambda *_given: False)
+    monkeypatch.setattr(core.Core, "is_missing", lambda *_given: False)
     assert any(world.lost() and not world.noticed for world in map(lived, range(WORLDS)))
 
 
@@ -71,7 +71,7 @@ def returned_late() -> raft_world.Node:
     kept, *others = world.nodes.values()
     copies = {node.name: copy.deepcopy(node.disk) for node in others}
     world.run(5.0)
-    held = kept.core.claim().committed.index
+    held = kept.core.log_summary().committed.index
     for node in (kept, *others):
         node.crash()
     for node in others:
@@ -88,12 +88,12 @@ def returned_late() -> raft_world.Node:
 
 def test_a_member_gives_nothing_up_that_others_have_lost_and_compacted() -> None:
     kept = returned_late()
-    assert kept.core.outvoted, "it refuses by name"
+    assert kept.core.is_isolated, "it refuses by name"
     assert kept.world.installs == 0
 
 
 def test_a_snapshot_that_nobody_compares_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bug as it was: a term is known only while its entry is in memory."""
     monkeypatch.setattr(log.Log, "past_term", log.Log.term_at)
-    monkeypatch.setattr(core.Core, "gives_up", lambda *_given: False)
+    monkeypatch.setattr(core.Core, "would_discard_committed", lambda *_given: False)
     assert returned_late().world.installs

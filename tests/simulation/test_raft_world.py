@@ -91,14 +91,18 @@ def test_a_snapshot_is_installed_after_entries_that_are_committed_along_with_it(
     world.blocked |= {(leader.name, behind.name), (behind.name, leader.name)}
     world.run(5.0)
     last, term = behind.core.log.last, leader.core.term
-    piece = transfer.Outgoing(leader.disk, 1 << 20).piece(messages.SendPiece(behind.name, term, 0, None))
+    piece = transfer.SnapshotSender(leader.disk, 1 << 20).read_chunk(
+        messages.SendChunk(behind.name, term, 0, None)
+    )
     assert piece is not None
     assert piece.last
     assert piece.end.index > last.index + 2
     entries = (world.log[last.index + 1], world.log[last.index + 2])
     behind.paused = True
     behind.give(messages.Received(leader.name, piece))
-    behind.give(messages.Received(leader.name, messages.Append(term, last, entries, last.index + 2, 0)))
+    behind.give(
+        messages.Received(leader.name, messages.AppendEntries(term, last, entries, last.index + 2, 0))
+    )
     behind.paused = False
     behind.go_on()
     world.run(5.1)

@@ -51,7 +51,7 @@ def test_outages_lose_nothing_and_stop_no_member(
 
 def no_room_for_votes(patch: pytest.MonkeyPatch) -> None:
     """Planted bug: after a power cut on a full disk, a member releases the space for its next vote, votes and stops."""
-    patch.setattr(journal.Journal, "_forget_after", lambda self, end: self._appender.cut(end))
+    patch.setattr(journal.Journal, "_forget_after", lambda self, end: self._appender.truncate(end))
     patch.setattr(room, "_writes_hard_state", lambda _given, _term: False)
 
 
@@ -75,12 +75,12 @@ def leases_by_the_clock(patch: pytest.MonkeyPatch) -> None:
 
     That is correct only if all clocks run at the same speed.
     """
-    honest = core.Core._read
+    honest = core.Core._on_read
 
     def read(self: core.Core, given: messages.Read, now: float) -> list[messages.Output]:
         fresh = self.lead is not None and self.lead.has_quorum(now - core.ELECTION_S)
         if fresh and self.log.term_at(self.commit) == self.term:
-            return [messages.Readable(given.ticket, self.commit)]
+            return [messages.ReadReady(given.ticket, self.commit)]
         return honest(self, given, now)
 
     patch.setattr(core, "_HANDLERS", {**core._HANDLERS, messages.Read: read})

@@ -177,7 +177,7 @@ class Cluster:
             self.access(prefix, **more), names.ClusterId(cluster), CLOCK, RANDOM, create=True
         )
         try:
-            await made.connected()
+            await made.ensure_connected()
         except BaseException:
             await made.close()
             raise

@@ -28,7 +28,7 @@ class World(raft_world.World):
         self.greeted: set[tuple[str, str, int]] = set()
         self.claimed_at: dict[tuple[str, str], float] = {}
         """When a member sent its log summary to another member."""
-        self.shown: dict[int, tuple[float, lost_commits.port.Point]] = {}
+        self.shown: dict[int, tuple[float, lost_commits.port.CommitPoint]] = {}
         """The newest position of each term, as the servers record it."""
         self.broken = ""
         """The first Raft invariant that was violated."""
@@ -52,7 +52,7 @@ class World(raft_world.World):
         for one, other in itertools.permutations(up, 2):
             self.meet(one, other)
         for node in up:
-            if node.core.outvoted:
+            if node.core.is_isolated:
                 self.noticed.setdefault("holds what the others lack", node.name)
             leader = self.nodes.get(node.core.leader or "")
             if not node.core.votes and leader is not None and leader.core.lead is not None:
@@ -62,9 +62,9 @@ class World(raft_world.World):
         link = (one.name, other.name, one.life * 1000 + other.life)
         if link not in self.greeted and link[:2] not in self.blocked:
             self.greeted.add(link)
-            other.claims[one.name] = one.core.claim()
+            other.claims[one.name] = one.core.log_summary()
             self.claimed_at[other.name, one.name] = self.now
-            other.give(messages.Claimed(one.name, one.core.claim()))
+            other.give(messages.LogSummaryReceived(one.name, one.core.log_summary()))
 
     def arrive(self, sender: str, to: str, message: messages.Message) -> None:
         """The log summary is the first message on a connection."""
@@ -83,7 +83,7 @@ class World(raft_world.World):
         """Publish the active coordinator's heartbeat, which every server keeps."""
         for node in self.nodes.values():
             if node.up and node.core.lead is not None and node.core.lead.has_quorum(node.clock - 0.5):
-                point = lost_commits.point(node.core, "")
+                point = lost_commits.commit_point(node.core, "")
                 known = self.shown.get(point.term)
                 if known is None or known[1].index < point.index:
                     self.shown[point.term] = self.now, point
@@ -116,7 +116,7 @@ class World(raft_world.World):
             other: text for other, text in node.claims.items() if self.claimed_at[node.name, other] <= read.at
         }
         shown = [point for at, point in self.shown.values() if at <= read.at]
-        for reported in lost_commits.missing(node.core, claims, shown):
+        for reported in lost_commits.find_missing(node.core, claims, shown):
             self.noticed.setdefault(reported, node.name)
 
     def elected(self, node: raft_world.Node, term: int) -> None:
@@ -148,7 +148,7 @@ class World(raft_world.World):
         """Check after the faults that every loss was detected. If no disk was restored, no loss may be reported."""
         lost = self.lost()
         for node in self.nodes.values():
-            if node.core.outvoted:
+            if node.core.is_isolated:
                 self.noticed.setdefault("holds what the others lack", node.name)
         assert self.noticed or not lost, (
             f"{len(lost)} acknowledged changes are gone, unnoticed ({self.broken})"

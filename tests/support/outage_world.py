@@ -46,14 +46,14 @@ class Node(raft_world.Node):
     def start(self) -> None:
         self.disk.full = self.world.now < self.full_until
         super().start()
-        self.room = room.Room(self.opened.writer, alone=False)
+        self.room = room.DiskSpace(self.opened.writer, alone=False)
 
     def fitting(self, inbox: list[messages.Input]) -> list[messages.Input]:
         """Drop or reject the inputs for which the disk has no space, as `member` does."""
         self.disk.full = self.world.now < self.full_until
         received = [one for one in inbox if not isinstance(one, messages.Propose)]
         size = sum(map(proposal_queue.entries_bytes, received))
-        received = self.make_room(size) + self.room.fitting(received, size, self.core.term)
+        received = self.make_room(size) + self.room.filter_inputs(received, size, self.core.term)
         requests = [item for one in inbox if isinstance(one, messages.Propose) for item in one.items]
         return [*received, messages.Propose(self.admitted(requests))] if requests else received
 
@@ -66,7 +66,7 @@ class Node(raft_world.Node):
         passed, size = [], 0
         for ticket, data in requests:
             needed = size + len(data) + proposal_queue.ENTRY_BYTES
-            refusal = self.room.refusal(data, needed, self.core, self.clock)
+            refusal = self.room.no_space_error(data, needed, self.core, self.clock)
             if refusal is None:
                 size = needed
                 passed.append((ticket, data))
@@ -76,10 +76,10 @@ class Node(raft_world.Node):
             self.refuse(ticket)
         return tuple(passed)
 
-    def make_room(self, size_bytes: int) -> list[messages.Space]:
-        if self.room.asks(size_bytes, self.clock):
-            self.room.ask(size_bytes, self.clock)
-        return [] if self.room.full == self.core.full else [messages.Space(self.room.full)]
+    def make_room(self, size_bytes: int) -> list[messages.DiskSpaceChanged]:
+        if self.room.needs_reservation(size_bytes, self.clock):
+            self.room.reserve(size_bytes, self.clock)
+        return [] if self.room.full == self.core.full else [messages.DiskSpaceChanged(self.room.full)]
 
     def maybe_snapshot(self) -> None:
         try:

@@ -49,11 +49,11 @@ class Node:
         self.paused = False
         self.life = 0
         identity = journal.Identity(CLUSTER, name, world.names)
-        recovery.begin(self.disk, identity, store_disk.SeededRandom(world.source.getrandbits(32)))
+        recovery.create_member(self.disk, identity, store_disk.SeededRandom(world.source.getrandbits(32)))
 
     def start(self) -> None:
         source = store_disk.SeededRandom(self.world.source.getrandbits(32))
-        opened = recovery.resume(self.disk, CLUSTER, source)
+        opened = recovery.open_member(self.disk, CLUSTER, source)
         self.opened = opened
         self.up, self.busy = True, False
         self.life += 1
@@ -66,13 +66,13 @@ class Node:
             (opened.term, opened.vote),
             lambda: source.uniform(0, 0.1 if self.world.like_minded else 1),
         )
-        self.core.known, self.core.votes = opened.committed, not catching_up.marked(self.disk)
-        self.core.owed = catching_up.owed(self.disk)
-        self.notes = commit_notes.Notes(opened.committed, alone=False)
-        self.incoming = transfer.Incoming(self.disk)
-        self.outgoing = transfer.Outgoing(self.disk, PIECE_BYTES)
+        self.core.known, self.core.votes = opened.committed, not catching_up.is_marked(self.disk)
+        self.core.owed = catching_up.lost_log_end(self.disk)
+        self.notes = commit_notes.CommitIndexSchedule(opened.committed, alone=False)
+        self.incoming = transfer.SnapshotReceiver(self.disk)
+        self.outgoing = transfer.SnapshotSender(self.disk, PIECE_BYTES)
         self.inbox: list[messages.Input] = []
-        self.claims: dict[str, messages.Claim] = {}
+        self.claims: dict[str, messages.LogSummary] = {}
         self.proposals: dict[int, bytes] = {}
         self.waiting: dict[int, tuple[int, bytes]] = {}
         self.reads: dict[int, Read] = {}
@@ -121,9 +121,9 @@ class Node:
         written = [o for o in outputs if isinstance(o, messages.Persist)]
         for persist in written:
             self.opened.writer.append(persist.term, persist.vote, persist.cut, persist.entries)
-        committed = self.notes.take(self.core.commit, self.state.revision) if written else 0
+        committed = self.notes.take_index(self.core.commit, self.state.revision) if written else 0
         if committed:
-            self.opened.writer.note(committed)
+            self.opened.writer.write_commit_index(committed)
         return outputs, written
 
     def see_through(self, outputs: list[messages.Output], written: list[messages.Persist]) -> None:
@@ -143,7 +143,7 @@ class Node:
         last = next((p.entries[-1].position for p in reversed(written) if p.entries), None)
         if last is not None:
             outputs += self.core.handle(messages.Persisted(last), self.clock)
-        alone = any(isinstance(output, messages.KeepPiece) for output in outputs)
+        alone = any(isinstance(output, messages.SaveChunk) for output in outputs)
         following = None if alone else self.begin()
         self.perform(outputs)
         if following is None:
@@ -158,8 +158,8 @@ class Node:
             match output:
                 case messages.Send(to, message, False):
                     self.world.send(self.name, to, message)
-                case messages.SendPiece(to):
-                    piece = self.outgoing.piece(output)
+                case messages.SendChunk(to):
+                    piece = self.outgoing.read_chunk(output)
                     if piece is not None:
                         self.world.send(self.name, to, piece)
                 case messages.Commit(entries):
@@ -169,7 +169,7 @@ class Node:
                 case messages.Declined(ticket):
                     self.refuse(ticket)
                     self.reads.pop(ticket, None)
-                case messages.Readable(ticket, index):
+                case messages.ReadReady(ticket, index):
                     self.read(self.reads.pop(ticket), index)
                 case messages.CatchUp():
                     self.remember(self.life)
@@ -178,7 +178,7 @@ class Node:
                 case _:
                     pass
         # As in production, snapshot chunks are saved after the entries that are committed in the same step.
-        for kept in [output for output in outputs if isinstance(output, messages.KeepPiece)]:
+        for kept in [output for output in outputs if isinstance(output, messages.SaveChunk)]:
             self.keep(kept.sender, kept.piece)
 
     def refuse(self, ticket: int) -> None:
@@ -210,19 +210,19 @@ class Node:
         assert index <= self.applied, "a leader has applied what it has committed"
         self.world.has_read(self, read)
 
-    def keep(self, sender: str, piece: messages.Install) -> None:
-        kept = self.incoming.keep(self.core.term, piece)
-        if isinstance(kept, messages.Installed):
+    def keep(self, sender: str, piece: messages.InstallSnapshot) -> None:
+        kept = self.incoming.save_chunk(self.core.term, piece)
+        if isinstance(kept, messages.InstallResponse):
             self.world.send(self.name, sender, kept)
         elif kept is not None and kept.header.end.index > self.core.commit:
             end, terms = kept.header.end, kept.header.terms
-            if self.core.gives_up(sender, end, terms):
+            if self.core.would_discard_committed(sender, end, terms):
                 return
             held = log.Log(self.core.log.prev, self.core.log.entries)
             held.replace(end)
             transfer.install(self.disk, self.opened.writer, end, held.last)
             self.state, self.applied = kept.state, end.index
-            self.perform(self.core.handle(messages.Replaced(sender, end, terms), self.clock))
+            self.perform(self.core.handle(messages.SnapshotInstalled(sender, end, terms), self.clock))
             self.world.installs += 1
 
     def maybe_snapshot(self) -> None:
@@ -232,7 +232,7 @@ class Node:
         term = self.core.log.term_at(self.applied)
         assert term is not None
         end = log.Position(self.applied, term)
-        terms = self.core.log.terms(end.index)
+        terms = self.core.log.term_starts(end.index)
         header = snapshot.Header(snapshot.FORMAT, CLUSTER, end, self.world.names, terms)
         snapshot.write(self.disk, header, snapshot.encode(header, self.state))
         self.opened.writer.roll()

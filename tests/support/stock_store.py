@@ -248,12 +248,12 @@ class StockStore:
         elif self._leases is None:
             self._leases = leases.LeaseClock(self._replica.state, self._clock.monotonic())
         else:
-            for expire in self._leases.due(self._clock.monotonic()):
+            for expire in self._leases.due_expiries(self._clock.monotonic()):
                 self.node.apply(commands.encode(expire))
 
     def _on_applied(self, command: commands.Command | None, result: mvcc.Result) -> None:
         if self._leases is not None:
-            self._leases.applied(command, result, self._replica.state, self._clock.monotonic())
+            self._leases.on_applied(command, result, self._replica.state, self._clock.monotonic())
 
     async def _number(self, command: commands.Command) -> int:
         answer = await self._done(command)
@@ -274,7 +274,7 @@ class StockStore:
         if result is None:
             raise errors.UnknownOutcomeError(f"the library does not know (reason {reason})")
         if isinstance(result, mvcc.Rejected):
-            raise replica.refusal(result)
+            raise replica.rejection_error(result)
         return result.answer
 
 

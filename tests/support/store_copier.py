@@ -28,7 +28,7 @@ PLAN = "copies"
 PAUSE_S = 0.02
 FRAME_S = 2.0
 """The longest time to wait for a frame from the sender of a copy."""
-_FRAME = msgspec.msgpack.Decoder(copying.Begin | copying.Part | copying.Entries)
+_FRAME = msgspec.msgpack.Decoder(copying.BeginState | copying.StateChunk | copying.Entries)
 
 
 class Copies(msgspec.Struct, frozen=True):
@@ -46,9 +46,11 @@ async def give(store: raft.RaftStore, reader: asyncio.StreamReader, writer: asyn
     """Serve a copy to one receiver, as the coordinator does on its port."""
     try:
         (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
-        giver = copying.Giver(msgspec.msgpack.decode(await reader.readexactly(size), type=copying.Have))
+        giver = copying.CopySender(
+            msgspec.msgpack.decode(await reader.readexactly(size), type=copying.CopyPosition)
+        )
         while True:
-            frame = giver.next(store.source())
+            frame = giver.next_frame(store.source())
             if frame is None:
                 await asyncio.sleep(PAUSE_S)
                 frame = copying.Entries((), store.source().applied)
@@ -61,7 +63,7 @@ async def give(store: raft.RaftStore, reader: asyncio.StreamReader, writer: asyn
 
 async def _taken(base: pathlib.Path, *, early: bool) -> mvcc.State:
     """Return the final state of the sealed group."""
-    taker, copies, source = copying.Taker(), plan(base), random.Random()
+    taker, copies, source = copying.CopyReceiver(), plan(base), random.Random()
     while True:
         host, port = copies.addresses[source.choice(sorted(copies.addresses))]
         try:
@@ -73,7 +75,7 @@ async def _taken(base: pathlib.Path, *, early: bool) -> mvcc.State:
                 while not taker.next_members:
                     async with asyncio.timeout(FRAME_S):
                         (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
-                        taker.take(_FRAME.decode(await reader.readexactly(size)))
+                        taker.apply_frame(_FRAME.decode(await reader.readexactly(size)))
                     if early and taker.state is not None:
                         return msgspec.structs.replace(taker.state, sealed=copies.following)
                 assert taker.state is not None
@@ -93,7 +95,9 @@ def main(base: pathlib.Path, name: str, *, early: bool) -> None:
     part.mkdir()
     with files.lock_directory(part) as held:
         identity = journal.Identity(ours.CLUSTER, name, ended.sealed)
-        recovery.begin_from(held, identity, ours.Random(), copying.first(ours.CLUSTER, ended))
+        recovery.create_from_snapshot(
+            held, identity, ours.Random(), copying.initial_snapshot(ours.CLUSTER, ended)
+        )
     member_setup.rename(part, made)
 
 

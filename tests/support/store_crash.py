@@ -119,7 +119,7 @@ class Place:
         """Check that the new group has all data of the old group, and the members that the file lists."""
         layout = self.env(name).layout
         with files.lock_directory(layout.store) as held:
-            found = journal.identity(held)
+            found = journal.read_identity(held)
             assert found is not None
             image = files.read(held, found.cluster)
         assert found.members == handover.decode(self.file.read_bytes()).members, (
@@ -133,7 +133,7 @@ class Place:
 
     def _identity(self, directory: pathlib.Path) -> journal.Identity | None:
         with files.lock_directory(directory) as held:
-            return journal.identity(held)
+            return journal.read_identity(held)
 
 
 class Counting:

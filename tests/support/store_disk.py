@@ -142,13 +142,13 @@ class FakeAppender:
         return self._offset
 
     @property
-    def reserved(self) -> int:
+    def reserved_bytes(self) -> int:
         return len(self._content.volatile)
 
     def write(self, parts: Sequence[bytes]) -> None:
         self._files.act()
         data = b"".join(parts)
-        if self._files.full and self._offset + len(data) > self.reserved:
+        if self._files.full and self._offset + len(data) > self.reserved_bytes:
             raise OSError(errno.ENOSPC, "full")
         self._content.volatile[self._offset : self._offset + len(data)] = data
         self._offset += len(data)
@@ -161,18 +161,18 @@ class FakeAppender:
 
     def reserve(self, size_bytes: int) -> None:
         self._files.act()
-        missing = size_bytes - self.reserved
+        missing = size_bytes - self.reserved_bytes
         if missing > 0:
             if self._files.full:
                 raise OSError(errno.ENOSPC, "full")
             self._content.volatile.extend(bytes(missing))
 
-    def cut(self, offset: int) -> None:
+    def truncate(self, offset: int) -> None:
         self._files.act()
         del self._content.volatile[offset:]
         self._offset = offset
 
-    def clear(self, offset: int) -> None:
+    def zero_from(self, offset: int) -> None:
         self._files.act()
         self._content.volatile[offset:] = bytes(len(self._content.volatile) - offset)
         self._offset = offset

@@ -61,9 +61,9 @@ class Group:
             source = store_disk.SeededRandom(time.monotonic_ns())
             await raft.create_member(self.base / name, identity, source, snapshot_file)
 
-    def links(self, name: str, authority: trustme.CA | None = None) -> transport.Group:
+    def links(self, name: str, authority: trustme.CA | None = None) -> transport.GroupSettings:
         server, client = contexts(authority or self.authority, name)
-        return raft.Group(self.addresses, lambda: server, lambda: client, identify)
+        return raft.GroupSettings(self.addresses, lambda: server, lambda: client, identify)
 
     async def open(self, *names_: str) -> None:
         for name in names_ or self.members:

@@ -66,7 +66,7 @@ class Giving(service.Service):
 
 async def _seal(members: tuple[str, ...]) -> None:
     """Run until the group is sealed."""
-    while not Fate.store.sealed:
+    while not Fate.store.next_members:
         with contextlib.suppress(errors.TiercastError):
             await Fate.store.seal(members)
         await asyncio.sleep(0.1)

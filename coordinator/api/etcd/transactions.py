@@ -144,7 +144,7 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> SelectedBranc
         wanted, relation = spans.span(entry.key, entry.range_end), forms.RELATIONS[entry.result]
         compare = commands.Compare(wanted.start, target, relation, getattr(entry, field))
         result = await view.read_tracked(wanted)
-        holds = holds and all(mvcc.holds(item, compare) for item in (result or (None,)))
+        holds = holds and all(mvcc.evaluate_compare(item, compare) for item in (result or (None,)))
     parts: list[steps.Step | SelectedBranch] = []
     for entry in request.success if holds else request.failure:
         is_nested = entry.WhichOneof("request") == "request_txn"

@@ -277,7 +277,7 @@ class Keyspace:
         if needs_one_commit:
             return msgspec.structs.replace(result, responses=result.responses[len(reads) :]), {}
         results = dict(zip(compared, map(_item, result.responses[len(reads) :]), strict=True))
-        assert not all(mvcc.holds(results[compare.key], compare) for compare in request.compare), (
+        assert not all(mvcc.evaluate_compare(results[compare.key], compare) for compare in request.compare), (
             "the success branch would have run if all conditions held"
         )
         return None, results
@@ -381,7 +381,7 @@ class _IdempotencyRecord(msgspec.Struct, frozen=True):
 
 
 def _marker_is_absent(marker: _IdempotencyRecord | None) -> tuple[commands.Compare, ...]:
-    return () if marker is None else (commands.absent(marker.key),)
+    return () if marker is None else (commands.compare_absent(marker.key),)
 
 
 def _with_marker(

@@ -128,7 +128,9 @@ async def _claim(
         writes += (*map(commands.delete, sorted(wanted.done)), *failures.operations(changes))
         if items:
             conditions.append(commands.compare_mod(items[0].key, items[0].mod_revision))
-            conditions += (commands.absent(CLAIMS + one) for one in (outbox, *siblings) if one not in own)
+            conditions += (
+                commands.compare_absent(CLAIMS + one) for one in (outbox, *siblings) if one not in own
+            )
             writes.append(commands.put(CLAIMS + outbox, b"", lease=wanted.lease))
             turns.count += 1
             turns.last[outbox] = turns.count

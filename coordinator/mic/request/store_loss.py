@@ -15,7 +15,7 @@ async def check(ctx: context.RequestContext) -> float | None:
     """Check once whether the store has lost data, and return the seconds until the next check."""
     if ctx.deps.lineage is None or ctx.recovery:
         return None
-    seen = [port.Point(one.group, one.index, one.term) for one in ctx.master.signs.points]
+    seen = [port.CommitPoint(one.group, one.index, one.term) for one in ctx.master.signs.points]
     try:
         lost = await ctx.deps.lineage.lost(seen)
     except errors.TiercastError:

@@ -60,7 +60,7 @@ async def create(
             line_id, name, caller.name, wall, wall + request.ttl_s, release=release, converts=converts
         )
         detail = f"created join token {line_id} for {name or 'any server'}"
-        key_is_absent = commands.absent(token.key)
+        key_is_absent = commands.compare_absent(token.key)
         await ctx.commit(
             context.Change((*deletes, join_tokens.put(token)), ctx.state, (key_is_absent,), caller, detail)
         )

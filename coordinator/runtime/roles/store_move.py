@@ -61,7 +61,7 @@ class StoreMove:
         final state, so that all new members start from the same state.
         """
         ended, store = self._ended, self._store
-        if ended is None or store is None or store.sealed:
+        if ended is None or store is None or store.next_members:
             return ended or store
         return ended if self._created_by_move(store) else store
 
@@ -74,7 +74,7 @@ class StoreMove:
         if store is None or not self._created_by_move(store):
             return None
         encrypted_keys = store.local(keys.sealed(server))
-        return copies.LateJoin(store.group, b"" if encrypted_keys is None else encrypted_keys.value)
+        return copies.LateJoin(store.member_ids, b"" if encrypted_keys is None else encrypted_keys.value)
 
     async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.ExternalStore:
         """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
@@ -109,7 +109,7 @@ class StoreMove:
     def _created_by_move(store: raft.RaftStore) -> bool:
         """Return whether the store's Raft group was created by a store move that is still in progress."""
         item = store.local(keys.MOVE)
-        return item is not None and moves.MOVE.decode(item.value).has_begun(store.group)
+        return item is not None and moves.MOVE.decode(item.value).has_begun(store.member_ids)
 
     @property
     def _me(self) -> names.ServerId:
@@ -132,7 +132,7 @@ class StoreMove:
         store = self._store
         while store is not None and self._store is store and self._ended is not None:
             await anyio.sleep(TIDY_S)
-            if not store.sealed and store.local(keys.MOVE) is None:
+            if not store.next_members and store.local(keys.MOVE) is None:
                 await anyio.to_thread.run_sync(next_group.remove_previous, self._layout, store.member)
                 self._ended = None
 
@@ -143,25 +143,25 @@ class StoreMove:
         store = self._store
         if store is None:
             return False
-        if not store.sealed:
+        if not store.next_members:
             if self._created_by_move(store):
                 return False  # also while there is no majority that could be queried
             item = await store.get(keys.MOVE)
             move = None if item is None else moves.MOVE.decode(item.value)
-            if move is None or not move.decided or move.has_begun(store.group):
+            if move is None or not move.decided or move.has_begun(store.member_ids):
                 return False
             try:
                 await store.seal(move.members)
             except errors.RefusedError:
                 await store.get(keys.MOVE)  # what another member has ended is known here after that
-                if not store.sealed:
+                if not store.next_members:
                     raise
             _LOG.info("sealed the store for a move", following=len(move.members))
         source = store.source()
         item = source.state.keys.get(keys.MOVE)
-        if item is None or not moves.MOVE.decode(item.value).has_begun(store.sealed):
+        if item is None or not moves.MOVE.decode(item.value).has_begun(store.next_members):
             return False  # it was handed over by a file
-        if self._ended is None or self._ended.members != store.sealed:
+        if self._ended is None or self._ended.members != store.next_members:
             self._ended, self._over, self._since = next_group.SealedGroup(source), False, 0.0
         return True
 

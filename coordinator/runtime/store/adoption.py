@@ -47,7 +47,7 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
             renewed := server_state.with_current_certificate(local_state, result.trust, ground.clock)
         ) is not local_state:
             renewed.identity.replace(local_state.root)
-        state = revision_jump.jumped(with_puts(result.state, puts), ground.clock.wall())
+        state = revision_jump.apply_jump(with_puts(result.state, puts), ground.clock.wall())
         if into is None:
             text = _into_raft(ground, local_state, result, state)
         else:

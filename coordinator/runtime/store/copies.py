@@ -45,7 +45,7 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     then at least once per second.
     """
 
-    have: copying.Have = copying.Have()
+    have: copying.CopyPosition = copying.CopyPosition()
     behind: int = -1
     """The number of log entries that the copy lacks, or -1 until the copy has received the initial state."""
     whole: bool = False
@@ -86,7 +86,15 @@ class Artifacts(msgspec.Struct, frozen=True, array_like=True, tag=7):
     stored: tuple[tuple[str, str], ...]
 
 
-Frame = copying.Begin | copying.Part | copying.Entries | CopyRefused | ExternalStore | LateJoin | Artifacts
+Frame = (
+    copying.BeginState
+    | copying.StateChunk
+    | copying.Entries
+    | CopyRefused
+    | ExternalStore
+    | LateJoin
+    | Artifacts
+)
 FRAME = msgspec.msgpack.Decoder(Frame)
 _PROGRESS_DECODER = msgspec.msgpack.Decoder(CopyProgress)
 
@@ -211,7 +219,7 @@ class CopyServer:
                 if late is not None:
                     await stream.send(_encode(late))
                     await anyio.sleep_forever()
-                await self._send_frames(stream, copying.Giver(progress.have))
+                await self._send_frames(stream, copying.CopySender(progress.have))
         except BaseExceptionGroup as several:
             raise several.exceptions[0] from None
 
@@ -233,10 +241,10 @@ class CopyServer:
             self._taking[server] = ReceivedProgress(progress, self._clock.monotonic())
             progress = _PROGRESS_DECODER.decode(await stream.receive())
 
-    async def _send_frames(self, stream: streams.Stream, giver: copying.Giver) -> None:
+    async def _send_frames(self, stream: streams.Stream, giver: copying.CopySender) -> None:
         while (copy_source := self._gives()) is not None:
             source = copy_source.source()
-            frame = giver.next(source)
+            frame = giver.next_frame(source)
             if frame is not None:
                 await stream.send(_encode(frame))
                 continue

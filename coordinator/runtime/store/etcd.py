@@ -65,7 +65,10 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
         loaded, items, inspected = self._load_for_restore(file)
 
         async def act(store: etcd.EtcdStore) -> None:
-            if await administration.find(store.gateway, self.used.address.prefix, self.cluster) is not None:
+            if (
+                await administration.read_guard(store.gateway, self.used.address.prefix, self.cluster)
+                is not None
+            ):
                 raise errors.InUseError(
                     f"etcd already has a store under {self.used.address.prefix}",
                     hint="to replace the existing store, run `tiercast store recover --snapshot FILE`",
@@ -120,7 +123,7 @@ def check_prefix_owner(used: access.Access, cluster: names.ClusterId) -> None:
     """
 
     async def act(store: etcd.EtcdStore) -> None:
-        await administration.find(store.gateway, used.address.prefix, cluster)
+        await administration.read_guard(store.gateway, used.address.prefix, cluster)
 
     run_with_store(used, cluster, act)
 
@@ -145,7 +148,7 @@ def read_state(used: access.Access, cluster: names.ClusterId) -> tuple[mvcc.Stat
 
 
 async def _state(store: etcd.EtcdStore) -> mvcc.State:
-    return administration.state(await store.scan(b""), store.level)
+    return administration.state_from_scan(await store.scan(b""), store.level)
 
 
 # --- several MICs -----------------------------------------------------------------------------------------------------

@@ -56,7 +56,7 @@ def read(directory: files.Files, cluster: names.ClusterId) -> MemberImage:
     there is no store, `DamagedError` if a check fails, and `IdentityError` if the store belongs to another cluster.
     """
     if not journal.exists(directory):
-        if snapshot.newest(directory) is not None:
+        if snapshot.newest_name(directory) is not None:
             raise errors.DamagedError("the store has a snapshot, but its journal is missing")
         raise errors.NotFoundError("there is no store in this directory")
     recovered = journal.check(directory)
@@ -64,10 +64,10 @@ def read(directory: files.Files, cluster: names.ClusterId) -> MemberImage:
         raise errors.IdentityError(
             f"the store belongs to another cluster: {recovered.identity.cluster} (expected {cluster})"
         )
-    loaded = recovery.load(directory)
+    loaded = recovery.load_snapshot(directory)
     end = loaded.header.end if loaded else log.NOTHING
     records = recovered.records + (loaded.chunks if loaded else 0)
-    held_log = recovery.join(recovered, end)
+    held_log = recovery.log_after_snapshot(recovered, end)
     state = loaded.state if loaded else mvcc.State()
     for entry in held_log.entries:
         if entry.kind == log.COMMAND:
@@ -78,7 +78,7 @@ def read(directory: files.Files, cluster: names.ClusterId) -> MemberImage:
     )
 
 
-def load_snapshot(file: pathlib.Path) -> snapshot.Loaded:
+def load_snapshot(file: pathlib.Path) -> snapshot.LoadedSnapshot:
     """Read a snapshot file. Raises `NotFoundError` if the file does not exist, and `DamagedError` if it is
     corrupt.
     """

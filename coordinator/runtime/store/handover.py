@@ -170,13 +170,13 @@ async def _seal_and_snapshot(
         servers = await resolve_server_ids(store, local_state, wanted)
         # Do not check the files instead: their last entry may be a seal that no majority accepted and that was
         # discarded.
-        if not store.sealed:
+        if not store.next_members:
             member_ids = [
                 membership.MemberId(env.random.token(membership.TOKEN_BYTES), servers[name], address)
                 for name, address in wanted.items()
             ]
             await store.seal(tuple(member_id.member for member_id in member_ids))
-        members = store.sealed
+        members = store.next_members
         items = {(member_id.server, member_id.address) for member_id in membership.parse_members(members)}
         if items != {(servers[name], address) for name, address in wanted.items()}:
             raise errors.RefusedError(
@@ -291,7 +291,9 @@ def stage_member(
     ground.staging_directory.mkdir(mode=0o700, parents=True)
     loaded = snapshot.decode("the snapshot", data)
     with files.lock_directory(ground.staging_directory) as store_files:
-        recovery.begin_from(store_files, journal.Identity(cluster, member, members), ground.random, loaded)
+        recovery.create_from_snapshot(
+            store_files, journal.Identity(cluster, member, members), ground.random, loaded
+        )
 
 
 def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
@@ -331,7 +333,7 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
     if not env.layout.store.exists():
         return True
     with files.lock_directory(env.layout.store) as store_files:
-        identity = journal.identity(store_files)
+        identity = journal.read_identity(store_files)
         sealed = identity is not None and bool(files.read(store_files, cluster).state.sealed)
     if identity is None:
         shutil.rmtree(env.layout.store)

@@ -23,7 +23,7 @@ from coordinator.support import wording
 from coordinator.trust import authority
 
 MEMBER_BYTES = 8
-_Loaded = snapshot.Loaded  # inside `StoreCommands`, a method hides the module's name
+_Loaded = snapshot.LoadedSnapshot  # inside `StoreCommands`, a method hides the module's name
 
 
 class StoreCommands(msgspec.Struct, frozen=True):
@@ -118,7 +118,7 @@ class StoreCommands(msgspec.Struct, frozen=True):
                     hint=f"move the directory aside and try again: mv {current} {aside}",
                 )
             identity = journal.Identity(self.cluster, member, (member,))
-            recovery.begin_from(store_files, identity, clock.SystemRandom(), loaded)
+            recovery.create_from_snapshot(store_files, identity, clock.SystemRandom(), loaded)
         yield f"restored  {inspected.version}, {inspected.keys} keys, one member ({member})"
         yield from self._older_than_issued(inspected.version)
 
@@ -144,7 +144,7 @@ class StoreCommands(msgspec.Struct, frozen=True):
                 "and the servers would reject the snapshot's older values",
                 hint=f"run `tiercast store recover --snapshot {shlex.quote(str(file))}` instead",
             )
-        state = revision_jump.jumped(loaded.state, clock.SystemClock().wall())
+        state = revision_jump.apply_jump(loaded.state, clock.SystemClock().wall())
         return msgspec.structs.replace(loaded, state=state), items, inspected
 
     def _older_than_issued(self, version: names.Version) -> Iterator[str]:

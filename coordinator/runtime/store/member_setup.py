@@ -108,14 +108,14 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
             await anyio.sleep(POLL_INTERVAL_S)
             continue
         try:
-            return journal.identity(store_files)
+            return journal.read_identity(store_files)
         finally:
             store_files.close()
 
 
 def group_settings(
     identity: journal.Identity, here: server_state.ServerState, clock: effects.Clock
-) -> transport.Group:
+) -> transport.GroupSettings:
     """Return the addresses and TLS settings for this store member's connections to the other members. Raises
     `DamagedError` if a member id is invalid, and `IdentityError` if the member belongs to another server.
     """
@@ -126,7 +126,7 @@ def group_settings(
             f"the store member {identity.member} belongs to another server (this server is "
             f"{here.identity.server_id})"
         )
-    return transport.Group(
+    return transport.GroupSettings(
         {member_id.member: (member_id.address, limits.PORT_RAFT) for member_id in member_ids},
         lambda: here.own.server_context,
         lambda: here.own.client,

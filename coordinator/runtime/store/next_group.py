@@ -141,7 +141,7 @@ def stage_member(
     next_directory.mkdir(mode=0o700, parents=True)
     with files.lock_directory(next_directory) as store_files:
         identity = journal.Identity(cluster, own.member, ended.sealed)
-        recovery.begin_from(store_files, identity, random, copying.first(cluster, ended))
+        recovery.create_from_snapshot(store_files, identity, random, copying.initial_snapshot(cluster, ended))
 
 
 def install_member(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
@@ -182,7 +182,7 @@ def stage_late_member(layout: settings.Layout, identity: journal.Identity, rando
     shutil.rmtree(part, ignore_errors=True)
     part.mkdir(mode=0o700)
     with files.lock_directory(part) as store_files:
-        catching_up.begin_anew(store_files, identity, random)
+        catching_up.recreate_member(store_files, identity, random)
     shutil.rmtree(late_member_directory(layout), ignore_errors=True)
     member_setup.rename(part, late_member_directory(layout))
     if not is_open:
@@ -210,7 +210,7 @@ def has_staged_replacement(layout: settings.Layout, member: str) -> bool:
     if not late_member_directory(layout).exists():
         return False
     with files.lock_directory(late_member_directory(layout)) as store_files:
-        identity = journal.identity(store_files)
+        identity = journal.read_identity(store_files)
     if identity is not None and identity.member != member:
         return True
     shutil.rmtree(late_member_directory(layout))
@@ -222,7 +222,7 @@ def install_late_member(layout: settings.Layout) -> None:
     join a Raft group that is already running. Raises `OSError` on failure.
     """
     with files.lock_directory(late_member_directory(layout)) as store_files:
-        identity = journal.identity(store_files)
+        identity = journal.read_identity(store_files)
     assert identity is not None, "the directory is renamed only after the member is complete"
     if layout.store.exists():
         aside = _previous_directory(layout, identity.member)
@@ -235,7 +235,7 @@ def _stored_member(layout: settings.Layout) -> str | None:
     if not layout.store.exists():
         return None
     with files.lock_directory(layout.store) as store_files:
-        identity = journal.identity(store_files)
+        identity = journal.read_identity(store_files)
     if identity is None:
         shutil.rmtree(layout.store)
     return None if identity is None else identity.member

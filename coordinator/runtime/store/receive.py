@@ -66,7 +66,7 @@ class StoreReceiver:
         self._layout = layout
         self._order = order
         self._here = here
-        self._taker = copying.Taker()
+        self._taker = copying.CopyReceiver()
         self._whole = False
         self._taken_all = anyio.Event()
         """Set when the copy is complete."""
@@ -133,7 +133,7 @@ class StoreReceiver:
     async def _apply_frame(self, frame: copying.Frame) -> None:
         if self._whole:
             return
-        await anyio.to_thread.run_sync(self._taker.take, frame)
+        await anyio.to_thread.run_sync(self._taker.apply_frame, frame)
         if self._taker.next_members:
             await anyio.to_thread.run_sync(self._save_copy)
 

@@ -43,7 +43,7 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     shutil.rmtree(at.staging_directory, ignore_errors=True)
     at.staging_directory.mkdir(mode=0o700, parents=True)
     with files.lock_directory(at.staging_directory) as store_files:
-        catching_up.begin_anew(store_files, identity, at.random)
+        catching_up.recreate_member(store_files, identity, at.random)
     if at.layout.store.exists():
         aside = at.layout.root / f"store.before-{at.random.token(membership.TOKEN_BYTES)}"
         with files.lock_directory(at.layout.store):
@@ -57,7 +57,7 @@ def _identity(at: handover.StoreEnv) -> journal.Identity:
     """Read the member's identity from the local store files."""
     try:
         with files.lock_directory(at.layout.store) as store_files:
-            identity = journal.identity(store_files)
+            identity = journal.read_identity(store_files)
     except errors.DamagedError as problem:
         raise errors.DamagedError(problem.message, hint=_FILE_HINT) from problem
     if identity is None:

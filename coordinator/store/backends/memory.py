@@ -22,12 +22,12 @@ class MemoryStore:
         self._leases = leases.LeaseClock(self._replica.state, clock.monotonic())
 
     @property
-    def empty(self) -> bool:
+    def is_empty(self) -> bool:
         return self._replica.state.revision == 0
 
     def tick(self) -> None:
         """Remove the leases that have expired."""
-        for expire in self._leases.due(self._clock.monotonic()):
+        for expire in self._leases.due_expiries(self._clock.monotonic()):
             self._apply(expire)
 
     async def get(self, key: bytes) -> port.KeyValue | None:
@@ -57,10 +57,10 @@ class MemoryStore:
         return self._replica.open_watch(prefix, from_revision)
 
     async def open_session(self) -> int:
-        return self._number(commands.SessionOpen())
+        return self._execute_for_int(commands.SessionOpen())
 
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
-        return self._number(commands.LeaseGrant(ttl_s, guard))
+        return self._execute_for_int(commands.LeaseGrant(ttl_s, guard))
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
         self.tick()
@@ -103,7 +103,7 @@ class MemoryStore:
     async def __aexit__(self, *exc: object) -> None:
         await self.close()
 
-    def _number(self, command: commands.Command) -> int:
+    def _execute_for_int(self, command: commands.Command) -> int:
         answer = self._execute(command)
         assert isinstance(answer, int)
         return answer
@@ -111,11 +111,11 @@ class MemoryStore:
     def _execute(self, command: commands.Command) -> port.TxnResult | int:
         result = self._apply(command)
         if isinstance(result, mvcc.Rejected):
-            raise replica.refusal(result)
+            raise replica.rejection_error(result)
         return result.answer
 
     def _apply(self, command: commands.Command) -> mvcc.Result:
         decoded = commands.decode(commands.encode(command))
         result = self._replica.apply(decoded, self._clock.monotonic())
-        self._leases.applied(decoded, result, self._replica.state, self._clock.monotonic())
+        self._leases.on_applied(decoded, result, self._replica.state, self._clock.monotonic())
         return result

@@ -28,7 +28,7 @@ _REFUSALS: Final[Mapping[str, type[errors.TiercastError]]] = {
 }
 
 
-def refusal(rejected: mvcc.Rejected) -> errors.TiercastError:
+def rejection_error(rejected: mvcc.Rejected) -> errors.TiercastError:
     """Return the error to raise for a rejected command."""
     return _REFUSALS[rejected.code](rejected.detail)
 
@@ -38,7 +38,7 @@ class Replica:
 
     def __init__(self, state: mvcc.State) -> None:
         self.state = state
-        self.hub = watch.Hub(state)
+        self.hub = watch.WatchHub(state)
         self._watches: dict[watch.Watcher, LiveWatch] = {}
         self._closed = False
 
@@ -66,7 +66,7 @@ class Replica:
         if keys is None:
             raise errors.ConflictError(
                 f"revision {revision} is compacted or in the future (available: "
-                f"{self.hub.history.floor} to {self.state.revision})"
+                f"{self.hub.history.oldest_readable} to {self.state.revision})"
             )
         return watch.scan_keys(keys, revision, wanted)
 
@@ -75,16 +75,16 @@ class Replica:
         watcher = self.hub.open(prefix, from_revision)
         live = LiveWatch(self, watcher)
         self._watches[watcher] = live
-        if watcher.waiting or self._closed:
+        if watcher.has_pending or self._closed:
             live.wake()
         return live
 
-    def forget(self, watcher: watch.Watcher) -> None:
+    def remove_watch(self, watcher: watch.Watcher) -> None:
         self.hub.close(watcher)
         self._watches.pop(watcher, None)
 
     @property
-    def closed(self) -> bool:
+    def is_closed(self) -> bool:
         return self._closed
 
     def close(self) -> None:
@@ -108,7 +108,7 @@ class LiveWatch:
         """Return the revision up to which all changes to the prefix have been delivered."""
         return (
             self._watcher.revision
-            if self._watcher.waiting
+            if self._watcher.has_pending
             else max(self._watcher.revision, self._replica.state.revision)
         )
 
@@ -117,12 +117,12 @@ class LiveWatch:
 
     async def next(self) -> port.Batch:
         """Wait for the next batch of changes. Raises `NoQuorumError` once the store has closed."""
-        while not self._watcher.waiting:
-            if self._closed or self._replica.closed:
+        while not self._watcher.has_pending:
+            if self._closed or self._replica.is_closed:
                 raise errors.NoQuorumError("the watch has ended: the store was closed")
             self._woken.clear()
             await self._woken.wait()
-        return self._watcher.take(self._replica.state, self._replica.hub.history)
+        return self._watcher.take_batch(self._replica.state, self._replica.hub.history)
 
     async def __aiter__(self) -> AsyncIterator[port.Batch]:
         while not self._closed:
@@ -133,7 +133,7 @@ class LiveWatch:
 
     def close(self) -> None:
         self._closed = True
-        self._replica.forget(self._watcher)
+        self._replica.remove_watch(self._watcher)
         self.wake()
 
     def __enter__(self) -> Self:

@@ -41,7 +41,7 @@ _GUARD: Final = msgspec.json.Decoder(keys.Guard)
 _HOLDERS: Final = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
 
-class Found(msgspec.Struct, frozen=True):
+class GuardRecord(msgspec.Struct, frozen=True):
     """The content of the guard key (the etcd key that identifies the cluster), and the revision at which it was
     read.
     """
@@ -50,21 +50,23 @@ class Found(msgspec.Struct, frozen=True):
     revision: int
 
 
-class Opened(msgspec.Struct, frozen=True):
+class StoreHandle(msgspec.Struct, frozen=True):
     """A handle for reading and writing one complete set of the store's keys under an etcd prefix."""
 
-    ours: transactions.Ours
-    root: keys.Root
+    ours: transactions.DataLocation
+    root: keys.KeyLayout
     reader: reads.Reader
     level: int
 
     @classmethod
-    def of(cls, through: gateway.Gateway, prefix: str, result: Found) -> "Opened":
-        location = transactions.Ours(prefix, result.guard.root, result.revision, result.guard.revision_offset)
+    def from_guard(cls, through: gateway.Gateway, prefix: str, result: GuardRecord) -> "StoreHandle":
+        location = transactions.DataLocation(
+            prefix, result.guard.root, result.revision, result.guard.revision_offset
+        )
         return cls(location, location.keys, reads.Reader(through, location.keys), result.guard.level)
 
 
-class Whole(Protocol):
+class BulkStore(Protocol):
     """The store methods that are needed to export, check or fill a whole store."""
 
     async def scan(self, prefix: bytes) -> port.Scan: ...
@@ -75,38 +77,40 @@ class Whole(Protocol):
 # --- find or create ---------------------------------------------------------------------------------------------------
 
 
-async def opened(
+async def open_handle(
     through: gateway.Gateway,
     prefix: str,
     cluster: names.ClusterId,
     random: effects.Random,
     *,
     create: bool,
-) -> Opened:
+) -> StoreHandle:
     """Open the store's current data under the etcd prefix. If the prefix has no store and `create` is set, create
-    an empty store. Raises `NotFoundError` if there is no store. The errors of `find` are propagated.
+    an empty store. Raises `NotFoundError` if there is no store. The errors of `read_guard` are propagated.
     """
-    result = await find(through, prefix, cluster)
+    result = await read_guard(through, prefix, cluster)
     if result is None and create:
-        result = await begin(through, prefix, keys.Guard(keys.FORMAT, cluster, random.token(ROOT_BYTES)))
+        result = await claim_prefix(
+            through, prefix, keys.Guard(keys.FORMAT, cluster, random.token(ROOT_BYTES))
+        )
     if result is None:
         raise errors.NotFoundError(
             f"etcd has no store under the prefix {prefix}",
             hint="check the address that `tiercast store status` shows",
         )
-    return Opened.of(through, prefix, result)
+    return StoreHandle.from_guard(through, prefix, result)
 
 
-async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) -> Found | None:
+async def read_guard(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) -> GuardRecord | None:
     """Read the guard key, which names the cluster that owns the etcd prefix. Return None if the prefix is empty.
 
     Raises `IdentityError` if the prefix belongs to another cluster, and `InUseError` if the prefix contains another
     application's keys.
     """
-    guard = keys.guard(prefix)
-    start, end = keys.everything(prefix)
+    guard = keys.guard_key(prefix)
+    start, end = keys.cluster_range(prefix)
     all_of_it = {"request_range": {"key": start, "range_end": end, "limit": 1, "keys_only": True}}
-    request = {"success": [transactions.ranged(guard), all_of_it]}
+    request = {"success": [transactions.range_request(guard), all_of_it]}
     answer = await through.call(messages.TXN, request, messages.Txn)
     guard_range, others = (done.response_range or messages.Range() for done in answer.responses)
     if not guard_range.kvs:
@@ -129,32 +133,32 @@ async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) 
             hint="choose a prefix that nothing else uses",
         )
     commands.check_level(result.level)
-    return Found(result, guard_range.kvs[0].mod_revision)
+    return GuardRecord(result, guard_range.kvs[0].mod_revision)
 
 
-def in_force(result: messages.Range) -> keys.Guard | None:
+def decode_guard(result: messages.Range) -> keys.Guard | None:
     """Decode the guard key, which points to the store's current data, from an etcd range response. Return None if
     the key does not exist.
     """
     return _GUARD.decode(result.kvs[0].value) if result.kvs else None
 
 
-async def begin(through: gateway.Gateway, prefix: str, guard: keys.Guard) -> Found | None:
+async def claim_prefix(through: gateway.Gateway, prefix: str, guard: keys.Guard) -> GuardRecord | None:
     """Claim an empty etcd prefix for this cluster by creating the guard key, and return the key's content. If
     another process created the key first, return the content that the other process wrote.
     """
-    start, end = keys.everything(prefix)
-    empty = transactions.compared(start, commands.Target.CREATE, commands.Relation.EQUAL, 0)
+    start, end = keys.cluster_range(prefix)
+    empty = transactions.compare_clause(start, commands.Target.CREATE, commands.Relation.EQUAL, 0)
     request = {
         "compare": [{**empty, "range_end": end}],
-        "success": [transactions.put(keys.guard(prefix), msgspec.json.encode(guard))],
+        "success": [transactions.put_request(keys.guard_key(prefix), msgspec.json.encode(guard))],
     }
-    await through.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
-    return await find(through, prefix, guard.cluster)
+    await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
+    return await read_guard(through, prefix, guard.cluster)
 
 
-async def put_in_force(
-    through: gateway.Gateway, ours: transactions.Ours, cluster: names.ClusterId, level: int
+async def activate_root(
+    through: gateway.Gateway, ours: transactions.DataLocation, cluster: names.ClusterId, level: int
 ) -> None:
     """Make the set of keys under `ours.root` the store's current data, by writing that root and the feature level
     to the guard key in etcd.
@@ -162,20 +166,20 @@ async def put_in_force(
     Raises `ConflictError` if another process has changed the guard key, and `UnknownOutcomeError` if etcd does not
     confirm the write.
     """
-    guard = keys.guard(ours.prefix)
+    guard = keys.guard_key(ours.prefix)
     guard_value = msgspec.json.encode(
         keys.Guard(keys.format_of(level), cluster, ours.root, ours.revision_offset)
     )
-    unchanged = transactions.compared(
+    unchanged = transactions.compare_clause(
         guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
     )
-    request = {"compare": [unchanged], "success": [transactions.put(guard, guard_value)]}
-    answer = await through.call(messages.TXN, request, messages.Txn, gateway.Sending.ONCE)
+    request = {"compare": [unchanged], "success": [transactions.put_request(guard, guard_value)]}
+    answer = await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.ONCE)
     if not answer.succeeded:
         raise errors.ConflictError("another process changed the store in etcd at the same time")
 
 
-async def copied(store: Whole, items: Iterable[port.KeyValue]) -> None:
+async def copy_items(store: BulkStore, items: Iterable[port.KeyValue]) -> None:
     """Write the items to the store in several transactions. Keys with a lease are skipped, because a lease is
     valid only in the store that granted it.
     """
@@ -201,50 +205,57 @@ def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...
 # --- sessions -------------------------------------------------------------------------------------------------------------
 
 
-def create_session_request(ours: transactions.Ours, session: int) -> messages.Message:
+def create_session_request(ours: transactions.DataLocation, session: int) -> messages.Message:
     """Return the etcd request that creates a session."""
-    guard, name = keys.guard(ours.prefix), ours.keys.session(session)
-    unchanged = transactions.compared(
+    guard, name = keys.guard_key(ours.prefix), ours.keys.session_key(session)
+    unchanged = transactions.compare_clause(
         guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
     )
-    request = [transactions.ranged(guard), transactions.ranged(name), transactions.ranged(name)]
+    request = [
+        transactions.range_request(guard),
+        transactions.range_request(name),
+        transactions.range_request(name),
+    ]
     return {
         "compare": [unchanged],
-        "success": [transactions.put(name, transactions.settled(0))],
+        "success": [transactions.put_request(name, transactions.encode_request_number(0))],
         "failure": request,
     }
 
 
-async def trim_sessions(through: gateway.Gateway, ours: transactions.Ours, most: int) -> None:
+async def trim_sessions(through: gateway.Gateway, ours: transactions.DataLocation, most: int) -> None:
     """Delete the least recently used sessions, so that at most `most` remain."""
-    start, root = ours.keys.sessions, ours.keys
+    start, root = ours.keys.sessions_prefix, ours.keys
     request = {
         "key": start, "range_end": commands.prefix_end(start), "keys_only": True,
         "sort_order": "ASCEND", "sort_target": "MOD",
     }  # fmt: skip
     result = await through.call(messages.RANGE, request, messages.Range)
     for old in result.kvs[: max(0, len(result.kvs) - most)]:
-        requests = root.requests(int(old.key.removeprefix(start), 16))
-        unused = transactions.compared(
+        requests = root.requests_prefix(int(old.key.removeprefix(start), 16))
+        unused = transactions.compare_clause(
             old.key, commands.Target.MOD, commands.Relation.EQUAL, old.mod_revision
         )
         deletes = [
-            transactions.deleted(old.key),
-            transactions.deleted(requests, commands.prefix_end(requests)),
+            transactions.delete_request(old.key),
+            transactions.delete_request(requests, commands.prefix_end(requests)),
         ]
         await through.call(
-            messages.TXN, {"compare": [unused], "success": deletes}, messages.Txn, gateway.Sending.REPEATABLE
+            messages.TXN,
+            {"compare": [unused], "success": deletes},
+            messages.Txn,
+            gateway.RetryMode.REPEATABLE,
         )
 
 
 # --- unused large values -----------------------------------------------------------------------------------------------
 
 
-async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
+async def delete_unused_chunks(through: gateway.Gateway, ours: transactions.DataLocation) -> None:
     """Delete the chunks of large values that are no longer used. Chunks are left over when their key is deleted or
     overwritten. Errors are ignored, because the next cleanup deletes any remaining chunks.
     """
-    start = ours.keys.holding
+    start = ours.keys.holders_prefix
     request = {"key": start, "range_end": commands.prefix_end(start)}
     try:
         result = await through.call(messages.RANGE, request, messages.Range)
@@ -257,17 +268,18 @@ async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
 
 
 async def _is_referenced(
-    through: gateway.Gateway, root: keys.Root, group: bytes, holders: Sequence[bytes]
+    through: gateway.Gateway, root: keys.KeyLayout, group: bytes, holders: Sequence[bytes]
 ) -> bool:
     for position in range(0, len(holders), KEYS_PER_READ):
         request = {
             "success": [
-                transactions.ranged(root.data(key)) for key in holders[position : position + KEYS_PER_READ]
+                transactions.range_request(root.data_key(key))
+                for key in holders[position : position + KEYS_PER_READ]
             ]
         }
         answer = await through.call(messages.TXN, request, messages.Txn)
         items = [item for done in answer.responses if done.response_range for item in done.response_range.kvs]
-        stored = [large_values.opened(item.value) for item in items]
+        stored = [large_values.decode_value(item.value) for item in items]
         if any(
             isinstance(reference, large_values.Reference) and reference.group == group for reference in stored
         ):
@@ -275,33 +287,35 @@ async def _is_referenced(
     return False
 
 
-async def _sweep(through: gateway.Gateway, root: keys.Root, group: bytes, holders: messages.Item) -> None:
-    prefix = root.large(group)
-    unchanged = transactions.compared(
+async def _sweep(
+    through: gateway.Gateway, root: keys.KeyLayout, group: bytes, holders: messages.Item
+) -> None:
+    prefix = root.chunks_prefix(group)
+    unchanged = transactions.compare_clause(
         holders.key, commands.Target.MOD, commands.Relation.EQUAL, holders.mod_revision
     )
     deletes = [
-        transactions.deleted(prefix, commands.prefix_end(prefix)),
-        transactions.deleted(holders.key),
+        transactions.delete_request(prefix, commands.prefix_end(prefix)),
+        transactions.delete_request(holders.key),
     ]
     request = {"compare": [unchanged], "success": deletes}
-    await through.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
+    await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
 
 
 # --- export and check --------------------------------------------------------------------------------------------------
 
 
-async def export(store: Whole, cluster: names.ClusterId, target: Path, level: int) -> int:
+async def export(store: BulkStore, cluster: names.ClusterId, target: Path, level: int) -> int:
     """Write the store's content, with digests, to a new snapshot file. Keys with a lease are skipped, because a
     lease is valid only in the store that granted it.
     """
     scan = await store.scan(b"")
     header = snapshot.Header(snapshot.FORMAT, cluster, log.NOTHING, ())
-    await asyncio.to_thread(_written, target, header, state(scan, level))
+    await asyncio.to_thread(_write_snapshot, target, header, state_from_scan(scan, level))
     return scan.revision
 
 
-def state(scan: port.Scan, level: int) -> mvcc.State:
+def state_from_scan(scan: port.Scan, level: int) -> mvcc.State:
     """Convert the result of a scan to an `mvcc.State`. Keys that have a lease are left out."""
     items = [item for item in scan.items if not item.lease]
     return mvcc.State(
@@ -312,12 +326,12 @@ def state(scan: port.Scan, level: int) -> mvcc.State:
     )
 
 
-def _written(target: Path, header: snapshot.Header, state: mvcc.State) -> None:
+def _write_snapshot(target: Path, header: snapshot.Header, state: mvcc.State) -> None:
     with new_file.created(target) as file:
         file.writelines(snapshot.encode(header, state))
 
 
-async def check(store: Whole) -> port.CheckReport:
+async def check(store: BulkStore) -> port.CheckReport:
     """Check the store for damage by reading every key and every large value."""
     try:
         scan = await store.scan(b"")

@@ -53,7 +53,7 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
         error = os_error if isinstance(os_error, BaseException) else error.__cause__ or error.__context__
 
 
-async def cause(
+async def diagnose(
     endpoint: str, tls: ssl.SSLContext | None, limit_s: float, *, certified: bool
 ) -> errors.TiercastError | None:
     """Probe an etcd endpoint that closed a connection during a request. Return an error that explains the cause, or

@@ -26,7 +26,7 @@ _NOT_SENT: Final = errors.NoQuorumError("no request could be sent to etcd")
 A = TypeVar("A")
 
 
-class Sending(enum.Enum):
+class RetryMode(enum.Enum):
     """Whether a call may be retried after an attempt that received no response."""
 
     READ = "read"
@@ -35,7 +35,7 @@ class Sending(enum.Enum):
     ONCE = "once"
 
 
-class DoneBeforeError(Exception):
+class AlreadyAppliedError(Exception):
     """Signals that an etcd request has already taken effect, either through an earlier attempt or through another
     client.
     """
@@ -70,7 +70,7 @@ class Gateway:
         path: str,
         message: messages.Message,
         answer: type[A],
-        sending: Sending = Sending.READ,
+        sending: RetryMode = RetryMode.READ,
         done: type[errors.TiercastError] | None = None,
     ) -> A:
         """Send a request to etcd, with retries, and return the response.
@@ -80,7 +80,7 @@ class Gateway:
 
         etcd rejects some requests if they have already been executed. For such a request, pass the type of that
         rejection as `done`. If one attempt gets no response and a retry then fails with `done`, the call raises
-        `DoneBeforeError`.
+        `AlreadyAppliedError`.
         """
         body = messages.encode(message)
         call = _Call(self, sending, len(body) / BYTES_A_SECOND)
@@ -88,20 +88,20 @@ class Gateway:
         while True:
             if self.over is not None:
                 raise self.over
-            member = self.members.now
+            member = self.members.current
             try:
                 return await self._send_request(call, member, path, body, answer)
             except members.NotSentError as error:
-                call.turned_away(member, error.error)
+                call.record_unusable(member, error.error)
             except members.UnansweredError as error:
                 call.may_have_executed = call.may_have_executed or call.sent
-                call.failed(error.error)
+                call.record_failure(error.error)
             except members.RefusedError as refused:
-                call.refused(refused)
+                call.handle_error_response(refused)
             except (errors.IdentityError, errors.RefusedError) as error:
-                call.turned_away(member, error)
-            self.members.failed(member)
-            await call.pause()
+                call.record_unusable(member, error)
+            self.members.mark_failed(member)
+            await call.wait_before_retry()
 
     async def _send_request(
         self, call: "_Call", member: members.Member, path: str, body: bytes, answer: type[A]
@@ -111,7 +111,9 @@ class Gateway:
             await self._check(call, member)
         headers = await self.headers(call, member)
         before, call.sent = self._newest, True
-        value = await self.members.ask(member, path, body, answer, headers=headers, limit_s=call.turn_s)
+        value = await self.members.request(
+            member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s
+        )
         self.doubtful = False
         header = getattr(value, "header", None)
         if path in {messages.RANGE, messages.TXN} and isinstance(header, messages.Header):
@@ -129,20 +131,24 @@ class Gateway:
         async with member.checking:
             if member.known:
                 return
-            if member is not self.members.now:  # the member has failed in another call
+            if member is not self.members.current:  # the member has failed in another call
                 text = f"etcd at {member.endpoint} is not responding"
                 raise members.NotSentError(errors.NoQuorumError(text))
-            await self.members.probe(member, call.turn_s)
-            guard = {"key": keys.guard(self.access.address.prefix), "keys_only": True, "serializable": True}
+            await self.members.probe(member, call.attempt_timeout_s)
+            guard = {
+                "key": keys.guard_key(self.access.address.prefix),
+                "keys_only": True,
+                "serializable": True,
+            }
             headers = await self.headers(call, member)
             try:
-                answer = await self.members.ask(
+                answer = await self.members.request(
                     member,
                     messages.RANGE,
                     messages.encode(guard),
-                    messages.Answer,
+                    messages.HeaderResponse,
                     headers=headers,
-                    limit_s=call.turn_s,
+                    limit_s=call.attempt_timeout_s,
                 )
             except members.UnansweredError:
                 # The member has just reported its version, and this read needs no quorum, so suspect the token.
@@ -170,26 +176,30 @@ class Gateway:
         if header.revision > self._newest.revision:
             self._newest = header
 
-    async def local(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
+    async def call_member(
+        self, member: members.Member, path: str, message: messages.Message, answer: type[A]
+    ) -> A:
         """Send a request to the given etcd member without failing over, even if the member has no quorum. Raises
         the errors of `members.ask`.
         """
         try:
-            return await self._local(member, path, message, answer)
+            return await self._call_member(member, path, message, answer)
         except members.RefusedError as refused:
-            if refused.fate is not refusals.Fate.LOGIN or not self.access.user:
+            if refused.fate is not refusals.ErrorOutcome.LOGIN or not self.access.user:
                 raise
             self.forget_token()
-            return await self._local(member, path, message, answer)
+            return await self._call_member(member, path, message, answer)
 
-    async def _local(
+    async def _call_member(
         self, member: members.Member, path: str, message: messages.Message, answer: type[A]
     ) -> A:
-        call = _Call(self, Sending.READ)
+        call = _Call(self, RetryMode.READ)
         headers = await self.headers(call, member)
         headers.pop(_LEADER)
         body = messages.encode(message)
-        return await self.members.ask(member, path, body, answer, headers=headers, limit_s=call.turn_s)
+        return await self.members.request(
+            member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s
+        )
 
     # --- authentication -------------------------------------------------------------------------------------------------
 
@@ -209,15 +219,15 @@ class Gateway:
         """Return the HTTP headers for a watch request to an etcd member. If the member's version and cluster have
         not been checked yet, check them first. Raises the errors of `members.ask` and `members.look`.
         """
-        call = _Call(self, Sending.READ)
+        call = _Call(self, RetryMode.READ)
         if not member.known:
             await self._check(call, member)
         return await self.headers(call, member)
 
     async def _login(self, call: "_Call", member: members.Member) -> str:
         body = messages.encode({"name": self.access.user, "password": self.access.password})
-        login = await self.members.ask(
-            member, messages.LOGIN, body, messages.Login, headers={}, limit_s=call.turn_s
+        login = await self.members.request(
+            member, messages.LOGIN, body, messages.Login, headers={}, limit_s=call.attempt_timeout_s
         )
         return login.token
 
@@ -232,7 +242,7 @@ class Gateway:
 class _Call:
     """Tracks the deadline and the retries of one call to etcd."""
 
-    def __init__(self, gateway: Gateway, sending: Sending, more_s: float = 0.0) -> None:
+    def __init__(self, gateway: Gateway, sending: RetryMode, more_s: float = 0.0) -> None:
         self._gateway = gateway
         self._sending = sending
         self._more_s = more_s
@@ -245,8 +255,8 @@ class _Call:
         self._unusable_endpoints: set[str] = set()
 
     @property
-    def turn_s(self) -> float:
-        left = max(WRITE_S if self.sent and self._is_unexecuted_write else 0.05, self.left_s)
+    def attempt_timeout_s(self) -> float:
+        left = max(WRITE_S if self.sent and self._is_unexecuted_write else 0.05, self.remaining_s)
         return left if len(self._gateway.members) == 1 else min(left, TURN_S + self._more_s)
 
     @property
@@ -254,53 +264,53 @@ class _Call:
         """Return whether this call is a write that etcd has certainly not executed so far. Cancelling an attempt in
         flight would lose this certainty, and the write's outcome would be unknown.
         """
-        return self._sending is not Sending.READ and not self.may_have_executed
+        return self._sending is not RetryMode.READ and not self.may_have_executed
 
     @property
-    def left_s(self) -> float:
+    def remaining_s(self) -> float:
         return self._until - self._gateway.clock.monotonic()
 
-    def failed(self, error: errors.TiercastError) -> None:
+    def record_failure(self, error: errors.TiercastError) -> None:
         """Record why an attempt failed. If the attempt was cut short by the call's deadline, the previous attempt's
         error is kept, because it is more informative.
         """
-        if self.left_s > 0 or self.last is _NOT_SENT:
+        if self.remaining_s > 0 or self.last is _NOT_SENT:
             self.last = error
 
-    def turned_away(self, member: members.Member, error: errors.TiercastError) -> None:
+    def record_unusable(self, member: members.Member, error: errors.TiercastError) -> None:
         """Record that the request could not be sent to this etcd member. If none of the members is usable, raise
         `error`.
         """
         if isinstance(error, errors.NoQuorumError):
-            self.failed(error)
+            self.record_failure(error)
         else:
             self.last = error
             self._unusable_endpoints.add(member.endpoint)
             if len(self._unusable_endpoints) == len(self._gateway.members):
                 raise self._final_error(error)
 
-    def refused(self, refused: members.RefusedError) -> None:
+    def handle_error_response(self, refused: members.RefusedError) -> None:
         """Handle an error response from etcd. The error is raised unless another attempt can succeed."""
         self.last = refused.error
         match refused.fate:
-            case refusals.Fate.REFUSED:
+            case refusals.ErrorOutcome.REFUSED:
                 if self.may_have_executed and self.done is not None and isinstance(refused.error, self.done):
-                    raise DoneBeforeError
+                    raise AlreadyAppliedError
                 raise self._final_error(refused.error)
-            case refusals.Fate.UNKNOWN:
+            case refusals.ErrorOutcome.UNKNOWN:
                 self.may_have_executed = self.may_have_executed or self.sent
-            case refusals.Fate.LOGIN:
+            case refusals.ErrorOutcome.LOGIN:
                 self._gateway.forget_token()
                 if not self._gateway.access.user:
                     raise self._final_error(refused.error)
-            case refusals.Fate.NOT_NOW:
+            case refusals.ErrorOutcome.NOT_NOW:
                 pass
 
-    async def pause(self) -> None:
+    async def wait_before_retry(self) -> None:
         """Wait before the next attempt, or raise the last error if no further attempt is allowed."""
-        if self.may_have_executed and self._sending is Sending.ONCE:
+        if self.may_have_executed and self._sending is RetryMode.ONCE:
             raise self._final_error(self.last)
-        if self.left_s <= PAUSE_S + (WRITE_S / 2 if self._is_unexecuted_write else 0.0):
+        if self.remaining_s <= PAUSE_S + (WRITE_S / 2 if self._is_unexecuted_write else 0.0):
             self._gateway.doubtful = True
             raise self._final_error(self.last)
         await asyncio.sleep(PAUSE_S)
@@ -309,6 +319,6 @@ class _Call:
         """Return the error with which the whole call fails. If a write may have been executed, the result is always
         an `UnknownOutcomeError`.
         """
-        if not self.may_have_executed or self._sending is Sending.READ:
+        if not self.may_have_executed or self._sending is RetryMode.READ:
             return last
         return errors.UnknownOutcomeError(f"it is unknown whether etcd executed the request: {last.message}")

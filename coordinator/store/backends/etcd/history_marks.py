@@ -30,7 +30,7 @@ LOST: Final = (
 )
 
 
-class Mark(msgspec.Struct, frozen=True):
+class WriteCounter(msgspec.Struct, frozen=True):
     """The counter of the store's writes to etcd, and the processes that incremented the counter. The value is
     stored as JSON, so that etcdctl can display it.
     """
@@ -42,25 +42,25 @@ class Mark(msgspec.Struct, frozen=True):
     diverged.
     """
 
-    def after(self, writer: int) -> "Mark":
+    def incremented_by(self, writer: int) -> "WriteCounter":
         """Return the write counter after `writer` has incremented it."""
         writers = self.writers
         if not writers or writers[-1].term != writer:
             writers = (*writers, log.Position(self.number + 1, writer))[-WRITERS:]
-        return Mark(self.number + 1, writers)
+        return WriteCounter(self.number + 1, writers)
 
-    def lacks(self, seen: port.Point) -> bool:
+    def is_missing(self, seen: port.CommitPoint) -> bool:
         """Return whether the write at the position `seen` is missing from etcd. A missing write means that etcd was
         restored from an older copy.
 
         A position consists of a value of the write counter and the process that wrote the value. Both are normally
         compared. If the writer of that value is no longer on record, only the value is compared.
         """
-        writer = log.term_in(self.writers, seen.index)
+        writer = log.term_at_index(self.writers, seen.index)
         return seen.index > self.number or writer not in {None, seen.term}
 
 
-class Marks:
+class WriteTracker:
     """Reads and increments the write counter in etcd on behalf of one process. The counter reveals whether etcd was
     restored from an older copy.
     """
@@ -69,14 +69,16 @@ class Marks:
         self._gateway = through
         self._writer = int(random.token(WRITER_BYTES), 16)
         self._root = ""
-        self._mark = Mark()
+        self._mark = WriteCounter()
         self._revision = 0
-        self.point: port.Point | None = None
+        self.point: port.CommitPoint | None = None
         """The newest counter value that this process has written."""
         self.due = True
         """Whether anything has been written since the counter was last incremented."""
 
-    async def lost(self, ours: transactions.Ours, seen: Iterable[port.Point]) -> bool:
+    async def has_lost_writes(
+        self, ours: transactions.DataLocation, seen: Iterable[port.CommitPoint]
+    ) -> bool:
         """Return whether etcd has lost a write. The check covers this process's own writes and the positions in
         `seen`, which servers have recorded.
 
@@ -87,46 +89,54 @@ class Marks:
             self._root, self.point, self.due = ours.root, None, True
             await self._read(ours)
         known = [one for one in seen if one.group == ours.root]
-        if any(map(self._mark.lacks, known)):
+        if any(map(self._mark.is_missing, known)):
             await self._read(ours)
-        while not any(map(self._mark.lacks, (*known, *self._own))):
+        while not any(map(self._mark.is_missing, (*known, *self._own_points))):
             if not self.due or await self._write(ours):
                 return False
             await self._read(ours)
         return True
 
     @property
-    def _own(self) -> tuple[port.Point, ...]:
+    def _own_points(self) -> tuple[port.CommitPoint, ...]:
         return () if self.point is None else (self.point,)
 
-    async def _read(self, location: transactions.Ours) -> None:
-        response = await self._gateway.call(messages.RANGE, {"key": location.keys.mark}, messages.Range)
-        self._mark, self._revision = Mark(), 0
+    async def _read(self, location: transactions.DataLocation) -> None:
+        response = await self._gateway.call(
+            messages.RANGE, {"key": location.keys.counter_key}, messages.Range
+        )
+        self._mark, self._revision = WriteCounter(), 0
         if response.kvs:
             try:
-                self._mark = msgspec.json.decode(response.kvs[0].value, type=Mark)
+                self._mark = msgspec.json.decode(response.kvs[0].value, type=WriteCounter)
             except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
-                name = location.keys.mark.decode(errors="replace")
+                name = location.keys.counter_key.decode(errors="replace")
                 raise errors.DamagedError(f"the etcd key {name} was not written by Tiercast") from problem
             self._revision = response.kvs[0].mod_revision
 
-    async def _write(self, location: transactions.Ours) -> bool:
+    async def _write(self, location: transactions.DataLocation) -> bool:
         """Increment the write counter. Return False if another process has changed the counter since this process
         read it.
         """
         self.due = False  # any later write needs another increment
-        new_mark, key, guard = self._mark.after(self._writer), location.keys.mark, keys.guard(location.prefix)
+        new_mark, key, guard = (
+            self._mark.incremented_by(self._writer),
+            location.keys.counter_key,
+            keys.guard_key(location.prefix),
+        )
         unchanged = [
-            transactions.compared(at, commands.Target.MOD, commands.Relation.EQUAL, revision)
+            transactions.compare_clause(at, commands.Target.MOD, commands.Relation.EQUAL, revision)
             for at, revision in ((guard, location.guard_revision), (key, self._revision))
         ]
         request = {
             "compare": unchanged,
-            "success": [transactions.put(key, msgspec.json.encode(new_mark))],
-            "failure": [transactions.ranged(guard)],
+            "success": [transactions.put_request(key, msgspec.json.encode(new_mark))],
+            "failure": [transactions.range_request(guard)],
         }
         try:
-            answer = await self._gateway.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
+            answer = await self._gateway.call(
+                messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE
+            )
         except errors.TiercastError:
             self.due = True
             raise
@@ -136,5 +146,5 @@ class Marks:
             transactions.check_guard(guard_range.kvs if guard_range else (), location)
             return False
         self._mark, self._revision = new_mark, answer.header.revision
-        self.point = port.Point(location.root, new_mark.number, self._writer)
+        self.point = port.CommitPoint(location.root, new_mark.number, self._writer)
         return True

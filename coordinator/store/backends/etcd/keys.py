@@ -2,12 +2,12 @@
 
 Each Tiercast cluster has one prefix. Each complete set of the store's keys (a *history*) has its own root under
 that prefix. The key `<prefix>/guard` identifies the cluster and the current root. A root contains the store's own
-keys (`data` followed by the key), the sessions for request ids, the results of requests, and large values.
+keys (`data_key` followed by the key), the sessions for request ids, the results of requests, and large values.
 
 Invariants:
 
 - Translating a store key to etcd and back gives the same key: `key(data(k)) == k`.
-- Under a root, only the store's own keys start with `data`.
+- Under a root, only the store's own keys start with `data_key`.
 """
 
 from typing import Final
@@ -47,17 +47,17 @@ def format_of(level: int) -> int:
     return FORMAT + max(0, level - commands.RELEASED)
 
 
-def guard(prefix: str) -> bytes:
+def guard_key(prefix: str) -> bytes:
     return prefix.encode() + b"/guard"
 
 
-def everything(prefix: str) -> tuple[bytes, bytes]:
+def cluster_range(prefix: str) -> tuple[bytes, bytes]:
     """Return the range of all keys under a cluster's prefix."""
     start = prefix.encode() + b"/"
     return start, commands.prefix_end(start)
 
 
-class Root:
+class KeyLayout:
     """Builds the etcd key names for one complete set of the store's keys, which all share one root prefix."""
 
     def __init__(self, prefix: str, token: str, revision_offset: int = 0) -> None:
@@ -66,10 +66,10 @@ class Root:
         self._data = self.all + _DATA
         self._end = commands.prefix_end(self._data)
 
-    def data(self, key: bytes) -> bytes:
+    def data_key(self, key: bytes) -> bytes:
         return self._data + key
 
-    def key(self, full: bytes) -> bytes:
+    def store_key(self, full: bytes) -> bytes:
         return full[len(self._data) :]
 
     def store_revision(self, etcd_revision: int) -> int:
@@ -86,47 +86,47 @@ class Root:
             )
         return store_revision and store_revision - self.revision_offset
 
-    def end(self, end: bytes) -> bytes:
+    def range_end(self, end: bytes) -> bytes:
         """Translate the end of a range of store keys to an etcd key. An open-ended range stops after the store's
         last key.
         """
         return self._end if not end or end >= commands.EVERY_KEY_END else self._data + end
 
-    def session(self, session: int) -> bytes:
+    def session_key(self, session: int) -> bytes:
         return self.all + b"sessions/%016x" % session
 
     @property
-    def mark(self) -> bytes:
+    def counter_key(self) -> bytes:
         """Return the etcd key of the write counter, which reveals whether etcd was restored from an older copy (see
         `history_marks`).
         """
         return self.all + b"mark"
 
     @property
-    def sessions(self) -> bytes:
+    def sessions_prefix(self) -> bytes:
         return self.all + b"sessions/"
 
-    def request(self, session: int, number: int) -> bytes:
+    def request_key(self, session: int, number: int) -> bytes:
         return self.all + b"requests/%016x/%016x" % (session, number)
 
-    def requests(self, session: int) -> bytes:
+    def requests_prefix(self, session: int) -> bytes:
         return self.all + b"requests/%016x/" % session
 
-    def piece(self, group: bytes, number: int) -> bytes:
-        return self.large(group) + b"%04x" % number
+    def chunk_key(self, group: bytes, number: int) -> bytes:
+        return self.chunks_prefix(group) + b"%04x" % number
 
-    def large(self, group: bytes) -> bytes:
+    def chunks_prefix(self, group: bytes) -> bytes:
         """Return the key prefix for the chunks of one transaction's large values. `group` is the id of that set
         of chunks.
         """
         return self.all + b"large/" + group.hex().encode() + b"/"
 
-    def holders(self, group: bytes) -> bytes:
+    def holders_key(self, group: bytes) -> bytes:
         """Return the name of the bookkeeping key in etcd for one set of chunks. The bookkeeping key lists the store
         keys whose large values are in those chunks. `group` is the id of the set.
         """
-        return self.holding + group.hex().encode()
+        return self.holders_prefix + group.hex().encode()
 
     @property
-    def holding(self) -> bytes:
+    def holders_prefix(self) -> bytes:
         return self.all + b"holders/"

@@ -9,7 +9,7 @@ lease.
 Invariants:
 
 - A read returns either a complete value or an error.
-- A value that looks like a reference is escaped, so `opened(sealed(v)) == v`.
+- A value that looks like a reference is escaped, so `decode_value(sealed(v)) == v`.
 - Escaping preserves the order in which values compare.
 """
 
@@ -44,7 +44,7 @@ class Reference(msgspec.Struct, frozen=True):
     size: int
 
 
-class Parted(msgspec.Struct, frozen=True):
+class ChunkedTxn(msgspec.Struct, frozen=True):
     """A transaction, and the chunks of large values that must be written before it."""
 
     txn: commands.Txn
@@ -55,12 +55,12 @@ class Parted(msgspec.Struct, frozen=True):
     """The keys whose values are stored in the chunks."""
 
 
-def sealed(value: bytes) -> bytes:
+def encode_value(value: bytes) -> bytes:
     """Encode a value for etcd. The value is escaped if it could be mistaken for a reference to a large value."""
     return _PLAIN + value if value.startswith(_MARK) else value
 
 
-def opened(value: bytes) -> bytes | Reference:
+def decode_value(value: bytes) -> bytes | Reference:
     """Decode a value from etcd into either its content or a reference to a large value. Raises `DamagedError` if
     Tiercast did not write the value.
     """
@@ -75,13 +75,13 @@ def opened(value: bytes) -> bytes | Reference:
     return Reference(value[len(_REFERENCE) : position], *(int.from_bytes(data, "big") for data in numbers))
 
 
-def part(txn: commands.Txn, group: bytes) -> Parted:
+def split_txn(txn: commands.Txn, group: bytes) -> ChunkedTxn:
     """Prepare a transaction for etcd. If it is too large, move its large values into chunks with the id `group`.
     Raises `TooLargeError` if it is too large even without those values.
     """
     operations = txn.success + txn.failure
     if _size(txn, operations, INLINE_BYTES) <= INLINE_BYTES:
-        return Parted(_map_values(txn, lambda put: sealed(put.value)))
+        return ChunkedTxn(_map_values(txn, lambda put: encode_value(put.value)))
     large = {
         id(put): put for put in operations if isinstance(put, commands.Put) and len(put.value) > SMALL_BYTES
     }
@@ -92,9 +92,9 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
         )
     packer = _ChunkPacker(group)
     references = {put_id: packer.add(put.value) for put_id, put in large.items()}
-    parted = _map_values(txn, lambda put: references.get(id(put)) or sealed(put.value))
+    parted = _map_values(txn, lambda put: references.get(id(put)) or encode_value(put.value))
     holders = tuple(put.key for put in large.values())
-    return Parted(parted, group, tuple(packer.pieces), holders)
+    return ChunkedTxn(parted, group, tuple(packer.pieces), holders)
 
 
 class _ChunkPacker:

@@ -28,7 +28,7 @@ class Store(Protocol):
     async def commit(self, txn: commands.Txn) -> port.TxnResult: ...
 
 
-async def check(store: Store, guard: commands.Guard) -> None:
+async def check_guard(store: Store, guard: commands.Guard) -> None:
     """Evaluate the conditions in `guard`, and raise `ConflictError` if one of them is false."""
     if guard and not (await store.commit(commands.Txn(guard, (commands.read(guard[0].key),)))).succeeded:
         raise errors.ConflictError(
@@ -36,15 +36,15 @@ async def check(store: Store, guard: commands.Guard) -> None:
         )
 
 
-async def empty(
-    store: Store, through: gateway.Gateway, root: keys.Root, lease: int, guard: commands.Guard
+async def delete_attached_keys(
+    store: Store, through: gateway.Gateway, root: keys.KeyLayout, lease: int, guard: commands.Guard
 ) -> None:
     """Delete the keys that are attached to a lease, provided that the conditions in `guard` are true. Raises
     `NotFoundError` if the lease does not exist, and `ConflictError` if a condition is false or the keys keep
     changing. Errors from the commit are propagated.
     """
     for _ in range(TRIES):
-        await check(store, guard)
+        await check_guard(store, guard)
         attached_keys = await _attached_keys(through, root, lease)
         for position in range(0, len(attached_keys), AT_ONCE):
             batch = attached_keys[position : position + AT_ONCE]
@@ -61,9 +61,9 @@ async def empty(
     )
 
 
-async def _attached_keys(through: gateway.Gateway, root: keys.Root, lease: int) -> list[bytes]:
-    leased = await through.call(messages.LEASED, {"ID": lease, "keys": True}, messages.Leased)
+async def _attached_keys(through: gateway.Gateway, root: keys.KeyLayout, lease: int) -> list[bytes]:
+    leased = await through.call(messages.LEASED, {"ID": lease, "keys": True}, messages.LeaseTtlResponse)
     if leased.TTL < 0:
         raise errors.NotFoundError("the lease does not exist or has expired")
-    data = root.data(b"")
-    return [root.key(item) for item in leased.keys if item.startswith(data)]
+    data = root.data_key(b"")
+    return [root.store_key(item) for item in leased.keys if item.startswith(data)]

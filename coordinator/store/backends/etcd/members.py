@@ -32,7 +32,7 @@ _NO_SUCH_PATH: Final = 404
 _UNKNOWN, _UNIMPLEMENTED = 2, 12  # gRPC codes
 
 A = TypeVar("A")
-_REFUSAL: Final = msgspec.json.Decoder(messages.Refusal, strict=False)
+_REFUSAL: Final = msgspec.json.Decoder(messages.ErrorResponse, strict=False)
 
 
 class NotSentError(Exception):
@@ -51,7 +51,7 @@ class UnansweredError(Exception):
         self.error = error
 
 
-class BrokenOffError(UnansweredError):
+class ConnectionClosedError(UnansweredError):
     """The etcd endpoint closed the connection before it had responded."""
 
 
@@ -60,10 +60,10 @@ class RefusedError(Exception):
     `error` is the equivalent Tiercast error.
     """
 
-    def __init__(self, refusal: messages.Refusal, endpoint: str, path: str) -> None:
+    def __init__(self, refusal: messages.ErrorResponse, endpoint: str, path: str) -> None:
         super().__init__(refusal.text)
         self.fate = refusals.classify(refusal).fate
-        self.error = refusals.error(refusal, endpoint, path)
+        self.error = refusals.to_error(refusal, endpoint, path)
 
 
 class Member:
@@ -87,7 +87,7 @@ class Members:
         self._all = [Member(endpoint) for endpoint in used.address.endpoints]
         self._index = 0
         self._session: aiohttp.ClientSession | None = None
-        self._tls = _context(used) if used.ca_pem else None
+        self._tls = _tls_context(used) if used.ca_pem else None
         self.cluster = 0
         """The cluster id of the first member that responded. All other members must have the same one."""
 
@@ -95,19 +95,19 @@ class Members:
         return len(self._all)
 
     @property
-    def now(self) -> Member:
+    def current(self) -> Member:
         """Return the member to use for the next request."""
         return self._all[self._index]
 
-    def failed(self, member: Member) -> None:
+    def mark_failed(self, member: Member) -> None:
         """Record that an etcd member has failed. Later requests go to the next member, and the failed member is
         checked again before it is reused.
         """
         member.known, member.looked = False, None
-        if member is self.now:
+        if member is self.current:
             self._index = (self._index + 1) % len(self._all)
 
-    async def ask(
+    async def request(
         self,
         member: Member,
         path: str,
@@ -135,7 +135,7 @@ class Members:
         except TimeoutError:
             raise UnansweredError(_timeout_error(member, limit_s)) from None
         except aiohttp.ClientError as error:
-            raise BrokenOffError(
+            raise ConnectionClosedError(
                 errors.NoQuorumError(
                     f"etcd at {member.endpoint} closed the connection: {redaction.reason(error)}"
                 )
@@ -151,7 +151,7 @@ class Members:
         url = f"{self._access.scheme}://{member.endpoint}{path}"
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s * 0.9)
         try:
-            return await self._connected().request(
+            return await self._ensure_session().request(
                 "POST" if body else "GET",
                 url,
                 data=io.BytesIO(body) if body else None,
@@ -170,7 +170,7 @@ class Members:
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             text = f"etcd at {member.endpoint} cannot be reached"
             tiercast_error = broken_connections.explain_tls_failure(
-                error, member.endpoint, certified=self._certified
+                error, member.endpoint, certified=self._has_client_cert
             )
             raise NotSentError(tiercast_error or errors.NoQuorumError(f"{text}: {_reason(error)}")) from None
 
@@ -178,7 +178,7 @@ class Members:
         """Check that an etcd member responds and runs a supported version. The check needs no login, and a
         successful result is cached for one second.
 
-        Raises `errors.RefusedError` if the version is unsupported. The errors of `ask` are propagated.
+        Raises `errors.RefusedError` if the version is unsupported. The errors of `request` are propagated.
         """
         async with member.probe_lock:
             now = self._clock.monotonic()
@@ -186,31 +186,35 @@ class Members:
                 return
             try:
                 version = await self._version(member, limit_s)
-            except BrokenOffError as error:
+            except ConnectionClosedError as error:
                 cause = broken_connections.explain_tls_failure(
-                    error, member.endpoint, certified=self._certified
+                    error, member.endpoint, certified=self._has_client_cert
                 )
-                cause = cause or await self._cause(member, limit_s)
+                cause = cause or await self._diagnose(member, limit_s)
                 if cause is None:
                     raise
                 try:  # the member may have been restarted in between
                     version = await self._version(member, limit_s)
-                except BrokenOffError:
+                except ConnectionClosedError:
                     raise NotSentError(cause) from None
             access.check_version(version.etcdserver, member.endpoint)
             member.looked = now
 
     async def _version(self, member: Member, limit_s: float) -> messages.Version:
-        return await self.ask(member, messages.VERSION, b"", messages.Version, headers={}, limit_s=limit_s)
+        return await self.request(
+            member, messages.VERSION, b"", messages.Version, headers={}, limit_s=limit_s
+        )
 
-    async def _cause(self, member: Member, limit_s: float) -> errors.TiercastError | None:
-        context = None if self._tls is None else _context(self._access)
+    async def _diagnose(self, member: Member, limit_s: float) -> errors.TiercastError | None:
+        context = None if self._tls is None else _tls_context(self._access)
         if context is not None:
             context.set_alpn_protocols(["h2"])
-        return await broken_connections.cause(member.endpoint, context, limit_s, certified=self._certified)
+        return await broken_connections.diagnose(
+            member.endpoint, context, limit_s, certified=self._has_client_cert
+        )
 
     @property
-    def _certified(self) -> bool:
+    def _has_client_cert(self) -> bool:
         return bool(self._access.cert_pem)
 
     def check_cluster(self, member: Member, cluster: int) -> None:
@@ -226,7 +230,7 @@ class Members:
                 "recreated",
             )
 
-    def _connected(self) -> aiohttp.ClientSession:
+    def _ensure_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             connector = aiohttp.TCPConnector(
                 limit=0,  # each watch holds a connection; callers limit the requests
@@ -249,7 +253,7 @@ def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
     family, kind, protocol = info[:3]
     sock = socket.socket(family, kind, protocol)
     sock.setblocking(False)
-    silence.bound(sock)
+    silence.set_timeout(sock)
     return sock
 
 
@@ -257,9 +261,9 @@ def _decode(member: Member, path: str, status: int, data: bytearray, answer: typ
     try:
         if status == 200:
             response = msgspec.json.decode(data, type=answer, strict=False)
-            if not isinstance(response, messages.Kept) or response.error is None:
+            if not isinstance(response, messages.KeepAliveResponse) or response.error is None:
                 return response
-            refusal = messages.Refusal(error=response.error)
+            refusal = messages.ErrorResponse(error=response.error)
         else:
             refusal = _REFUSAL.decode(data)
     except msgspec.MsgspecError:
@@ -267,11 +271,11 @@ def _decode(member: Member, path: str, status: int, data: bytearray, answer: typ
         text = f"the endpoint does not serve etcd's JSON API (HTTP {status})"
         if status == 400 and b"CommonName" in data:
             text = "etcd's JSON API does not accept a client certificate that has a Common Name"
-        refusal = messages.Refusal(code, text)
+        refusal = messages.ErrorResponse(code, text)
     raise RefusedError(refusal, member.endpoint, path)
 
 
-def _context(etcd_access: access.Access) -> ssl.SSLContext:
+def _tls_context(etcd_access: access.Access) -> ssl.SSLContext:
     """Build a TLS context that trusts only the configured CA and verifies the host name or address. Raises
     `UsageError` if the CA or the client certificate is unusable.
     """

@@ -46,7 +46,7 @@ class Item(msgspec.Struct, frozen=True):
     lease: int = 0
 
 
-class Answer(msgspec.Struct, frozen=True):
+class HeaderResponse(msgspec.Struct, frozen=True):
     """An etcd response from which only the header is decoded."""
 
     header: Header = Header()
@@ -59,22 +59,22 @@ class Range(msgspec.Struct, frozen=True):
     count: int = 0
 
 
-class Deleted(msgspec.Struct, frozen=True):
+class DeleteResponse(msgspec.Struct, frozen=True):
     deleted: int = 0
 
 
-class Done(msgspec.Struct, frozen=True):
+class OperationResponse(msgspec.Struct, frozen=True):
     """The result of one operation of a transaction. The field that is not None shows the type of the operation."""
 
     response_range: Range | None = None
-    response_delete_range: Deleted | None = None
+    response_delete_range: DeleteResponse | None = None
     response_txn: "Txn | None" = None
 
 
 class Txn(msgspec.Struct, frozen=True):
     header: Header = Header()
     succeeded: bool = False
-    responses: tuple[Done, ...] = ()
+    responses: tuple[OperationResponse, ...] = ()
 
 
 class Lease(msgspec.Struct, frozen=True):
@@ -83,7 +83,7 @@ class Lease(msgspec.Struct, frozen=True):
     TTL: int = 0
 
 
-class Leased(msgspec.Struct, frozen=True):
+class LeaseTtlResponse(msgspec.Struct, frozen=True):
     """The response that lists the keys attached to a lease. Its TTL is negative if the lease does not exist."""
 
     header: Header = Header()
@@ -131,7 +131,7 @@ class Login(msgspec.Struct, frozen=True):
     token: str = ""
 
 
-class StreamRefusal(msgspec.Struct, frozen=True):
+class StreamError(msgspec.Struct, frozen=True):
     """The error at the end of a stream. etcd 3.4 uses a different field name for the error code than later
     versions.
     """
@@ -141,17 +141,17 @@ class StreamRefusal(msgspec.Struct, frozen=True):
     message: str = ""
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class ErrorResponse(msgspec.Struct, frozen=True):
     """An error response from etcd. In a streamed response, the code and the message are nested in the `error`
     field.
     """
 
     code: int = 0
     message: str = ""
-    error: str | StreamRefusal = ""
+    error: str | StreamError = ""
 
     @property
-    def number(self) -> int:
+    def grpc_status(self) -> int:
         """Return the gRPC status code."""
         nested = self.error
         return self.code if isinstance(nested, str) else nested.code or nested.grpc_code
@@ -163,11 +163,11 @@ class Refusal(msgspec.Struct, frozen=True):
         return (self.message or (nested if isinstance(nested, str) else nested.message)).strip()
 
 
-class Kept(msgspec.Struct, frozen=True):
+class KeepAliveResponse(msgspec.Struct, frozen=True):
     """The response to a lease keep-alive, which etcd sends as a stream with one message."""
 
     result: Lease = Lease()
-    error: StreamRefusal | None = None
+    error: StreamError | None = None
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -175,7 +175,7 @@ class Change(msgspec.Struct, frozen=True):
     type: str = "PUT"
 
 
-class Watched(msgspec.Struct, frozen=True):
+class WatchResponse(msgspec.Struct, frozen=True):
     header: Header = Header()
     created: bool = False
     canceled: bool = False
@@ -188,8 +188,8 @@ class Watched(msgspec.Struct, frozen=True):
 class WatchLine(msgspec.Struct, frozen=True):
     """One line of JSON in etcd's response to a watch request. The line contains either a result or an error."""
 
-    result: Watched | None = None
-    error: StreamRefusal | None = None
+    result: WatchResponse | None = None
+    error: StreamError | None = None
 
 
 def encode(message: Message) -> bytes:
@@ -199,6 +199,6 @@ def encode(message: Message) -> bytes:
 _WATCH_LINE = msgspec.json.Decoder(WatchLine, strict=False)
 
 
-def watch_line(line: bytes) -> WatchLine:
+def decode_watch_line(line: bytes) -> WatchLine:
     """Decode one line of a watch stream. Raises `msgspec.MsgspecError` if the line is malformed."""
     return _WATCH_LINE.decode(line)

@@ -37,7 +37,7 @@ class Reader:
     the keys.
     """
 
-    def __init__(self, through: gateway.Gateway, root: keys.Root) -> None:
+    def __init__(self, through: gateway.Gateway, root: keys.KeyLayout) -> None:
         self._gateway = through
         self._root = root
         self._cache: collections.OrderedDict[bytes, bytes] = collections.OrderedDict()
@@ -48,9 +48,9 @@ class Reader:
         rejects the request.
         """
         while True:
-            result = await self._range({"key": self._root.data(key)})
+            result = await self._range({"key": self._root.data_key(key)})
             try:
-                items = await self.items(result.kvs, result.header.revision)
+                items = await self.resolve_items(result.kvs, result.header.revision)
             except errors.ConflictError:  # compacted between the two reads: the value was replaced long ago
                 continue
             return items[0] if items else None
@@ -76,7 +76,7 @@ class Reader:
             }  # fmt: skip
             response = await self._range(request)
             revision, count = revision or response.header.revision, count or response.count
-            result += await self.items(response.kvs, revision)
+            result += await self.resolve_items(response.kvs, revision)
             if not response.more or len(result) == wanted.limit:
                 scanned_at = self._root.store_revision(revision)
                 return port.Scan(tuple(result), scanned_at, response.more, count if wanted.counted else 0)
@@ -84,7 +84,7 @@ class Reader:
             size = sum(len(item.value) for item in result[-len(response.kvs) :]) // len(response.kvs) + 1
             page = max(1, min(PAGE_KEYS, PAGE_BYTES // size))
 
-    def of_prefix(
+    def prefix_query(
         self,
         prefix: bytes,
         after: bytes = b"",
@@ -94,26 +94,28 @@ class Reader:
     ) -> RangeQuery:
         """Return the etcd range for a scan of the store's keys with this prefix."""
         start = max(prefix, after + b"\0") if after else prefix
-        end = self._root.end(commands.prefix_end(prefix))
+        end = self._root.range_end(commands.prefix_end(prefix))
         if between is not None:
-            start, end = max(start, between[0]), min(end, self._root.end(between[1]))
+            start, end = max(start, between[0]), min(end, self._root.range_end(between[1]))
         revision = self._root.etcd_revision(revision)
-        return RangeQuery(self._root.data(start), end, limit, revision, counted=between is not None)
+        return RangeQuery(self._root.data_key(start), end, limit, revision, counted=between is not None)
 
-    async def items(self, items: tuple[messages.Item, ...], revision: int) -> tuple[port.KeyValue, ...]:
+    async def resolve_items(
+        self, items: tuple[messages.Item, ...], revision: int
+    ) -> tuple[port.KeyValue, ...]:
         """Convert etcd items to the store's key-value pairs. Large values are fetched from their chunks as of
         `revision`. Raises `ConflictError` if that revision is compacted.
         """
-        return tuple([await self.item(item, revision) for item in items])
+        return tuple([await self.resolve_item(item, revision) for item in items])
 
-    async def item(self, item: messages.Item, revision: int) -> port.KeyValue:
-        value = large_values.opened(item.value)
+    async def resolve_item(self, item: messages.Item, revision: int) -> port.KeyValue:
+        value = large_values.decode_value(item.value)
         if isinstance(value, large_values.Reference):
             value = await self._resolve(value, revision)
-        return transactions.item(self._root, item, value)
+        return transactions.to_key_value(self._root, item, value)
 
     async def _resolve(self, reference: large_values.Reference, revision: int) -> bytes:
-        name = self._root.piece(reference.group, reference.piece)
+        name = self._root.chunk_key(reference.group, reference.piece)
         piece = self._cache.get(name)
         if piece is None:
             response = await self._range({"key": name, "revision": revision})
@@ -123,7 +125,7 @@ class Reader:
                     hint="if keys were deleted from etcd manually, run `tiercast store recover` to rebuild the store",
                 )
             piece = response.kvs[0].value
-            self._keep(name, piece)
+            self._cache_chunk(name, piece)
         self._cache.move_to_end(name)
         value = piece[reference.offset : reference.offset + reference.size]
         if len(value) != reference.size:
@@ -132,7 +134,7 @@ class Reader:
             )
         return value
 
-    def _keep(self, name: bytes, piece: bytes) -> None:
+    def _cache_chunk(self, name: bytes, piece: bytes) -> None:
         self._cache[name] = piece
         self._cached_bytes += len(piece)
         while self._cached_bytes > CACHE_BYTES:

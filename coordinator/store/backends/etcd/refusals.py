@@ -17,7 +17,7 @@ from coordinator import errors
 from coordinator.store.backends.etcd import messages
 
 
-class Fate(enum.Enum):
+class ErrorOutcome(enum.Enum):
     """Says whether a request for which etcd returned an error may have been executed, and whether a retry can
     succeed.
     """
@@ -32,71 +32,75 @@ class Fate(enum.Enum):
     """The request may have been executed, or may still be executed later."""
 
 
-class Refused(msgspec.Struct, frozen=True):
-    fate: Fate
+class Classification(msgspec.Struct, frozen=True):
+    fate: ErrorOutcome
     kind: type[errors.TiercastError]
     hint: str = ""
 
 
-_F = Fate
-_TEXTS: Final[Mapping[str, Refused]] = {
-    "etcdserver: no leader": Refused(_F.NOT_NOW, errors.NoQuorumError),
-    "etcdserver: not leader": Refused(_F.NOT_NOW, errors.NoQuorumError),
-    "etcdserver: too many requests": Refused(_F.NOT_NOW, errors.NoQuorumError),
-    "etcdserver: unhealthy cluster": Refused(_F.NOT_NOW, errors.NoQuorumError),
-    "etcdserver: rpc not supported for learner": Refused(_F.NOT_NOW, errors.NoQuorumError),
-    "etcdserver: invalid auth token": Refused(_F.LOGIN, errors.UnauthenticatedError),
-    "etcdserver: revision of auth store is old": Refused(_F.LOGIN, errors.UnauthenticatedError),
-    "etcdserver: user name is empty": Refused(
+_F = ErrorOutcome
+_TEXTS: Final[Mapping[str, Classification]] = {
+    "etcdserver: no leader": Classification(_F.NOT_NOW, errors.NoQuorumError),
+    "etcdserver: not leader": Classification(_F.NOT_NOW, errors.NoQuorumError),
+    "etcdserver: too many requests": Classification(_F.NOT_NOW, errors.NoQuorumError),
+    "etcdserver: unhealthy cluster": Classification(_F.NOT_NOW, errors.NoQuorumError),
+    "etcdserver: rpc not supported for learner": Classification(_F.NOT_NOW, errors.NoQuorumError),
+    "etcdserver: invalid auth token": Classification(_F.LOGIN, errors.UnauthenticatedError),
+    "etcdserver: revision of auth store is old": Classification(_F.LOGIN, errors.UnauthenticatedError),
+    "etcdserver: user name is empty": Classification(
         _F.REFUSED,
         errors.UnauthenticatedError,
         "etcd requires a user; pass a file with the credentials to --store-user-file",
     ),
-    "etcdserver: user name not found": Refused(
+    "etcdserver: user name not found": Classification(
         _F.REFUSED, errors.UnauthenticatedError, "run `etcdctl user list` to see the existing etcd users"
     ),
-    "etcdserver: authentication failed, invalid user ID or password": Refused(
+    "etcdserver: authentication failed, invalid user ID or password": Classification(
         _F.REFUSED,
         errors.UnauthenticatedError,
         "correct the file given to --store-user-file, or change the password with `etcdctl user passwd`",
     ),
-    "etcdserver: authentication is not enabled": Refused(
+    "etcdserver: authentication is not enabled": Classification(
         _F.REFUSED,
         errors.NotAllowedError,
         "this etcd does not use passwords; run `etcdctl auth enable`, or omit --store-user-file",
     ),
-    "etcdserver: permission denied": Refused(
+    "etcdserver: permission denied": Classification(
         _F.REFUSED,
         errors.NotAllowedError,
         "grant the etcd user the readwrite permission on the whole key prefix",
     ),
-    "etcdserver: mvcc: database space exceeded": Refused(
+    "etcdserver: mvcc: database space exceeded": Classification(
         _F.REFUSED, errors.NoSpaceError, "compact and defragment etcd, then run `etcdctl alarm disarm`"
     ),
-    "etcdserver: corrupt cluster": Refused(
+    "etcdserver: corrupt cluster": Classification(
         _F.REFUSED, errors.DamagedError, "etcd found that its members have different data; see etcd's log"
     ),
-    "etcdserver: request is too large": Refused(_F.REFUSED, errors.TooLargeError),
-    "etcdserver: too many operations in txn request": Refused(_F.REFUSED, errors.TooLargeError),
-    "etcdserver: duplicate key given in txn request": Refused(_F.REFUSED, errors.UsageError),
-    "etcdserver: key is not provided": Refused(_F.REFUSED, errors.UsageError),
-    "etcdserver: requested lease not found": Refused(_F.REFUSED, errors.NotFoundError),
-    "etcdserver: lease already exists": Refused(_F.REFUSED, errors.InUseError),
-    "etcdserver: mvcc: required revision has been compacted": Refused(_F.REFUSED, errors.ConflictError),
-    "etcdserver: mvcc: required revision is a future revision": Refused(_F.REFUSED, errors.ConflictError),
-    "etcdserver: key not found": Refused(_F.REFUSED, errors.ConflictError),
+    "etcdserver: request is too large": Classification(_F.REFUSED, errors.TooLargeError),
+    "etcdserver: too many operations in txn request": Classification(_F.REFUSED, errors.TooLargeError),
+    "etcdserver: duplicate key given in txn request": Classification(_F.REFUSED, errors.UsageError),
+    "etcdserver: key is not provided": Classification(_F.REFUSED, errors.UsageError),
+    "etcdserver: requested lease not found": Classification(_F.REFUSED, errors.NotFoundError),
+    "etcdserver: lease already exists": Classification(_F.REFUSED, errors.InUseError),
+    "etcdserver: mvcc: required revision has been compacted": Classification(
+        _F.REFUSED, errors.ConflictError
+    ),
+    "etcdserver: mvcc: required revision is a future revision": Classification(
+        _F.REFUSED, errors.ConflictError
+    ),
+    "etcdserver: key not found": Classification(_F.REFUSED, errors.ConflictError),
 }
-_CODES: Final[Mapping[int, Refused]] = {
-    7: Refused(_F.REFUSED, errors.NotAllowedError),
-    12: Refused(
+_CODES: Final[Mapping[int, Classification]] = {
+    7: Classification(_F.REFUSED, errors.NotAllowedError),
+    12: Classification(
         _F.REFUSED,
         errors.RefusedError,
         "check whether a proxy is in front of etcd, or whether etcd's gRPC gateway is disabled",
     ),
-    16: Refused(_F.LOGIN, errors.UnauthenticatedError),
+    16: Classification(_F.LOGIN, errors.UnauthenticatedError),
 }
-_OTHER: Final = Refused(_F.UNKNOWN, errors.NoQuorumError)
-_OWN_CERTIFICATE: Final = Refused(
+_OTHER: Final = Classification(_F.UNKNOWN, errors.NoQuorumError)
+_OWN_CERTIFICATE: Final = Classification(
     _F.NOT_NOW,
     errors.NoQuorumError,
     "etcd rejects the certificate of its own gRPC gateway; give the gateway a client certificate with "
@@ -111,10 +115,10 @@ _HINTS: Final[Mapping[str, str]] = {
 """The hints for permission errors that do not concern keys, by API path."""
 
 
-def classify(refusal: messages.Refusal) -> Refused:
+def classify(refusal: messages.ErrorResponse) -> Classification:
     if "remote error: tls" in refusal.text:
         return _OWN_CERTIFICATE
-    return _TEXTS.get(refusal.text) or _CODES.get(refusal.number) or _OTHER
+    return _TEXTS.get(refusal.text) or _CODES.get(refusal.grpc_status) or _OTHER
 
 
 def needs_login(reason: str) -> bool:
@@ -122,10 +126,10 @@ def needs_login(reason: str) -> bool:
     reason that etcd sent.
     """
     text = reason.rpartition(" desc = ")[2]
-    return classify(messages.Refusal(message=text)).fate is Fate.LOGIN
+    return classify(messages.ErrorResponse(message=text)).fate is ErrorOutcome.LOGIN
 
 
-def error(refusal: messages.Refusal, endpoint: str, path: str = "") -> errors.TiercastError:
+def to_error(refusal: messages.ErrorResponse, endpoint: str, path: str = "") -> errors.TiercastError:
     """Convert etcd's error response to a `TiercastError`. `path` is the API path that was called."""
     verdict = classify(refusal)
     text = refusal.text.removeprefix("etcdserver: ").removeprefix("mvcc: ")

@@ -18,27 +18,27 @@ HIDDEN: Final = "etcd reports its size, log and leader only to users with the ro
 A = TypeVar("A")
 
 
-async def read(through: gateway.Gateway, ours: transactions.Ours, compacted: int) -> port.StoreStatus:
+async def read(through: gateway.Gateway, ours: transactions.DataLocation, compacted: int) -> port.StoreStatus:
     """Return the store's status from the first etcd member that responds. If no member responds, raise the last
     member's error.
     """
     member = await _member(through)
-    start = ours.keys.data(b"")
+    start = ours.keys.data_key(b"")
     data = {
-        "key": start, "range_end": ours.keys.end(b""), "count_only": True, "serializable": True,
+        "key": start, "range_end": ours.keys.range_end(b""), "count_only": True, "serializable": True,
     }  # fmt: skip
-    guard = {"key": keys.guard(ours.prefix), "serializable": True}
+    guard = {"key": keys.guard_key(ours.prefix), "serializable": True}
     try:
-        counted = await through.local(member, messages.RANGE, data, messages.Range)
+        counted = await through.call_member(member, messages.RANGE, data, messages.Range)
         guard_range, status, group = await asyncio.gather(
-            through.local(member, messages.RANGE, guard, messages.Range),
+            through.call_member(member, messages.RANGE, guard, messages.Range),
             _request_if_allowed(through, member, messages.STATUS, {}, messages.Status),
             _request_if_allowed(through, member, messages.MEMBERS, {}, messages.Members),
         )
         etcd_status = status or await _without_root(through, member, counted.header)
     except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
         raise error.error from None
-    current_guard = administration.in_force(guard_range)
+    current_guard = administration.decode_guard(guard_range)
     return port.StoreStatus(
         backend="etcd",
         members=_members(group, member, counted.header),
@@ -62,12 +62,12 @@ async def read(through: gateway.Gateway, ours: transactions.Ours, compacted: int
 async def _member(through: gateway.Gateway) -> members.Member:
     last: errors.TiercastError = errors.NoQuorumError("no request could be sent to etcd")
     for _ in range(len(through.members)):
-        member = through.members.now
+        member = through.members.current
         try:
             await through.members.probe(member, LOCAL_S)
         except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
             last = error.error
-            through.members.failed(member)
+            through.members.mark_failed(member)
         else:
             return member
     raise last
@@ -78,7 +78,7 @@ async def _request_if_allowed(
 ) -> A | None:
     """Send a request to one member and return the response, or None if this user lacks the permission."""
     try:
-        return await through.local(member, path, request, answer)
+        return await through.call_member(member, path, request, answer)
     except members.RefusedError as refused:
         if isinstance(refused.error, errors.NotAllowedError):
             return None

@@ -40,10 +40,10 @@ R = TypeVar("R")
 ID_BYTES: Final = 7  # size of lease and session ids, which must fit etcd's signed integer
 STAGE_S: Final = 60  # TTL of chunks whose transaction has not committed yet; longer than any call
 TIDY_EVERY: Final = 16  # number of large transactions between two cleanups of unused chunks
-_SEND: Final = {True: gateway.Sending.REPEATABLE, False: gateway.Sending.ONCE}
+_SEND: Final = {True: gateway.RetryMode.REPEATABLE, False: gateway.RetryMode.ONCE}
 
 
-class Held(Protocol):
+class HeldLock(Protocol):
     """A lock that is released when the store closes."""
 
     def release(self) -> None: ...
@@ -60,10 +60,10 @@ class EtcdStore:
         random: effects.Random,
         *,
         create: bool,
-        held: Held | None = None,
+        held: HeldLock | None = None,
     ) -> None:
         self.gateway = gateway.Gateway(access.check(used), clock)
-        self._marks = history_marks.Marks(self.gateway, random)
+        self._marks = history_marks.WriteTracker(self.gateway, random)
         self._lost = False
         self._access = used
         self._cluster = cluster
@@ -72,7 +72,7 @@ class EtcdStore:
         self._held = held
         self.copies: Path | None = None
         """The directory for the snapshot that is saved before the feature level is raised."""
-        self._opened: administration.Opened | None = None
+        self._opened: administration.StoreHandle | None = None
         self._opening = asyncio.Lock()
         self._watches: set[watcher.EtcdWatch] = set()
         self._tidying: asyncio.Task[None] | None = None
@@ -80,7 +80,7 @@ class EtcdStore:
         self._compacted = 0
         self._closed = False
 
-    async def connected(self) -> administration.Opened:
+    async def ensure_connected(self) -> administration.StoreHandle:
         """Return a handle for the store's current data in etcd, and connect on first use. If the prefix is empty
         and the store was constructed with `create`, an empty store is created.
 
@@ -97,7 +97,7 @@ class EtcdStore:
             raise errors.NoQuorumError("the store was closed")
         async with self._opening:
             if self._opened is None:
-                self._opened = await administration.opened(
+                self._opened = await administration.open_handle(
                     self.gateway,
                     self._access.address.prefix,
                     self._cluster,
@@ -114,7 +114,7 @@ class EtcdStore:
     # --- keys -----------------------------------------------------------------------------------------------------------
 
     async def get(self, key: bytes) -> port.KeyValue | None:
-        return await (await self.connected()).reader.get(key)
+        return await (await self.ensure_connected()).reader.get(key)
 
     async def scan(
         self,
@@ -125,14 +125,14 @@ class EtcdStore:
         after: bytes = b"",
         between: port.KeyRange | None = None,
     ) -> port.Scan:
-        reader = (await self.connected()).reader
-        return await reader.scan(reader.of_prefix(prefix, after, limit, revision, between))
+        reader = (await self.ensure_connected()).reader
+        return await reader.scan(reader.prefix_query(prefix, after, limit, revision, between))
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         try:
             return await self._retry_after_upgrade(lambda: self._commit(txn))
         finally:
-            self._marks.due = self._marks.due or _writes(txn)  # also if the outcome is unknown
+            self._marks.due = self._marks.due or _has_writes(txn)  # also if the outcome is unknown
 
     async def _retry_after_upgrade(self, act: Callable[[], Awaitable[R]]) -> R:
         """Run the store operation `act`, and repeat it if it failed only because the store's feature level has
@@ -142,9 +142,9 @@ class EtcdStore:
         """
         try:
             return await act()
-        except transactions.OtherGuardError:
+        except transactions.GuardChangedError:
             before, self._opened = self._opened, None
-            after = await self.connected()
+            after = await self.ensure_connected()
             if before is not None and before.ours.root != after.ours.root:
                 self._opened = before
                 raise
@@ -154,10 +154,10 @@ class EtcdStore:
         commands.check(txn)
         if txn.request is not None and txn.request.number < txn.request.settled:
             raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
-        parted = large_values.part(txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES)))
+        parted = large_values.split_txn(txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES)))
         opened = await self._open_for_write()
-        request = transactions.encoded(parted, opened.ours)
-        repeatable = txn.request is not None or not _writes(txn)
+        request = transactions.encode(parted, opened.ours)
+        repeatable = txn.request is not None or not _has_writes(txn)
         if not parted.pieces:
             return await self._send_transaction(opened, txn, request, repeatable=repeatable)
         lease = await self._stage(opened, parted)
@@ -173,10 +173,15 @@ class EtcdStore:
             self._tidy_now_and_then(opened)
 
     async def _send_transaction(
-        self, opened: administration.Opened, txn: commands.Txn, request: messages.Message, *, repeatable: bool
+        self,
+        opened: administration.StoreHandle,
+        txn: commands.Txn,
+        request: messages.Message,
+        *,
+        repeatable: bool,
     ) -> port.TxnResult:
         answer = await self.gateway.call(messages.TXN, request, messages.Txn, _SEND[repeatable])
-        outcome = transactions.outcome(answer, txn, opened.ours)
+        outcome = transactions.decode_outcome(answer, txn, opened.ours)
         if isinstance(outcome, port.TxnResult):
             return outcome
         succeeded, done = outcome
@@ -188,13 +193,13 @@ class EtcdStore:
         ]
         return port.TxnResult(succeeded, opened.root.store_revision(revision), tuple(responses))
 
-    async def _open_for_write(self) -> administration.Opened:
+    async def _open_for_write(self) -> administration.StoreHandle:
         """Connect to etcd if necessary, and return the handle through which to write.
 
         If the previous call to etcd found no quorum, first test for a quorum with a read. A failed read is
         harmless, whereas a write that is sent without a quorum would have an unknown outcome.
         """
-        opened = await self.connected()
+        opened = await self.ensure_connected()
         if self.gateway.doubtful:
             await opened.reader.get(b"")
         return opened
@@ -206,13 +211,13 @@ class EtcdStore:
             new_watch.close()
         return new_watch
 
-    def forget(self, watch: watcher.EtcdWatch) -> None:
+    def unregister_watch(self, watch: watcher.EtcdWatch) -> None:
         """Unregister a watch. The watch calls this method when it has closed."""
         self._watches.discard(watch)
 
     # --- large values ---------------------------------------------------------------------------------------------------
 
-    async def _stage(self, opened: administration.Opened, parted: large_values.Parted) -> int:
+    async def _stage(self, opened: administration.StoreHandle, parted: large_values.ChunkedTxn) -> int:
         """Write a transaction's large values to etcd in chunks, ahead of the transaction itself. The chunks are
         attached to a new lease, and stay invisible to readers until the transaction commits. Return the lease's id.
         Raises the same errors as a read.
@@ -220,9 +225,9 @@ class EtcdStore:
         try:
             lease = await self.grant(STAGE_S)
             for number, piece in enumerate(parted.pieces):
-                put = transactions.put(opened.root.piece(parted.group, number), piece, lease)
+                put = transactions.put_request(opened.root.chunk_key(parted.group, number), piece, lease)
                 request = {"success": [put]}
-                await self.gateway.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
+                await self.gateway.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
         except errors.UnknownOutcomeError as error:
             raise errors.NoQuorumError(f"cannot write a large value to etcd: {error.message}") from error
         return lease
@@ -233,10 +238,12 @@ class EtcdStore:
         except errors.TiercastError:
             return  # the lease expires anyway
 
-    def _tidy_now_and_then(self, opened: administration.Opened) -> None:
+    def _tidy_now_and_then(self, opened: administration.StoreHandle) -> None:
         self._larges += 1
         if self._larges % TIDY_EVERY == 1 and (self._tidying is None or self._tidying.done()):
-            self._tidying = asyncio.ensure_future(administration.tidy(self.gateway, opened.ours))
+            self._tidying = asyncio.ensure_future(
+                administration.delete_unused_chunks(self.gateway, opened.ours)
+            )
 
     # --- sessions and leases --------------------------------------------------------------------------------------------
 
@@ -245,11 +252,11 @@ class EtcdStore:
 
     async def _open_session(self) -> int:
         opened = await self._open_for_write()
-        session = self._number()
+        session = self._random_id()
         request = administration.create_session_request(opened.ours, session)
-        answer = await self.gateway.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
+        answer = await self.gateway.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
         if not answer.succeeded:
-            transactions.known(answer, opened.ours)
+            transactions.resolve_skipped(answer, opened.ours)
         await administration.trim_sessions(self.gateway, opened.ours, limits.STORE_SESSIONS)
         return session
 
@@ -259,10 +266,10 @@ class EtcdStore:
                 f"the time to live of a lease must be above 0 and below {2**31} s, not {ttl_s:g} s"
             )
         await self._open_for_write()
-        await leases.check(self, guard)
-        lease = self._number()
+        await leases.check_guard(self, guard)
+        lease = self._random_id()
         request = {"ID": lease, "TTL": math.ceil(ttl_s)}
-        await self._once(messages.GRANT, request, errors.InUseError)
+        await self._send_once(messages.GRANT, request, errors.InUseError)
         return lease
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
@@ -272,22 +279,22 @@ class EtcdStore:
         await self._retry_after_upgrade(lambda: self._keep_alive(lease, guard))
 
     async def _keep_alive(self, lease: int, guard: commands.Guard) -> None:
-        opened = await self.connected()
-        await leases.check(self, guard)
+        opened = await self.ensure_connected()
+        await leases.check_guard(self, guard)
         request = {"ID": lease}
-        renewal = await self.gateway.call(messages.KEEP_ALIVE, request, messages.Kept)
+        renewal = await self.gateway.call(messages.KEEP_ALIVE, request, messages.KeepAliveResponse)
         if renewal.result.TTL <= 0:
             raise errors.NotFoundError("the lease does not exist or has expired")
         result = await self.gateway.call(
-            messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range
+            messages.RANGE, {"key": keys.guard_key(opened.ours.prefix)}, messages.Range
         )
         transactions.check_guard(result.kvs, opened.ours)
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
         opened = await self._open_for_write()
         if guard:
-            await leases.empty(self, self.gateway, opened.root, lease, guard)
-        await self._once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
+            await leases.delete_attached_keys(self, self.gateway, opened.root, lease, guard)
+        await self._send_once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
 
     @property
     def level(self) -> int:
@@ -302,33 +309,37 @@ class EtcdStore:
         """
         opened = await self._open_for_write()
         if opened.level >= commands.LEVEL:
-            raise commands.risen(opened.level)
+            raise commands.already_highest_error(opened.level)
         if self.copies is not None:
             snapshot_path = self.copies / f"{snapshot.BEFORE_LEVEL}{commands.LEVEL}"
             # Left over from an attempt that failed before the level was raised.
             snapshot_path.unlink(missing_ok=True)
             await self.snapshot(snapshot_path)
-        await administration.put_in_force(self.gateway, opened.ours, self._cluster, commands.LEVEL)
+        await administration.activate_root(self.gateway, opened.ours, self._cluster, commands.LEVEL)
         self._opened = None
-        return (await self.connected()).level
+        return (await self.ensure_connected()).level
 
     async def compact(self, revision: int) -> None:
         request = {"revision": (await self._open_for_write()).root.etcd_revision(revision)}
-        await self._once(messages.COMPACT, request, errors.ConflictError)
+        await self._send_once(messages.COMPACT, request, errors.ConflictError)
         self._compacted = max(self._compacted, revision)
 
-    async def _once(self, path: str, request: messages.Message, done: type[errors.TiercastError]) -> None:
+    async def _send_once(
+        self, path: str, request: messages.Message, done: type[errors.TiercastError]
+    ) -> None:
         """Send a request that must take effect only once, and retry until its outcome is known.
 
         etcd rejects a repetition of the request with the error type `done`. On a retry, that error shows that an
         earlier attempt succeeded, so the call returns normally.
         """
         try:
-            await self.gateway.call(path, request, messages.Answer, gateway.Sending.REPEATABLE, done)
-        except gateway.DoneBeforeError:
+            await self.gateway.call(
+                path, request, messages.HeaderResponse, gateway.RetryMode.REPEATABLE, done
+            )
+        except gateway.AlreadyAppliedError:
             return
 
-    def _number(self) -> int:
+    def _random_id(self) -> int:
         return int(self._random.token(ID_BYTES), 16) or 1
 
     # --- the store as a whole -------------------------------------------------------------------------------------------
@@ -340,11 +351,11 @@ class EtcdStore:
         """
         return 0 if self._marks.point is None else self._marks.point.index
 
-    def point(self) -> port.Point | None:
+    def point(self) -> port.CommitPoint | None:
         return self._marks.point
 
-    async def lost(self, seen: Iterable[port.Point] = ()) -> tuple[str, ...]:
-        self._lost = await self._marks.lost((await self.connected()).ours, seen)
+    async def lost(self, seen: Iterable[port.CommitPoint] = ()) -> tuple[str, ...]:
+        self._lost = await self._marks.has_lost_writes((await self.ensure_connected()).ours, seen)
         return (history_marks.LOST,) if self._lost else ()
 
     async def status(self) -> port.StoreStatus:
@@ -352,7 +363,9 @@ class EtcdStore:
         instead of being raised.
         """
         try:
-            store_status = await status.read(self.gateway, (await self.connected()).ours, self._compacted)
+            store_status = await status.read(
+                self.gateway, (await self.ensure_connected()).ours, self._compacted
+            )
             alarms = (*store_status.alarms, *((history_marks.LOST,) if self._lost else ()))
             return msgspec.structs.replace(store_status, alarms=alarms)
         except errors.TiercastError as error:
@@ -378,7 +391,7 @@ class EtcdStore:
 
     async def snapshot(self, target: Path) -> int:
         """Write the store's content, with digests, to a new snapshot file. Return the snapshot's revision."""
-        level = (await self.connected()).level
+        level = (await self.ensure_connected()).level
         return await administration.export(self, self._cluster, target, level)
 
     async def check(self) -> port.CheckReport:
@@ -404,16 +417,16 @@ class EtcdStore:
 
         Return the previous root, or an empty string if there was none. The keys under the previous root are kept,
         but further writes to them are rejected. Raises `ConflictError` if another process replaces the store at the
-        same time. The errors of `connected` are propagated.
+        same time. The errors of `ensure_connected` are propagated.
         """
         prefix = self._access.address.prefix
-        before = await administration.find(self.gateway, prefix, self._cluster)
+        before = await administration.read_guard(self.gateway, prefix, self._cluster)
         root = self._random.token(administration.ROOT_BYTES)
         guard = keys.Guard(keys.format_of(level), self._cluster, root, above)
-        new_guard = administration.Found(guard, 0 if before is None else before.revision)
-        self._opened = administration.Opened.of(self.gateway, prefix, new_guard)
-        await administration.copied(self, items)
-        await administration.put_in_force(self.gateway, self._opened.ours, self._cluster, level)
+        new_guard = administration.GuardRecord(guard, 0 if before is None else before.revision)
+        self._opened = administration.StoreHandle.from_guard(self.gateway, prefix, new_guard)
+        await administration.copy_items(self, items)
+        await administration.activate_root(self.gateway, self._opened.ours, self._cluster, level)
         self._opened = None
         return "" if before is None else before.guard.root
 
@@ -437,12 +450,12 @@ class EtcdStore:
         await self.close()
 
 
-def _writes(txn: commands.Txn) -> bool:
+def _has_writes(txn: commands.Txn) -> bool:
     return any(not isinstance(one, commands.Range) for one in txn.success + txn.failure)
 
 
 async def _response(
-    reader: reads.Reader, operation: commands.Operation, done: messages.Done, revision: int
+    reader: reads.Reader, operation: commands.Operation, done: messages.OperationResponse, revision: int
 ) -> port.Response:
     match operation:
         case commands.Put():
@@ -451,4 +464,4 @@ async def _response(
             return port.Deleted(done.response_delete_range.deleted if done.response_delete_range else 0)
         case commands.Range():
             result = done.response_range or messages.Range()
-            return port.Ranged(await reader.items(result.kvs, revision), result.more)
+            return port.Ranged(await reader.resolve_items(result.kvs, revision), result.more)

@@ -51,13 +51,13 @@ _TARGETS: Final = {
 }
 
 
-class OtherGuardError(errors.RefusedError):
+class GuardChangedError(errors.RefusedError):
     """The request was not executed, because etcd's guard key has changed since the store was opened. The guard key
     points to the store's current data.
     """
 
 
-class Ours(msgspec.Struct, frozen=True):
+class DataLocation(msgspec.Struct, frozen=True):
     """The location of the store's current data in etcd: the cluster's key prefix, and the root under that prefix.
 
     `guard_revision` is the etcd revision of the guard key, which points to the root. Every transaction checks that
@@ -70,14 +70,14 @@ class Ours(msgspec.Struct, frozen=True):
     revision_offset: int = 0
 
     @property
-    def keys(self) -> keys.Root:
-        return keys.Root(self.prefix, self.root, self.revision_offset)
+    def keys(self) -> keys.KeyLayout:
+        return keys.KeyLayout(self.prefix, self.root, self.revision_offset)
 
 
 # --- requests ------------------------------------------------------------------------------------------------------------
 
 
-def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
+def encode(parted: large_values.ChunkedTxn, ours: DataLocation) -> messages.Message:
     """Encode a transaction as an etcd request. Raises `TooLargeError` if the transaction exceeds etcd's limits."""
     txn, root = parted.txn, ours.keys
     if len(txn.compare) > COMPARES:
@@ -85,25 +85,32 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
             f"the transaction has too many conditions for etcd: {len(txn.compare)} (limit {COMPARES})",
             hint="split the transaction into several smaller ones",
         )
-    guard = keys.guard(ours.prefix)
-    internal_compares = [compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)]
-    check_reads = [ranged(guard)]
+    guard = keys.guard_key(ours.prefix)
+    internal_compares = [
+        compare_clause(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
+    ]
+    check_reads = [range_request(guard)]
     before: list[messages.Message] = []
     records: list[list[messages.Message]] = [[], []]
     request = txn.request
     if request is not None:
-        session, record = root.session(request.session), root.request(request.session, request.number)
-        internal_compares.append(compared(record, commands.Target.CREATE, commands.Relation.EQUAL, 0))
+        session, record = root.session_key(request.session), root.request_key(request.session, request.number)
+        internal_compares.append(compare_clause(record, commands.Target.CREATE, commands.Relation.EQUAL, 0))
         internal_compares.append(
-            compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.number + 1))
+            compare_clause(
+                session,
+                commands.Target.VALUE,
+                commands.Relation.LESS,
+                encode_request_number(request.number + 1),
+            )
         )
-        check_reads += [ranged(session), ranged(record)]
+        check_reads += [range_request(session), range_request(record)]
         before = [_delete_settled(root, request)]
-        records = [[put(record, DONE)], [put(record, NOT_DONE)]]
+        records = [[put_request(record, DONE)], [put_request(record, NOT_DONE)]]
     compare = [*internal_compares, *(_compare(root, item) for item in txn.compare)]
     nested_limit = MAX_OPERATIONS - max(len(compare), WIDTH + 2)
-    success = [*before, *outermost(_branch(txn.success, parted, root, records[0]), nested_limit)]
-    failure = [*before, *nested(_branch(txn.failure, parted, root, records[1]), nested_limit - 2)]
+    success = [*before, *fit_outermost(_branch(txn.success, parted, root, records[0]), nested_limit)]
+    failure = [*before, *fit_nested(_branch(txn.failure, parted, root, records[1]), nested_limit - 2)]
     return {
         "compare": compare,
         "success": success,
@@ -111,7 +118,7 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
     }
 
 
-def outermost(operations: list[messages.Message], room: int) -> list[messages.Message]:
+def fit_outermost(operations: list[messages.Message], room: int) -> list[messages.Message]:
     """Arrange operations so that they fit into the outermost etcd transaction, in their original order.
 
     If there are more than `WIDTH` operations, all but the first are grouped into nested transactions. `room` is the
@@ -119,10 +126,10 @@ def outermost(operations: list[messages.Message], room: int) -> list[messages.Me
     """
     if len(operations) <= WIDTH:
         return operations
-    return [operations[0], *_grouped(operations[1:], WIDTH - 1, room)]
+    return [operations[0], *_split_into_groups(operations[1:], WIDTH - 1, room)]
 
 
-def nested(operations: list[messages.Message], room: int) -> list[messages.Message]:
+def fit_nested(operations: list[messages.Message], room: int) -> list[messages.Message]:
     """Fit a list of operations into an etcd transaction that may have at most `room` operations. If there are more,
     group them into nested transactions, in their original order.
 
@@ -131,10 +138,10 @@ def nested(operations: list[messages.Message], room: int) -> list[messages.Messa
     """
     if len(operations) <= room:
         return operations
-    return _grouped(operations, room // 2, room - room // 2)
+    return _split_into_groups(operations, room // 2, room - room // 2)
 
 
-def _grouped(operations: list[messages.Message], groups: int, limit: int) -> list[messages.Message]:
+def _split_into_groups(operations: list[messages.Message], groups: int, limit: int) -> list[messages.Message]:
     if groups < 2:
         raise errors.TooLargeError(
             "the transaction has too many operations for etcd",
@@ -142,39 +149,39 @@ def _grouped(operations: list[messages.Message], groups: int, limit: int) -> lis
         )
     size = -(-len(operations) // groups)
     return [
-        {"request_txn": {"success": nested(operations[position : position + size], limit)}}
+        {"request_txn": {"success": fit_nested(operations[position : position + size], limit)}}
         for position in range(0, len(operations), size)
     ]
 
 
-def put(key: bytes, value: bytes, lease: int = 0) -> messages.Message:
+def put_request(key: bytes, value: bytes, lease: int = 0) -> messages.Message:
     return {"request_put": {"key": key, "value": value, "lease": lease}}
 
 
-def ranged(key: bytes) -> messages.Message:
+def range_request(key: bytes) -> messages.Message:
     return {"request_range": {"key": key}}
 
 
-def deleted(key: bytes, end: bytes = b"") -> messages.Message:
+def delete_request(key: bytes, end: bytes = b"") -> messages.Message:
     return {"request_delete_range": {"key": key, "range_end": end}}
 
 
-def compared(
+def compare_clause(
     key: bytes, target: commands.Target, relation: commands.Relation, operand: int | bytes
 ) -> messages.Message:
     fields = {"key": key, "target": _TARGETS[target], "result": _RELATIONS[relation]}
     return {**fields, _FIELDS[target]: operand}
 
 
-def settled(number: int) -> bytes:
+def encode_request_number(number: int) -> bytes:
     """Encode a request number as bytes that sort in the same order as the numbers."""
     return b"%016x" % number
 
 
 def _branch(
     operations: Sequence[commands.Operation],
-    parted: large_values.Parted,
-    root: keys.Root,
+    parted: large_values.ChunkedTxn,
+    root: keys.KeyLayout,
     record: list[messages.Message],
 ) -> list[messages.Message]:
     """Return the etcd operations for the success or failure branch of a transaction. The operations record the
@@ -184,49 +191,55 @@ def _branch(
     if not parted.pieces or not any(isinstance(operation, commands.Put) for operation in operations):
         return requests
     detach_chunks = [
-        {"request_put": {"key": root.piece(parted.group, number), "ignore_value": True, "lease": 0}}
+        {"request_put": {"key": root.chunk_key(parted.group, number), "ignore_value": True, "lease": 0}}
         for number in range(len(parted.pieces))
     ]
     names = msgspec.msgpack.encode(parted.holders)
-    return [*requests, *detach_chunks, put(root.holders(parted.group), names)]
+    return [*requests, *detach_chunks, put_request(root.holders_key(parted.group), names)]
 
 
-def _operation(root: keys.Root, operation: commands.Operation) -> messages.Message:
+def _operation(root: keys.KeyLayout, operation: commands.Operation) -> messages.Message:
     match operation:
         case commands.Put(key, value, lease):
-            return put(root.data(key), value, lease)
+            return put_request(root.data_key(key), value, lease)
         case commands.Delete(key, end):
-            return deleted(root.data(key), root.end(end) if end else b"")
+            return delete_request(root.data_key(key), root.range_end(end) if end else b"")
         case commands.Range(key, end, limit):
-            result = {"key": root.data(key), "range_end": root.end(end) if end else b"", "limit": limit}
+            result = {
+                "key": root.data_key(key),
+                "range_end": root.range_end(end) if end else b"",
+                "limit": limit,
+            }
             return {"request_range": result}
 
 
-def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
-    key, operand = root.data(compare.key), compare.operand
+def _compare(root: keys.KeyLayout, compare: commands.Compare) -> messages.Message:
+    key, operand = root.data_key(compare.key), compare.operand
     # A compare with a value of the wrong type is always false.
     if isinstance(operand, bytes) != (compare.target is commands.Target.VALUE):
-        return compared(key, commands.Target.CREATE, commands.Relation.LESS, 0)
+        return compare_clause(key, commands.Target.CREATE, commands.Relation.LESS, 0)
     if isinstance(operand, bytes):
-        return compared(key, compare.target, compare.relation, large_values.sealed(operand))
+        return compare_clause(key, compare.target, compare.relation, large_values.encode_value(operand))
     if compare.target in {commands.Target.CREATE, commands.Target.MOD} and operand > 0:
         # No client can write at etcd's revision 1, so that revision lies between a missing key and every existing key.
         operand = max(operand - root.revision_offset, 1)
-    return compared(key, compare.target, compare.relation, max(-_INT64, min(operand, _INT64)))
+    return compare_clause(key, compare.target, compare.relation, max(-_INT64, min(operand, _INT64)))
 
 
-def _delete_settled(root: keys.Root, request: commands.RequestId) -> messages.Message:
+def _delete_settled(root: keys.KeyLayout, request: commands.RequestId) -> messages.Message:
     """Return the etcd operation that deletes a session's obsolete request results. A result is kept in case the
     client retries the request. It becomes obsolete once the client has received the response.
     """
-    session = root.session(request.session)
-    lower = compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.settled))
-    start = root.requests(request.session)
-    delete_results = deleted(start, root.request(request.session, request.settled))
+    session = root.session_key(request.session)
+    lower = compare_clause(
+        session, commands.Target.VALUE, commands.Relation.LESS, encode_request_number(request.settled)
+    )
+    start = root.requests_prefix(request.session)
+    delete_results = delete_request(start, root.request_key(request.session, request.settled))
     return {
         "request_txn": {
             "compare": [lower],
-            "success": [put(session, settled(request.settled)), delete_results],
+            "success": [put_request(session, encode_request_number(request.settled)), delete_results],
         }
     }
 
@@ -234,9 +247,9 @@ def _delete_settled(root: keys.Root, request: commands.RequestId) -> messages.Me
 # --- answers -------------------------------------------------------------------------------------------------------------
 
 
-def outcome(
-    answer: messages.Txn, txn: commands.Txn, ours: Ours
-) -> tuple[bool, tuple[messages.Done, ...]] | port.TxnResult:
+def decode_outcome(
+    answer: messages.Txn, txn: commands.Txn, ours: DataLocation
+) -> tuple[bool, tuple[messages.OperationResponse, ...]] | port.TxnResult:
     """Decode etcd's response to a transaction.
 
     Return whether the caller's compares succeeded, together with each operation's result. If an earlier attempt of
@@ -250,10 +263,10 @@ def outcome(
     assert inner is not None, "the last response must belong to the caller's failure branch"
     if inner.succeeded:
         return False, _operations(inner, txn, len(txn.failure))
-    return known(answer, ours)
+    return resolve_skipped(answer, ours)
 
 
-def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
+def resolve_skipped(answer: messages.Txn, ours: DataLocation) -> port.TxnResult:
     """Handle a transaction that etcd has skipped. There are three possible causes:
 
     - An earlier attempt was already executed. The recorded result of that attempt is returned.
@@ -273,32 +286,34 @@ def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
     raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
 
 
-def check_guard(guard: Sequence[messages.Item], ours: Ours) -> None:
+def check_guard(guard: Sequence[messages.Item], ours: DataLocation) -> None:
     """Raise `RefusedError` if etcd's guard key has changed since the store was opened. The guard key points to the
     store's current data.
     """
     if not guard or guard[0].mod_revision != ours.guard_revision:
-        raise OtherGuardError(
+        raise GuardChangedError(
             f"the store under the etcd prefix {ours.prefix} has been replaced since this coordinator opened it",
             hint="the store was recovered or recreated from another server; restart this coordinator to "
             "use the new store",
         )
 
 
-def _operations(answer: messages.Txn, txn: commands.Txn, count: int) -> tuple[messages.Done, ...]:
+def _operations(
+    answer: messages.Txn, txn: commands.Txn, count: int
+) -> tuple[messages.OperationResponse, ...]:
     """Return the results of the caller's operations, without the bookkeeping operations before and after them."""
     own = answer.responses if txn.request is None else answer.responses[1:]
     first = 0 if txn.request is None else 1
-    return tuple(_flat(own)[first : first + count])
+    return tuple(_flatten(own)[first : first + count])
 
 
-def _flat(responses: Sequence[messages.Done]) -> list[messages.Done]:
-    result: list[messages.Done] = []
+def _flatten(responses: Sequence[messages.OperationResponse]) -> list[messages.OperationResponse]:
+    result: list[messages.OperationResponse] = []
     for response in responses:
-        result += [response] if response.response_txn is None else _flat(response.response_txn.responses)
+        result += [response] if response.response_txn is None else _flatten(response.response_txn.responses)
     return result
 
 
-def item(root: keys.Root, item: messages.Item, value: bytes) -> port.KeyValue:
+def to_key_value(root: keys.KeyLayout, item: messages.Item, value: bytes) -> port.KeyValue:
     created, modified = root.store_revision(item.create_revision), root.store_revision(item.mod_revision)
-    return port.KeyValue(root.key(item.key), value, created, modified, item.version, item.lease)
+    return port.KeyValue(root.store_key(item.key), value, created, modified, item.version, item.lease)

@@ -47,9 +47,9 @@ class Owner(Protocol):
 
     gateway: gateway.Gateway
 
-    async def connected(self) -> administration.Opened: ...
+    async def ensure_connected(self) -> administration.StoreHandle: ...
 
-    def forget(self, watch: "EtcdWatch") -> None: ...
+    def unregister_watch(self, watch: "EtcdWatch") -> None: ...
 
 
 class EtcdWatch:
@@ -87,7 +87,7 @@ class EtcdWatch:
     async def next(self) -> port.Batch:
         """Wait for the next batch. Raises `NoQuorumError` once the store has closed or its data was replaced."""
         if self._closed:
-            raise _ended()
+            raise _closed_error()
         if self._kept is not None:
             saved_batch, self._kept = self._kept, None
             self._delivered_revision = saved_batch.revision
@@ -97,7 +97,7 @@ class EtcdWatch:
             batch = await waiting
         except asyncio.CancelledError:
             if self._closed:
-                raise _ended() from None
+                raise _closed_error() from None
             if waiting.done() and not waiting.cancelled() and waiting.exception() is None:
                 self._kept = waiting.result()
             waiting.cancel()
@@ -121,8 +121,8 @@ class EtcdWatch:
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            self._owner.forget(self)
-            self._drop()
+            self._owner.unregister_watch(self)
+            self._close_stream()
             if self._waiting is not None:
                 self._waiting.cancel()
 
@@ -137,7 +137,7 @@ class EtcdWatch:
     async def _advance(self) -> port.Batch:
         while True:
             try:
-                opened = await self._owner.connected()
+                opened = await self._owner.ensure_connected()
                 # The watch's revision is from before a restore.
                 if not self._whole and self._seen < opened.root.revision_offset:
                     self._whole, self._oldest = True, opened.root.revision_offset + 1
@@ -145,10 +145,10 @@ class EtcdWatch:
                     return await self._snapshot(opened)
                 if self._stream is None:
                     self._stream = await self._open_stream(opened)
-                events = await self._stream.changes()
+                events = await self._stream.read_changes()
                 if events is None:
                     self._oldest = opened.root.store_revision(self._stream.compacted)
-                    self._drop()
+                    self._close_stream()
                     self._whole = True
                 elif events:
                     return await self._batch_or_restart(opened, events)
@@ -156,20 +156,20 @@ class EtcdWatch:
                     idle_at = opened.root.store_revision(self._stream.idle_at)
                     self._seen = self._delivered_revision = max(self._seen, idle_at)
             except _LOST:
-                self._drop()
+                self._close_stream()
                 await asyncio.sleep(AGAIN_S)
             except errors.ConflictError:  # the revision was compacted while one of its values was being read
-                self._drop()
+                self._close_stream()
                 self._whole = True
 
-    async def _snapshot(self, opened: administration.Opened) -> port.Batch:
-        scan = await opened.reader.scan(opened.reader.of_prefix(self._prefix))
+    async def _snapshot(self, opened: administration.StoreHandle) -> port.Batch:
+        scan = await opened.reader.scan(opened.reader.prefix_query(self._prefix))
         self._whole, self._seen = False, scan.revision
         oldest, self._oldest = self._oldest, 0
         return port.Batch(scan.revision, reset=scan, oldest=oldest)
 
     async def _batch_or_restart(
-        self, opened: administration.Opened, changes: list[messages.Change]
+        self, opened: administration.StoreHandle, changes: list[messages.Change]
     ) -> port.Batch:
         """Convert etcd's changes to a batch of events, and fetch any large values. If the conversion fails or is
         cancelled, the watch stream restarts after the last delivered batch.
@@ -177,36 +177,38 @@ class EtcdWatch:
         try:
             return await self._batch(opened, changes)
         except BaseException:
-            self._drop()
+            self._close_stream()
             raise
 
-    async def _batch(self, opened: administration.Opened, changes: list[messages.Change]) -> port.Batch:
+    async def _batch(self, opened: administration.StoreHandle, changes: list[messages.Change]) -> port.Batch:
         events = []
         for change in changes:
             if change.type == "DELETE":
                 deleted_at = opened.root.store_revision(change.kv.mod_revision)
-                tombstone = port.KeyValue(opened.root.key(change.kv.key), b"", 0, deleted_at, 0)
+                tombstone = port.KeyValue(opened.root.store_key(change.kv.key), b"", 0, deleted_at, 0)
                 events.append(port.Event(tombstone, deleted=True))
             else:
-                events.append(port.Event(await opened.reader.item(change.kv, change.kv.mod_revision)))
+                events.append(port.Event(await opened.reader.resolve_item(change.kv, change.kv.mod_revision)))
         self._seen = opened.root.store_revision(changes[-1].kv.mod_revision)
         return port.Batch(self._seen, tuple(events))
 
-    async def _open_stream(self, opened: administration.Opened) -> "_Stream":
+    async def _open_stream(self, opened: administration.StoreHandle) -> "_Stream":
         """Open a watch stream to etcd. The method first does a quorum read, in order to detect an etcd cluster that
         has lost data.
         """
         root, through = opened.root, self._owner.gateway
-        guard = await through.call(messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range)
-        now = administration.in_force(guard)
+        guard = await through.call(
+            messages.RANGE, {"key": keys.guard_key(opened.ours.prefix)}, messages.Range
+        )
+        now = administration.decode_guard(guard)
         # Compare only the root: the feature level may have risen.
         if now is None or now.root != opened.ours.root:
             raise errors.NeedsRecoveryError("the watch has ended because the store was replaced")
-        member = through.members.now
+        member = through.members.current
         headers = await through.stream_headers(member)
         request = {
-            "key": root.data(self._prefix),
-            "range_end": root.end(commands.prefix_end(self._prefix)),
+            "key": root.data_key(self._prefix),
+            "range_end": root.range_end(commands.prefix_end(self._prefix)),
             "start_revision": root.etcd_revision(self._seen + 1),
             "fragment": True,
             "progress_notify": True,
@@ -218,11 +220,11 @@ class EtcdWatch:
                     member, messages.WATCH, body, headers, connect_s=POLL_INTERVAL_S
                 )
         except (TimeoutError, aiohttp.ClientError):
-            through.members.failed(member)
+            through.members.mark_failed(member)
             raise
         return _Stream(response, member, through)
 
-    def _drop(self) -> None:
+    def _close_stream(self) -> None:
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.close()
@@ -245,23 +247,25 @@ class _Stream:
         self.idle_at = 0
         """The revision in etcd's last progress notification."""
 
-    async def changes(self) -> list[messages.Change] | None:
+    async def read_changes(self) -> list[messages.Change] | None:
         """Read the next message from the watch stream, and return the changes of all revisions that are now
         complete. The list may be empty. Return None if etcd has compacted the requested revisions. Raises one of
         the errors in `_LOST` if the stream breaks.
         """
-        line = await self._line()
+        line = await self._read_line()
         try:
-            watch_line = messages.watch_line(line)
+            watch_line = messages.decode_watch_line(line)
         except msgspec.MsgspecError as error:
             raise errors.NoQuorumError("cannot read the watch stream from etcd") from error
         if watch_line.result is None:
-            raise self._ended(watch_line.error.message if watch_line.error is not None else "no reason")
+            raise self._cancelled_error(
+                watch_line.error.message if watch_line.error is not None else "no reason"
+            )
         if watch_line.result.compact_revision:
             self.compacted = watch_line.result.compact_revision
             return None
         if watch_line.result.canceled:
-            raise self._ended(watch_line.result.cancel_reason)
+            raise self._cancelled_error(watch_line.result.cancel_reason)
         if not (watch_line.result.events or watch_line.result.created or self._held):
             self.idle_at = watch_line.result.header.revision
         self._held += watch_line.result.events
@@ -273,12 +277,12 @@ class _Stream:
         self._held = self._held[len(complete) :]
         return complete
 
-    def _ended(self, text: str) -> errors.NoQuorumError:
+    def _cancelled_error(self, text: str) -> errors.NoQuorumError:
         if refusals.needs_login(text):
             self._gateway.forget_token()
         return errors.NoQuorumError(f"etcd cancelled the watch: {text}")
 
-    async def _line(self) -> bytes:
+    async def _read_line(self) -> bytes:
         while (position := self._buffer.find(b"\n")) < 0:
             data = await self._read_some()
             if not data or len(self._buffer) > LINE_BYTES:
@@ -300,12 +304,12 @@ class _Stream:
                 try:
                     await self._gateway.members.probe(self._member, POLL_INTERVAL_S)
                 except Exception:
-                    self._gateway.members.failed(self._member)
+                    self._gateway.members.mark_failed(self._member)
                     raise
 
     def close(self) -> None:
         self._response.close()
 
 
-def _ended() -> errors.NoQuorumError:
+def _closed_error() -> errors.NoQuorumError:
     return errors.NoQuorumError("the watch has ended: the store was closed")

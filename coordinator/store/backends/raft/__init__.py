@@ -11,6 +11,6 @@ Read the modules in this order:
 
 from coordinator.store.backends.raft.disk.journal import Identity
 from coordinator.store.backends.raft.store import RaftStore, create_member, open_store
-from coordinator.store.backends.raft.transport import Group
+from coordinator.store.backends.raft.transport import GroupSettings
 
-__all__ = ["Group", "Identity", "RaftStore", "create_member", "open_store"]
+__all__ = ["GroupSettings", "Identity", "RaftStore", "create_member", "open_store"]

@@ -23,19 +23,19 @@ _POSITION = msgspec.msgpack.Decoder(log.Position | None)
 ALARM: Final = "this member's disk lost acknowledged entries: it has no vote until it has caught up"
 
 
-def marked(directory: files.Files) -> bool:
+def is_marked(directory: files.Files) -> bool:
     """Return whether the member's directory has a catch-up marker file. The file means that the member has lost log
     entries and has not caught up yet.
     """
     return MARK in directory.names()
 
 
-def owed(directory: files.Files) -> log.Position | None:
+def lost_log_end(directory: files.Files) -> log.Position | None:
     """Return how far the member's log had reached before the member lost entries. The catch-up marker file stores
     this position. Return None if the position is unknown.
     """
     try:
-        return _POSITION.decode(directory.read(MARK)) if marked(directory) else None
+        return _POSITION.decode(directory.read(MARK)) if is_marked(directory) else None
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
 
@@ -45,7 +45,7 @@ def mark(directory: files.Files, end: log.Position | None = None) -> None:
     member's last log position before the loss of entries. Raises `OSError` on failure.
     """
     marker = directory.open(MARK, 0)
-    marker.cut(0)
+    marker.truncate(0)
     marker.write([msgspec.msgpack.encode(end)])
     marker.sync()
     marker.close()
@@ -56,11 +56,11 @@ def unmark(directory: files.Files) -> None:
     """Record that the member has caught up, by durably removing its catch-up marker file. Raises `OSError` on
     failure.
     """
-    files.forget(directory, MARK)
+    files.remove_if_exists(directory, MARK)
     directory.sync_directory()
 
 
-def keep(directory: files.Files, end: log.Position | None, *, over: bool) -> None:
+def update_marker(directory: files.Files, end: log.Position | None, *, over: bool) -> None:
     """Record on disk whether the member is still catching up after it lost entries. The marker file is removed if
     `over` is set, and written otherwise. Raises `OSError` on failure.
     """
@@ -70,7 +70,7 @@ def keep(directory: files.Files, end: log.Position | None, *, over: bool) -> Non
         mark(directory, end)
 
 
-async def until_kept(act: Callable[[], Awaitable[None]]) -> None:
+async def retry_while_exhausted(act: Callable[[], Awaitable[None]]) -> None:
     """Call `act`, and retry while disk space or file descriptors are exhausted. Other disk errors are raised."""
     while True:
         try:
@@ -81,7 +81,7 @@ async def until_kept(act: Callable[[], Awaitable[None]]) -> None:
             await asyncio.sleep(RETRY_S)
 
 
-def begin_anew(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
+def recreate_member(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
     """Recreate a Raft member with an empty log. The member is marked as catching up, so it does not vote until it
     has fetched the log from the other members. Raises `OSError` on failure.
     """
@@ -89,7 +89,7 @@ def begin_anew(directory: files.Files, identity: journal.Identity, random: effec
     journal.create(directory, identity, random).close()
 
 
-async def until_whole(barrier: Callable[[], Awaitable[None]]) -> None:
+async def wait_until_caught_up(barrier: Callable[[], Awaitable[None]]) -> None:
     """Wait until a leader has confirmed that this member has every committed entry."""
     while True:
         try:

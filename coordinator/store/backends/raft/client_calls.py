@@ -3,7 +3,7 @@ adds retries and deduplication.
 
 Invariants:
 
-- `carry` applies a transaction at most once, however often the transaction is resent.
+- `execute` applies a transaction at most once, however often the transaction is resent.
 - If an error reports that nothing was done, the command had no effect.
 - If the result is unknown, `UnknownOutcomeError` is raised.
 """
@@ -24,7 +24,7 @@ RETRY_S: Final = 0.05
 
 
 class Calls(Protocol):
-    async def carry(self, command: commands.Command) -> mvcc.Result:
+    async def execute(self, command: commands.Command) -> mvcc.Result:
         """Execute a store command and return its result. Raises `NoQuorumError` or `NoSpaceError` if the command
         was not applied, and `UnknownOutcomeError` if it may have been applied.
         """
@@ -37,13 +37,13 @@ class Calls(Protocol):
         ...
 
 
-class AloneCalls:
+class SingleMemberCalls:
     """Executes commands in a single-member group, where this member is always the leader."""
 
     def __init__(self, running: member.Member) -> None:
         self._member = running
 
-    async def carry(self, command: commands.Command) -> mvcc.Result:
+    async def execute(self, command: commands.Command) -> mvcc.Result:
         proposal = await self._member.propose(commands.encode(command))
         await proposal.accepted
         try:
@@ -61,26 +61,26 @@ class AloneCalls:
         """Return immediately. A read in a single-member group never has to wait, because the member applies every
         command before acknowledging it.
         """
-        self._member.check()
+        self._member.check_available()
 
 
 class GroupCalls:
     """Executes commands in a group of several members by sending them to the leader, even across a leader change."""
 
-    def __init__(self, route: forwarding.Forwarding, clock: effects.Clock) -> None:
+    def __init__(self, route: forwarding.Forwarder, clock: effects.Clock) -> None:
         self._route = route
         self._clock = clock
         self._session: _Session | None = None
         self._slots = asyncio.Semaphore(limits.STORE_REQUESTS)
 
-    async def carry(self, command: commands.Command) -> mvcc.Result:
+    async def execute(self, command: commands.Command) -> mvcc.Result:
         if not isinstance(command, commands.Txn):
             result, doubtful = await self._retry(command)
             return _reconcile_retry(command, result) if doubtful else result
         if command.request is not None:
             return (await self._retry(command))[0]
         async with self._slots:
-            return await self._once(command)
+            return await self._execute_once(command)
 
     async def barrier(self) -> None:
         try:
@@ -88,7 +88,7 @@ class GroupCalls:
                 while not await self._try_barrier():  # noqa: ASYNC110 nothing tells when a leader would answer
                     await asyncio.sleep(RETRY_S)
         except TimeoutError as error:
-            raise self._route.silence from error
+            raise self._route.read_timeout_error from error
 
     async def _try_barrier(self) -> bool:
         try:
@@ -97,13 +97,13 @@ class GroupCalls:
             return False
         return True
 
-    async def _once(self, txn: commands.Txn) -> mvcc.Result:
+    async def _execute_once(self, txn: commands.Txn) -> mvcc.Result:
         """Send the transaction with a request id from this member's session, so that a retry is not applied
         twice.
         """
         while True:
             session = await self._open_session()
-            request = session.begin()
+            request = session.next_request_id()
             try:
                 result, doubtful = await self._retry(msgspec.structs.replace(txn, request=request))
             finally:
@@ -132,7 +132,7 @@ class GroupCalls:
         doubtful = False
         while True:
             try:
-                return await self._route.carry(data), doubtful
+                return await self._route.execute(data), doubtful
             except (errors.NoQuorumError, pending.OverwrittenError):
                 pass
             except pending.OutcomeUnknownError:
@@ -157,7 +157,7 @@ class _Session:
         self._last = 0
         self.in_flight: set[int] = set()
 
-    def begin(self) -> commands.RequestId:
+    def next_request_id(self) -> commands.RequestId:
         self._last += 1
         self.in_flight.add(self._last)
         return commands.RequestId(self._session, self._last, min(self.in_flight))

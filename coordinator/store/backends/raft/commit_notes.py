@@ -19,7 +19,7 @@ NOTE_S: Final = 0.02
 NEVER: Final = float("inf")
 
 
-class Notes:
+class CommitIndexSchedule:
     """Tracks when a running Raft member must next write its commit index to its journal."""
 
     def __init__(self, noted: int, *, alone: bool) -> None:
@@ -29,7 +29,7 @@ class Notes:
         self.at = NEVER
         """The time at which the commit index must be written to the journal, unless new entries are written first."""
 
-    def plan(self, committed: int, revision: int, now: float) -> None:
+    def schedule(self, committed: int, revision: int, now: float) -> None:
         """Schedule a write of the commit index to the journal. The write is scheduled only if entries have been
         committed since the last recorded index, and the store's revision has increased.
 
@@ -38,7 +38,7 @@ class Notes:
         if not self._alone and self.at == NEVER and committed > self._noted and revision > self._revision:
             self.at = now + NOTE_S
 
-    def take(self, committed: int, revision: int) -> int:
+    def take_index(self, committed: int, revision: int) -> int:
         """Return the commit index that the next journal write should record, or 0 if the journal needs no new
         commit index.
         """

@@ -1,7 +1,7 @@
 """Copies the store to a server that will be a member of the next Raft group: first the state, and then the log as
 it grows.
 
-This module does no I/O. A `Giver` (the sender) produces frames from one member's log and state, and a `Taker` (the
+This module does no I/O. A `CopySender` (the sender) produces frames from one member's log and state, and a `CopyReceiver` (the
 receiver) rebuilds the state from the frames. An interrupted copy can resume from any member that still has the
 entries that the copy lacks.
 
@@ -27,15 +27,15 @@ BATCH_ENTRIES: Final = 1024
 _FIRST_TERM: Final = 1
 
 
-class Have(msgspec.Struct, frozen=True, array_like=True):
-    """How much of the store the receiver of a copy (`Taker`) already has."""
+class CopyPosition(msgspec.Struct, frozen=True, array_like=True):
+    """How much of the store the receiver of a copy (`CopyReceiver`) already has."""
 
     members: tuple[str, ...] = ()
     """The members of the group that the copy comes from."""
     end: log.Position = log.NOTHING
 
 
-class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class BeginState(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The frame that starts the transfer of the store's full state. The new state replaces anything that the
     receiver got before.
     """
@@ -45,7 +45,7 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The position of the last log entry that is included in the transferred state."""
 
 
-class Part(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class StateChunk(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """A frame with one chunk of the store's encoded state. An empty chunk marks the end of the state."""
 
     data: bytes
@@ -59,7 +59,7 @@ class Entries(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The index of the last entry that the sender has applied."""
 
 
-Frame = Begin | Part | Entries
+Frame = BeginState | StateChunk | Entries
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -70,58 +70,58 @@ class Source(msgspec.Struct, frozen=True):
     applied: int
     state: mvcc.State
 
-    def holds(self, end: log.Position) -> bool:
+    def can_resume_from(self, end: log.Position) -> bool:
         """Return whether this member's log has the entries that are needed to continue a partial copy of the store.
         `end` is the position of the copy's last entry.
         """
         return end.index <= self.applied and self.held.term_at(end.index) == end.term
 
 
-class Giver:
+class CopySender:
     """Produces the frames that send a copy of the store to one server."""
 
-    def __init__(self, have: Have) -> None:
+    def __init__(self, have: CopyPosition) -> None:
         self._have = have
         self._parts: Iterator[bytes] | None = None
 
     @property
-    def end(self) -> log.Position:
+    def last_sent(self) -> log.Position:
         """Return the position of the last log entry that was sent to the receiving server."""
         return self._have.end
 
-    def next(self, source: Source) -> Frame | None:
+    def next_frame(self, source: Source) -> Frame | None:
         """Return the next frame to send to the server that is copying the store, or None if its copy is up to date."""
         if self._parts is not None:
             data = next(self._parts, b"")
             if not data:
                 self._parts = None
-            return Part(data)
-        if self._have.members != source.members or not source.holds(self._have.end):
+            return StateChunk(data)
+        if self._have.members != source.members or not source.can_resume_from(self._have.end):
             return self._begin(source)
         following = source.held.batch(self._have.end.index + 1, BATCH_BYTES, BATCH_ENTRIES)
         entries = tuple(entry for entry in following if entry.index <= source.applied)
         if not entries:
             return None
-        self._have = Have(source.members, entries[-1].position)
+        self._have = CopyPosition(source.members, entries[-1].position)
         return Entries(entries, source.applied)
 
-    def _begin(self, source: Source) -> Begin:
+    def _begin(self, source: Source) -> BeginState:
         term = source.held.term_at(source.applied)
         assert term is not None, "the log must contain the last applied entry"
         end = log.Position(source.applied, term)
-        self._have, self._parts = Have(source.members, end), image.encode(source.state)
-        return Begin(source.members, end)
+        self._have, self._parts = CopyPosition(source.members, end), image.encode(source.state)
+        return BeginState(source.members, end)
 
 
-class Taker:
+class CopyReceiver:
     """Rebuilds a copy of the store from the frames that another server sends."""
 
     def __init__(self) -> None:
         self.state: mvcc.State | None = None
-        self.have = Have()
+        self.have = CopyPosition()
         self.behind = 0
         """The number of log entries by which this copy of the store lags behind the sender."""
-        self._begun: Begin | None = None
+        self._begun: BeginState | None = None
         self._parts: list[bytes] = []
 
     @property
@@ -131,19 +131,23 @@ class Taker:
         """
         return () if self.state is None else self.state.sealed
 
-    def take(self, frame: Frame) -> None:
+    def apply_frame(self, frame: Frame) -> None:
         """Apply a received frame to the copy of the store. Raises `DamagedError` for corrupt data, `ProtocolError`
         for a frame that is out of order, and `AboveLevelError` for data from a newer version.
         """
         match frame:
-            case Begin():
-                self._begun, self._parts, self.state, self.have = frame, [], None, Have()
-            case Part(data) if self._begun is not None:
+            case BeginState():
+                self._begun, self._parts, self.state, self.have = frame, [], None, CopyPosition()
+            case StateChunk(data) if self._begun is not None:
                 if data:
                     self._parts.append(data)
                     return
                 self.state = image.decode(self._parts)
-                self.have, self._begun, self._parts = Have(self._begun.members, self._begun.end), None, []
+                self.have, self._begun, self._parts = (
+                    CopyPosition(self._begun.members, self._begun.end),
+                    None,
+                    [],
+                )
             case Entries(entries, last) if self.state is not None:
                 self._apply(self.state, entries)
                 self.behind = max(last - self.have.end.index, 0)
@@ -159,12 +163,12 @@ class Taker:
                     f"the copy of the store has a gap: log entry {entry.index} arrived directly after entry {self.have.end.index}"
                 )
             if entry.kind == log.COMMAND:
-                state, _result = mvcc.apply(state, commands.committed(entry.index, entry.data))
-            self.have = Have(self.have.members, entry.position)
+                state, _result = mvcc.apply(state, commands.decode_committed(entry.index, entry.data))
+            self.have = CopyPosition(self.have.members, entry.position)
         self.state = state
 
 
-def first(cluster: names.ClusterId, sealed: mvcc.State) -> snapshot.Loaded:
+def initial_snapshot(cluster: names.ClusterId, sealed: mvcc.State) -> snapshot.LoadedSnapshot:
     """Return the initial snapshot for every member of the next Raft group. `sealed` is the old group's final state.
 
     All members need the same log position for the snapshot, so the position is derived from the store's revision.
@@ -173,4 +177,4 @@ def first(cluster: names.ClusterId, sealed: mvcc.State) -> snapshot.Loaded:
     """
     assert sealed.sealed, "only a sealed group has a successor"
     end = log.Position(max(sealed.revision, 1), _FIRST_TERM)
-    return snapshot.Loaded(snapshot.Header(snapshot.FORMAT, cluster, end, sealed.sealed), sealed, 0)
+    return snapshot.LoadedSnapshot(snapshot.Header(snapshot.FORMAT, cluster, end, sealed.sealed), sealed, 0)

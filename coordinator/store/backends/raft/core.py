@@ -82,7 +82,7 @@ class Core:
         """The members whose log conflicts with an entry that this member has committed, each with the position of
         the conflict. Messages from these members are ignored.
         """
-        self.lead: leadership.Leading | None = None
+        self.lead: leadership.LeaderState | None = None
         self._granted: dict[str, bool] = {}
         self._last_leader_contact = float("-inf")
         self.deadline = float("-inf") if not self._others else float("inf")
@@ -101,13 +101,13 @@ class Core:
 
     # Time.
 
-    def _tick(self, _given: messages.Tick, now: float) -> list[messages.Output]:
+    def _on_tick(self, _given: messages.Tick, now: float) -> list[messages.Output]:
         if now < self.deadline:
             return []
         if self.lead is None:
             return self._start_pre_vote(now)
         if not self.lead.has_quorum(now - QUORUM_S):
-            return self._follow(self.term, None, now)
+            return self._become_follower(self.term, None, now)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
         return [*self.lead.heartbeat(self.commit), *self._transfer_if_full(now)]
 
@@ -116,7 +116,7 @@ class Core:
 
     # Full disks.
 
-    def _space(self, event: messages.Space, now: float) -> list[messages.Output]:
+    def _on_disk_space(self, event: messages.DiskSpaceChanged, now: float) -> list[messages.Output]:
         self.full = event.full
         return self._transfer_if_full(now)
 
@@ -127,13 +127,15 @@ class Core:
 
     def pick_transferee(self, now: float) -> str | None:
         """Return the member that should take over leadership because this leader's disk is full, or None."""
-        return self.lead.roomier(now - QUORUM_S) if self.lead is not None and self.full else None
+        return (
+            self.lead.pick_member_with_space(now - QUORUM_S) if self.lead is not None and self.full else None
+        )
 
-    def without_room(self, now: float) -> bool:
+    def is_quorum_disk_full(self, now: float) -> bool:
         """Return whether this member is the leader and cannot commit anything because too many members have a full
         disk.
         """
-        return self.lead is not None and self.lead.without_room(now - QUORUM_S, own=self.full)
+        return self.lead is not None and self.lead.is_quorum_disk_full(now - QUORUM_S, own=self.full)
 
     # Elections.
 
@@ -147,7 +149,7 @@ class Core:
             return outputs + self._campaign(now)
         self.raft_state = RaftState.ASKING
         self._wait_for_election(now)
-        ask = messages.Vote(self.term + 1, self.log.last, pre=True)
+        ask = messages.VoteRequest(self.term + 1, self.log.last, pre=True)
         return outputs + [messages.Send(other, ask) for other in self._others]
 
     def _campaign(self, now: float, *, bidden: bool = False) -> list[messages.Output]:
@@ -159,11 +161,11 @@ class Core:
         self._wait_for_election(now)
         outputs: list[messages.Output] = [messages.Persist(self.term, self._vote)]
         if not self._others:
-            return outputs + self._win(now)
-        ask = messages.Vote(self.term, self.log.last, bidden=bidden)
+            return outputs + self._become_leader(now)
+        ask = messages.VoteRequest(self.term, self.log.last, bidden=bidden)
         return outputs + [messages.Send(other, ask) for other in self._others]
 
-    def _succeed(self, sender: str, sent: messages.Succeed, now: float) -> list[messages.Output]:
+    def _on_timeout_now(self, sender: str, sent: messages.Succeed, now: float) -> list[messages.Output]:
         outputs = self._accept_leader(sender, sent.term, now)
         if outputs is None:
             return []
@@ -171,12 +173,12 @@ class Core:
             return outputs
         return [*outputs, *self._set_leader(None), *self._campaign(now, bidden=True)]
 
-    def _win(self, now: float) -> list[messages.Output]:
+    def _become_leader(self, now: float) -> list[messages.Output]:
         self.raft_state, self.leader = RaftState.LEADER, self.member
-        self.lead = leadership.Leading(self._others, self.log, self.term, now)
+        self.lead = leadership.LeaderState(self._others, self.log, self.term, now)
         self.lead.greeted = self.greeted
         for member, conflict in self.apart.items():
-            self.lead.parted(member, conflict.index)
+            self.lead.record_conflict(member, conflict.index)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
         # A leader commits only entries of its own term by counting replicas, and reads wait for such an entry.
         opening = log.Entry(self.log.last.index + 1, self.term, log.NOOP, b"")
@@ -185,7 +187,7 @@ class Core:
         persist = messages.Persist(self.term, self._vote, entries=(opening,))
         return [messages.LeaderChanged(self.term, self.leader, leading=True), persist, *beats]
 
-    def _on_vote_request(self, sender: str, ask: messages.Vote, now: float) -> list[messages.Output]:
+    def _on_vote_request(self, sender: str, ask: messages.VoteRequest, now: float) -> list[messages.Output]:
         if ask.term > self.term and self._has_live_leader(now) and not ask.bidden:
             return []  # a reconnecting member must not disrupt a leader that still reaches the others
         current = (ask.last.term, ask.last.index) >= (self.log.last.term, self.log.last.index)
@@ -196,25 +198,27 @@ class Core:
         current = current and (self.votes or owed)
         if ask.pre:
             granted = ask.term > self.term and current
-            answer = messages.Voted(ask.term if granted else self.term, granted, pre=True)
+            answer = messages.VoteResponse(ask.term if granted else self.term, granted, pre=True)
             return [messages.Send(sender, answer)]
-        outputs = self._follow(ask.term, None, now) if ask.term > self.term else []
+        outputs = self._become_follower(ask.term, None, now) if ask.term > self.term else []
         granted = ask.term == self.term and current and self._vote in (None, sender) and self.lead is None
         if granted and self._vote is None:
             self._vote = sender
             outputs.append(messages.Persist(self.term, self._vote))
         if granted:
             self._wait_for_election(now)
-        return [*outputs, messages.Send(sender, messages.Voted(self.term, granted))]
+        return [*outputs, messages.Send(sender, messages.VoteResponse(self.term, granted))]
 
     def _has_live_leader(self, now: float) -> bool:
         return self.lead is not None or (
             self.leader is not None and now < self._last_leader_contact + ELECTION_S
         )
 
-    def _voted(self, sender: str, answer: messages.Voted, now: float) -> list[messages.Output]:
+    def _on_vote_response(
+        self, sender: str, answer: messages.VoteResponse, now: float
+    ) -> list[messages.Output]:
         if not answer.granted and answer.term > self.term:
-            return self._follow(answer.term, None, now)
+            return self._become_follower(answer.term, None, now)
         is_expected = (
             self.raft_state is RaftState.ASKING and answer.pre and answer.term == self.term + 1
         ) or (self.raft_state is RaftState.CANDIDATE and not answer.pre and answer.term == self.term)
@@ -223,11 +227,11 @@ class Core:
         self._granted[sender] = True
         if len(self._granted) < self._majority:
             return []
-        return self._campaign(now) if answer.pre else self._win(now)
+        return self._campaign(now) if answer.pre else self._become_leader(now)
 
-    def _follow(self, term: int, leader: str | None, now: float) -> list[messages.Output]:
+    def _become_follower(self, term: int, leader: str | None, now: float) -> list[messages.Output]:
         """Become or remain a follower of `leader` in `term`."""
-        outputs: list[messages.Output] = self.lead.retire() if self.lead else []
+        outputs: list[messages.Output] = self.lead.decline_read_barriers() if self.lead else []
         if term > self.term:
             self.term, self._vote = term, None
             outputs.append(messages.Persist(self.term, self._vote))
@@ -243,7 +247,7 @@ class Core:
 
     # Follower.
 
-    def _received(self, event: messages.Received, now: float) -> list[messages.Output]:
+    def _on_message(self, event: messages.Received, now: float) -> list[messages.Output]:
         if event.sender not in self._others or event.sender in self.apart:
             return []
         return _MESSAGES[type(event.message)](self, event.sender, event.message, now)
@@ -259,14 +263,14 @@ class Core:
         if term == self.term and self.leader == sender and self.raft_state is RaftState.FOLLOWER:
             self._wait_for_election(now)
             return []
-        return self._follow(term, sender, now)
+        return self._become_follower(term, sender, now)
 
-    def _append(self, sender: str, sent: messages.Append, now: float) -> list[messages.Output]:
+    def _on_append(self, sender: str, sent: messages.AppendEntries, now: float) -> list[messages.Output]:
         outputs = self._accept_leader(sender, sent.term, now)
         if outputs is None:
-            return [self._answer(sender, success=False)]
+            return [self._append_response(sender, success=False)]
         prev, entries = sent.prev, sent.entries
-        if self._contradicts(sender, prev, entries):
+        if self._conflicts_with_committed(sender, prev, entries):
             return outputs  # no response, so the sender sends nothing more and the log is not truncated
         if prev.index < self.log.prev.index:
             # Everything in a snapshot is committed, so the leader's log has the same entries.
@@ -276,38 +280,49 @@ class Core:
             index = min(self.log.last.index, max(prev.index - 1, 0))
             if self.log.term_at(prev.index) is not None:
                 index = self.commit
-            return [*outputs, self._answer(sender, index, sent.round, success=False)]
-        outputs += self._take(entries)
+            return [*outputs, self._append_response(sender, index, sent.round, success=False)]
+        outputs += self._append_entries(entries)
         last = prev.index + len(entries)
-        outputs += self._committed(min(sent.commit, last))
-        return [*outputs, self._answer(sender, last, sent.round)]
+        outputs += self._commit_to(min(sent.commit, last))
+        return [*outputs, self._append_response(sender, last, sent.round)]
 
-    def _answer(
+    def _append_response(
         self, sender: str, index: int = 0, heartbeat_round: int = 0, *, success: bool = True
     ) -> messages.Output:
-        return messages.Send(sender, messages.Appended(self.term, success, index, heartbeat_round, self.full))
+        return messages.Send(
+            sender, messages.AppendResponse(self.term, success, index, heartbeat_round, self.full)
+        )
 
-    def _contradicts(self, sender: str, prev: log.Position, entries: Sequence[log.Entry]) -> bool:
+    def _conflicts_with_committed(
+        self, sender: str, prev: log.Position, entries: Sequence[log.Entry]
+    ) -> bool:
         """Return whether the sender's log conflicts with an entry that this member knows to be committed. If there
         is a conflict, the sender's messages are ignored from now on.
         """
-        positions = (prev, *(entry.position for entry in entries[: max(self._floor - prev.index, 0)]))
-        differs = next((one for one in positions if self._differs(one)), None)
+        positions = (
+            prev,
+            *(entry.position for entry in entries[: max(self._known_commit_index - prev.index, 0)]),
+        )
+        differs = next((one for one in positions if self._is_conflicting(one)), None)
         if differs is not None:
             self.apart[sender] = differs
         return differs is not None
 
     @property
-    def _floor(self) -> int:
+    def _known_commit_index(self) -> int:
         """Return the highest index that this member knows to be committed."""
         return min(max(self.commit, self.known), self.log.last.index)
 
-    def _differs(self, position: log.Position) -> bool:
+    def _is_conflicting(self, position: log.Position) -> bool:
         local_term = self.log.past_term(position.index)
-        return position.index <= self._floor and local_term is not None and local_term != position.term
+        return (
+            position.index <= self._known_commit_index
+            and local_term is not None
+            and local_term != position.term
+        )
 
     @property
-    def outvoted(self) -> bool:
+    def is_isolated(self) -> bool:
         """Return whether this member is isolated because other members have lost committed entries.
 
         This member still has those entries, so it ignores the members that lost them. If the current leader also
@@ -315,7 +330,7 @@ class Core:
         """
         return bool(self.apart) and (self.leader is None or self.leader in self.apart)
 
-    def lacks(self, committed: log.Position) -> bool:
+    def is_missing(self, committed: log.Position) -> bool:
         """Return whether a committed entry is missing from this member's log. `committed` is the entry's position,
         as reported by another source. For a very old entry, the log no longer remembers the term, and the result is
         False.
@@ -330,15 +345,15 @@ class Core:
         local_term = self.log.past_term(committed.index)
         return committed.index > self.commit or (local_term is not None and local_term != committed.term)
 
-    def claim(self) -> messages.Claim:
+    def log_summary(self) -> messages.LogSummary:
         """Return the summary of this member's log that is sent to each peer on connecting: the term, the last index
         and the last committed position.
         """
-        term = self.log.term_at(self._floor)
-        committed = self.log.prev if term is None else log.Position(self._floor, term)
-        return messages.Claim(self.term, self.log.last.index, committed)
+        term = self.log.term_at(self._known_commit_index)
+        committed = self.log.prev if term is None else log.Position(self._known_commit_index, term)
+        return messages.LogSummary(self.term, self.log.last.index, committed)
 
-    def _outdated(self, sender: str, sent: messages.Outdated, now: float) -> list[messages.Output]:
+    def _on_outdated(self, sender: str, sent: messages.Outdated, now: float) -> list[messages.Output]:
         outputs = self._accept_leader(sender, sent.term, now)
         has_entry = (
             self.log.past_term(sent.index) == sent.held if sent.held else self.log.last.index >= sent.index
@@ -352,7 +367,7 @@ class Core:
         self.votes = True
         return []
 
-    def _take(self, entries: Sequence[log.Entry]) -> list[messages.Output]:
+    def _append_entries(self, entries: Sequence[log.Entry]) -> list[messages.Output]:
         """Append the leader's entries to the local log, and skip the entries that are already there.
 
         An old message may be delivered twice, and must not remove newer entries. The log is therefore truncated
@@ -368,38 +383,42 @@ class Core:
         cut = None
         if added[0].index <= self.log.last.index:
             assert added[0].index > self.commit, "a committed entry is never truncated"
-            self.log.cut(added[0].index)
+            self.log.truncate_from(added[0].index)
             cut = self.log.last
         self.log.append(added)
         return [messages.Persist(self.term, self._vote, cut, added)]
 
-    def _install(self, sender: str, piece: messages.Install, now: float) -> list[messages.Output]:
+    def _on_install_snapshot(
+        self, sender: str, piece: messages.InstallSnapshot, now: float
+    ) -> list[messages.Output]:
         outputs = self._accept_leader(sender, piece.term, now)
         if outputs is None:
-            return [self._answer(sender, success=False)]
-        if piece.end.index <= max(self.commit, self.known) and self._contradicts(sender, piece.end, ()):
+            return [self._append_response(sender, success=False)]
+        if piece.end.index <= max(self.commit, self.known) and self._conflicts_with_committed(
+            sender, piece.end, ()
+        ):
             return outputs
         if piece.end.index <= self.commit:
-            return [*outputs, self._answer(sender, piece.end.index)]
-        return [*outputs, messages.KeepPiece(sender, piece)]
+            return [*outputs, self._append_response(sender, piece.end.index)]
+        return [*outputs, messages.SaveChunk(sender, piece)]
 
-    def gives_up(self, sender: str, end: log.Position, terms: Sequence[log.Position]) -> bool:
+    def would_discard_committed(self, sender: str, end: log.Position, terms: Sequence[log.Position]) -> bool:
         """Return whether a leader's snapshot conflicts with this member's committed entries. Installing such a
         snapshot would discard a committed entry, so this member rejects the snapshot and ignores that leader.
         """
-        index = min(self._floor, end.index)
-        term = log.term_in(terms, index)
-        return term is not None and self._contradicts(sender, log.Position(index, term), ())
+        index = min(self._known_commit_index, end.index)
+        term = log.term_at_index(terms, index)
+        return term is not None and self._conflicts_with_committed(sender, log.Position(index, term), ())
 
-    def _replaced(self, event: messages.Replaced, _now: float) -> list[messages.Output]:
+    def _on_snapshot_installed(self, event: messages.SnapshotInstalled, _now: float) -> list[messages.Output]:
         assert event.end.index > self.commit, "an installed snapshot must be ahead of the commit index"
         self.log.replace(event.end, event.terms)
         self.commit = event.end.index
         if self.leader != event.leader:
             return []
-        return [self._answer(event.leader, self.commit)]
+        return [self._append_response(event.leader, self.commit)]
 
-    def _committed(self, index: int) -> list[messages.Output]:
+    def _commit_to(self, index: int) -> list[messages.Output]:
         if index <= self.commit:
             return []
         entries = self.log.between(self.commit + 1, index)
@@ -408,7 +427,7 @@ class Core:
 
     # Leader.
 
-    def _propose(self, event: messages.Propose, _now: float) -> list[messages.Output]:
+    def _on_propose(self, event: messages.Propose, _now: float) -> list[messages.Output]:
         if self.lead is None:
             return [messages.Declined(ticket) for ticket, _data in event.items]
         first = self.log.last.index + 1
@@ -423,64 +442,71 @@ class Core:
         persist = messages.Persist(self.term, self._vote, entries=entries)
         return [persist, *accepted, *self.lead.replicate(self.commit)]
 
-    def _read(self, event: messages.Read, _now: float) -> list[messages.Output]:
+    def _on_read(self, event: messages.Read, _now: float) -> list[messages.Output]:
         if self.lead is None:
             return [messages.Declined(event.ticket)]
-        return [*self.lead.ask(event.ticket, self.commit), *self.lead.confirmed(self.commit)]
+        return [
+            *self.lead.start_read_barrier(event.ticket, self.commit),
+            *self.lead.complete_read_barriers(self.commit),
+        ]
 
-    def _persisted(self, event: messages.Persisted, _now: float) -> list[messages.Output]:
+    def _on_persisted(self, event: messages.Persisted, _now: float) -> list[messages.Output]:
         if self.lead is None or self.log.term_at(event.position.index) != event.position.term:
             return []
-        self.lead.persisted(event.position.index)
-        return [*self._advance(self.lead), *self.lead.announce(self.commit)]
+        self.lead.on_persisted(event.position.index)
+        return [*self._advance_commit(self.lead), *self.lead.announce_commit(self.commit)]
 
-    def _appended(self, sender: str, answer: messages.Appended, now: float) -> list[messages.Output]:
+    def _on_append_response(
+        self, sender: str, answer: messages.AppendResponse, now: float
+    ) -> list[messages.Output]:
         if answer.term > self.term:
-            return self._follow(answer.term, None, now)
+            return self._become_follower(answer.term, None, now)
         if self.lead is None or answer.term < self.term:
             return []
-        outputs = self.lead.appended(sender, answer, now, self.commit)
-        outputs += self._advance(self.lead)
-        return [*outputs, *self.lead.replicate(self.commit), *self.lead.announce(self.commit)]
+        outputs = self.lead.on_append_response(sender, answer, now, self.commit)
+        outputs += self._advance_commit(self.lead)
+        return [*outputs, *self.lead.replicate(self.commit), *self.lead.announce_commit(self.commit)]
 
-    def _installed(self, sender: str, answer: messages.Installed, now: float) -> list[messages.Output]:
+    def _on_install_response(
+        self, sender: str, answer: messages.InstallResponse, now: float
+    ) -> list[messages.Output]:
         if answer.term > self.term:
-            return self._follow(answer.term, None, now)
+            return self._become_follower(answer.term, None, now)
         if self.lead is None or answer.term < self.term:
             return []
-        return self.lead.installed(sender, answer, now)
+        return self.lead.on_install_response(sender, answer, now)
 
-    def _resign(self, event: messages.Resign, _now: float) -> list[messages.Output]:
+    def _on_resign(self, event: messages.Resign, _now: float) -> list[messages.Output]:
         transferee = None if self.lead is None else self.lead.pick_transferee(event.to)
         return [] if transferee is None else [messages.Send(transferee, messages.Succeed(self.term))]
 
-    def _advance(self, lead: leadership.Leading) -> list[messages.Output]:
-        outputs = self._committed(lead.commit())
-        return [*outputs, *lead.confirmed(self.commit)]
+    def _advance_commit(self, lead: leadership.LeaderState) -> list[messages.Output]:
+        outputs = self._commit_to(lead.commit())
+        return [*outputs, *lead.complete_read_barriers(self.commit)]
 
-    def _reconnected(self, event: messages.Reconnected, _now: float) -> list[messages.Output]:
+    def _on_reconnected(self, event: messages.Reconnected, _now: float) -> list[messages.Output]:
         if self.lead is None or event.member not in self.lead.others:
             return []
-        return self.lead.lost(event.member, self.commit)
+        return self.lead.restart_replication(event.member, self.commit)
 
-    def _claimed(self, event: messages.Claimed, _now: float) -> list[messages.Output]:
+    def _on_log_summary(self, event: messages.LogSummaryReceived, _now: float) -> list[messages.Output]:
         peer_commit, before = event.claim.committed, self.apart.get(event.member)
         self.greeted.add(event.member)
-        if self._differs(peer_commit):
+        if self._is_conflicting(peer_commit):
             self.apart[event.member] = peer_commit
-        elif before and (peer_commit.index < before.index or not self.lacks(peer_commit)):
+        elif before and (peer_commit.index < before.index or not self.is_missing(peer_commit)):
             # The peer has discarded its conflicting entries, or its log matches this one again.
             del self.apart[event.member]
         if self.lead is None or event.member not in self.lead.others:
             return []
         if event.member in self.apart:
-            self.lead.parted(event.member, self.apart[event.member].index)
+            self.lead.record_conflict(event.member, self.apart[event.member].index)
             return []
         if event.claim.term > self.term:
             return []
-        return self.lead.claimed(event.member, event.claim.last, self.commit)
+        return self.lead.on_log_summary(event.member, event.claim.last, self.commit)
 
-    def _snapshotted(self, event: messages.Snapshotted, now: float) -> list[messages.Output]:
+    def _on_snapshotted(self, event: messages.Snapshotted, now: float) -> list[messages.Output]:
         assert event.keep <= self.commit, "a snapshot contains only committed entries"
         keep = event.keep if self.lead is None else self.lead.compaction_limit(now - QUORUM_S, event.keep)
         self.log.compact(max(keep, self.log.prev.index))
@@ -488,29 +514,29 @@ class Core:
 
 
 _HANDLERS: Final[Mapping[type[messages.Input], Callable[[Core, Any, float], list[messages.Output]]]] = {
-    messages.Tick: Core._tick,  # noqa: SLF001 the class's own table
-    messages.Received: Core._received,  # noqa: SLF001
-    messages.Propose: Core._propose,  # noqa: SLF001
-    messages.Read: Core._read,  # noqa: SLF001
-    messages.Persisted: Core._persisted,  # noqa: SLF001
-    messages.Snapshotted: Core._snapshotted,  # noqa: SLF001
-    messages.Replaced: Core._replaced,  # noqa: SLF001
-    messages.Reconnected: Core._reconnected,  # noqa: SLF001
-    messages.Resign: Core._resign,  # noqa: SLF001
-    messages.Claimed: Core._claimed,  # noqa: SLF001
+    messages.Tick: Core._on_tick,  # noqa: SLF001 the class's own table
+    messages.Received: Core._on_message,  # noqa: SLF001
+    messages.Propose: Core._on_propose,  # noqa: SLF001
+    messages.Read: Core._on_read,  # noqa: SLF001
+    messages.Persisted: Core._on_persisted,  # noqa: SLF001
+    messages.Snapshotted: Core._on_snapshotted,  # noqa: SLF001
+    messages.SnapshotInstalled: Core._on_snapshot_installed,  # noqa: SLF001
+    messages.Reconnected: Core._on_reconnected,  # noqa: SLF001
+    messages.Resign: Core._on_resign,  # noqa: SLF001
+    messages.LogSummaryReceived: Core._on_log_summary,  # noqa: SLF001
     messages.CaughtUp: Core._caught_up,  # noqa: SLF001
-    messages.Space: Core._space,  # noqa: SLF001
+    messages.DiskSpaceChanged: Core._on_disk_space,  # noqa: SLF001
 }
 
 _MESSAGES: Final[
     Mapping[type[messages.Message], Callable[[Core, str, Any, float], list[messages.Output]]]
 ] = {
-    messages.Vote: Core._on_vote_request,  # noqa: SLF001
-    messages.Voted: Core._voted,  # noqa: SLF001
-    messages.Append: Core._append,  # noqa: SLF001
-    messages.Appended: Core._appended,  # noqa: SLF001
-    messages.Install: Core._install,  # noqa: SLF001
-    messages.Installed: Core._installed,  # noqa: SLF001
-    messages.Succeed: Core._succeed,  # noqa: SLF001
-    messages.Outdated: Core._outdated,  # noqa: SLF001
+    messages.VoteRequest: Core._on_vote_request,  # noqa: SLF001
+    messages.VoteResponse: Core._on_vote_response,  # noqa: SLF001
+    messages.AppendEntries: Core._on_append,  # noqa: SLF001
+    messages.AppendResponse: Core._on_append_response,  # noqa: SLF001
+    messages.InstallSnapshot: Core._on_install_snapshot,  # noqa: SLF001
+    messages.InstallResponse: Core._on_install_response,  # noqa: SLF001
+    messages.Succeed: Core._on_timeout_now,  # noqa: SLF001
+    messages.Outdated: Core._on_outdated,  # noqa: SLF001
 }

@@ -33,7 +33,7 @@ class Levels:
         them support.
         """
 
-    def understands(self, member: str, level: int | None, now: float) -> None:
+    def record_level(self, member: str, level: int | None, now: float) -> None:
         """Record the highest feature level that a member supports. A `level` of None means that the member has
         disconnected.
         """
@@ -46,24 +46,24 @@ class Levels:
             self._since = {common: self._since.get(common, now)}
 
     @property
-    def common(self) -> int:
+    def common_level(self) -> int:
         """Return the highest level that all members support, or 0 if a member has not reported its level."""
         if any(other not in self._linked for other in self._others):
             return 0
         return min((commands.LEVEL, *self._linked.values()))
 
-    def rises_at(self, present: int) -> float | None:
+    def next_upgrade_at(self, present: int) -> float | None:
         """Return the time of the Raft group's next automatic upgrade, or None if no upgrade is pending. An upgrade
         counts only if older versions do not support the new feature level. `present` is the group's current level.
         """
-        common = self.common
+        common = self.common_level
         return self._since[common] + RISE_AFTER_S if common > max(present, commands.RELEASED) else None
 
-    def due(self, present: int, now: float) -> commands.RaiseLevel | None:
+    def due_upgrade(self, present: int, now: float) -> commands.RaiseLevel | None:
         """If an upgrade of the Raft group's feature level is due, return the command that the leader should
         propose. Otherwise return None. `present` is the group's current level.
         """
-        common, upgrade_at = self.common, self.rises_at(present)
+        common, upgrade_at = self.common_level, self.next_upgrade_at(present)
         if upgrade_at is not None and now < upgrade_at:
             common = commands.RELEASED
         return commands.RaiseLevel(common) if common > present else None

@@ -38,7 +38,7 @@ _ROOM: Final = "free some disk space; the store will resume automatically"
 T = TypeVar("T")
 
 
-class Forwarding:
+class Forwarder:
     """Routes a Raft member's commands and reads to the leader, and passes incoming frames to the member. The class
     implements `transport.Events`.
     """
@@ -48,30 +48,30 @@ class Forwarding:
         self._links: transport.Transport | None = None
         # A random start: a leader may still answer requests from before this member's restart.
         self._tickets = int(random.token(TICKET_BYTES), 16)
-        self._proposed: dict[int, tuple[str, asyncio.Future[messages.Forwarded]]] = {}
-        self._requests: dict[int, tuple[str, asyncio.Future[messages.Answer]]] = {}
+        self._proposed: dict[int, tuple[str, asyncio.Future[messages.ForwardResponse]]] = {}
+        self._requests: dict[int, tuple[str, asyncio.Future[messages.ReadIndexResponse]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._origin = _Origin()
+        self._origin = _OriginTracker()
 
     def attach(self, links: transport.Transport) -> None:
         self._links = links
-        self._member.attach(links, self.led_anew, self.catch_up)
+        self._member.attach(links, self.on_leader_changed, self.catch_up)
         if not self._member.core.votes:
             self.catch_up()
 
-    async def carry(self, data: bytes) -> mvcc.Result:
+    async def execute(self, data: bytes) -> mvcc.Result:
         """Apply a command. If this member is not the leader, the command is forwarded to the leader.
 
         Raises `NoQuorumError`, `NoSpaceError` or `OverwrittenError` if the command was not applied, and
         `OutcomeUnknownError` if it may have been applied.
         """
         if self._member.core.lead is not None:
-            self._origin.came("")
+            self._origin.record_command("")
             proposal = await self._member.propose(data)
             await proposal.accepted
             return await proposal.result
         leader, links = self._leader()
-        future: asyncio.Future[messages.Forwarded] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[messages.ForwardResponse] = asyncio.get_running_loop().create_future()
         self._tickets += 1
         ticket = self._tickets
         self._proposed[ticket] = (leader, future)
@@ -95,11 +95,11 @@ class Forwarding:
                 raise errors.NoQuorumError("the store's leader lost contact with a majority of the members")
             return
         leader, links = self._leader()
-        future: asyncio.Future[messages.Answer] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[messages.ReadIndexResponse] = asyncio.get_running_loop().create_future()
         self._tickets += 1
         ticket = self._tickets
         self._requests[ticket] = (leader, future)
-        links.send(leader, messages.Ask(ticket))
+        links.send(leader, messages.ReadIndexRequest(ticket))
         try:
             answer = await future
         except pending.OutcomeUnknownError as error:
@@ -108,46 +108,50 @@ class Forwarding:
             self._requests.pop(ticket, None)
         if answer.index is None:
             raise errors.NoQuorumError("the store currently has no leader")
-        await self._member.applied_to(answer.index)
+        await self._member.wait_applied(answer.index)
 
     @property
-    def silence(self) -> errors.NoQuorumError:
+    def read_timeout_error(self) -> errors.NoQuorumError:
         """Return the error to raise when a read times out while it waits for confirmation from the Raft leader."""
-        return self._member.room.silence
+        return self._member.room.read_timeout_error
 
     # Events from the peer connections.
 
-    def received(self, sender: str, frame: messages.Frame) -> None:
+    def on_frame(self, sender: str, frame: messages.Frame) -> None:
         self._member.record_contact(sender)
         match frame:
             case messages.Forward():
-                self._serve(self._propose_for(sender, frame), sender, messages.Forwarded(frame.ticket, None))
-            case messages.Ask():
-                self._serve(self._ask_for(sender, frame), sender, messages.Answer(frame.ticket, None))
-            case messages.Forwarded():
+                self._serve(
+                    self._propose_for(sender, frame), sender, messages.ForwardResponse(frame.ticket, None)
+                )
+            case messages.ReadIndexRequest():
+                self._serve(
+                    self._ask_for(sender, frame), sender, messages.ReadIndexResponse(frame.ticket, None)
+                )
+            case messages.ForwardResponse():
                 _resolve(self._proposed, sender, frame.ticket, frame)
-            case messages.Answer():
+            case messages.ReadIndexResponse():
                 _resolve(self._requests, sender, frame.ticket, frame)
             case _:
-                self._member.give(messages.Received(sender, frame))
+                self._member.enqueue_input(messages.Received(sender, frame))
 
-    def linked(self, other: str) -> None:
-        self._member.give(messages.Reconnected(other))
+    def on_connected(self, other: str) -> None:
+        self._member.enqueue_input(messages.Reconnected(other))
 
-    def unlinked(self, other: str) -> None:
+    def on_disconnected(self, other: str) -> None:
         self.fail_in_flight(other)
 
-    def understands(self, other: str, level: int | None) -> None:
-        self._member.understands(other, level)
+    def record_level(self, other: str, level: int | None) -> None:
+        self._member.record_level(other, level)
         # Responses arrive on the connection that the other member opened. Any that were sent before that connection
         # opened or closed may be lost.
         self.fail_in_flight(other)
 
-    def claim(self) -> messages.Claim:
-        return self._member.core.claim()
+    def log_summary(self) -> messages.LogSummary:
+        return self._member.core.log_summary()
 
-    def claimed(self, other: str, claim: messages.Claim) -> None:
-        self._member.claimed(other, claim)
+    def on_log_summary(self, other: str, claim: messages.LogSummary) -> None:
+        self._member.on_log_summary(other, claim)
 
     def catch_up(self) -> None:
         """Start catching up after the member's disk lost entries. The member may vote again when it has those
@@ -156,11 +160,11 @@ class Forwarding:
         self._spawn(self._catch_up())
 
     async def _catch_up(self) -> None:
-        await self._member.catching_up(over=False)
-        await catching_up.until_whole(self.barrier)
-        await self._member.catching_up(over=True)
+        await self._member.record_catch_up(over=False)
+        await catching_up.wait_until_caught_up(self.barrier)
+        await self._member.record_catch_up(over=True)
 
-    def led_anew(self) -> None:
+    def on_leader_changed(self) -> None:
         """Handle a change of the Raft leader: fail the pending requests, and forget which member has sent the
         recent commands.
 
@@ -168,7 +172,7 @@ class Forwarding:
         leader change. Otherwise a member could lose leadership and regain it with its next command, over and over.
         Each of those changes would restart all lease timers.
         """
-        self._origin = _Origin()
+        self._origin = _OriginTracker()
         self.fail_in_flight()
 
     def fail_in_flight(self, other: str | None = None) -> None:
@@ -188,10 +192,10 @@ class Forwarding:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _leader(self) -> tuple[str, transport.Transport]:
-        if self._member.core.outvoted:
-            raise lost_commits.refusal()
+        if self._member.core.is_isolated:
+            raise lost_commits.recovery_error()
         leader = self._member.core.leader
-        if leader is None or self._links is None or not self._links.reaches(leader):
+        if leader is None or self._links is None or not self._links.is_connected(leader):
             raise errors.NoQuorumError("the store currently has no leader")
         return leader, self._links
 
@@ -220,29 +224,29 @@ class Forwarding:
             reason, detail = _NO_SPACE, full.message
         except errors.TiercastError:
             reason = "declined"
-        self._reply(sender, messages.Forwarded(request.ticket, position, reason, detail))
-        if position is not None and self._origin.came(sender):
+        self._reply(sender, messages.ForwardResponse(request.ticket, position, reason, detail))
+        if position is not None and self._origin.record_command(sender):
             with contextlib.suppress(
                 errors.TiercastError, pending.OutcomeUnknownError, pending.OverwrittenError
             ):
-                await self._member.applied_to(position.index)
-                self._member.hand_to(sender)
+                await self._member.wait_applied(position.index)
+                self._member.transfer_leadership(sender)
 
-    async def _ask_for(self, sender: str, request: messages.Ask) -> None:
+    async def _ask_for(self, sender: str, request: messages.ReadIndexRequest) -> None:
         index: int | None = None
         try:
             if await self._member.barrier():
-                index = self._member.applied
+                index = self._member.applied_index
         except errors.TiercastError:
             index = None
-        self._reply(sender, messages.Answer(request.ticket, index))
+        self._reply(sender, messages.ReadIndexResponse(request.ticket, index))
 
     def _reply(self, to: str, frame: messages.Frame) -> None:
         if self._links is not None:
             self._links.send(to, frame)
 
 
-class _Origin:
+class _OriginTracker:
     """Tracks where the Raft leader's commands come from. If a single member sends all commands, leadership can move
     to that member.
     """
@@ -252,7 +256,7 @@ class _Origin:
         self._count = 0
         self._since = 0.0
 
-    def came(self, member: str) -> bool:
+    def record_command(self, member: str) -> bool:
         """Count a command that the leader received from `member`, and return whether leadership should move to
         `member`. Leadership should move once a single member has sent all commands for long enough. An empty name
         stands for the leader itself.

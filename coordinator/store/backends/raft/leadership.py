@@ -27,7 +27,7 @@ STALLED_BEATS: Final = 20  # number of unanswered heartbeats after which in-flig
 FULL: Final = "its disk is full"
 
 
-class Mode(enum.Enum):
+class ReplicationMode(enum.Enum):
     PROBE = "probe"  # the follower's last index is unknown: probe for it, and send no entries
     STREAM = "stream"  # the follower's log matches: send entries without waiting for responses
     SNAPSHOT = "snapshot"  # the entries that the follower needs have been compacted
@@ -39,7 +39,7 @@ class Progress(msgspec.Struct):
     next: int
     heard: float
     match: int = 0
-    mode: Mode = Mode.PROBE
+    mode: ReplicationMode = ReplicationMode.PROBE
     under_way: int = 0
     beats: int = 0
     """The number of heartbeats since the member last made progress."""
@@ -64,7 +64,7 @@ class Progress(msgspec.Struct):
     piece_end: log.Position | None = None
 
     @property
-    def note(self) -> str:
+    def disk_note(self) -> str:
         """Describe any problems with the follower's disk, for `tiercast store status`. Return an empty string if
         there are none.
         """
@@ -81,7 +81,7 @@ class _Barrier(msgspec.Struct, frozen=True):
     round: int
 
 
-class Leading:
+class LeaderState:
     """The leader's state during one term."""
 
     def __init__(self, others: Sequence[str], held: log.Log, term: int, now: float) -> None:
@@ -101,7 +101,7 @@ class Leading:
     def _majority(self) -> int:
         return (len(self.others) + 1) // 2 + 1
 
-    def persisted(self, index: int) -> None:
+    def on_persisted(self, index: int) -> None:
         self._own = max(self._own, index)
 
     def commit(self) -> int:
@@ -123,7 +123,7 @@ class Leading:
         If `wanted` is None, the choice is among the followers that are replicating normally. The longest log wins,
         and free disk space breaks a tie.
         """
-        streaming = {m: p for m, p in self.others.items() if p.mode is Mode.STREAM}
+        streaming = {m: p for m, p in self.others.items() if p.mode is ReplicationMode.STREAM}
         if wanted is not None:
             candidate = streaming.get(wanted)
             return (
@@ -137,7 +137,7 @@ class Leading:
             else None
         )
 
-    def roomier(self, since: float) -> str | None:
+    def pick_member_with_space(self, since: float) -> str | None:
         """Choose a follower to take over because the leader's disk is full. Return None if a handover would not
         help.
 
@@ -149,7 +149,7 @@ class Leading:
             return None
         return max((m for m in with_space if self.pick_transferee(m)), default=None)
 
-    def without_room(self, since: float, *, own: bool) -> bool:
+    def is_quorum_disk_full(self, since: float, *, own: bool) -> bool:
         """Return whether so many members have a full disk that no majority can store new entries. `own` says
         whether the leader's own disk is full.
         """
@@ -179,11 +179,11 @@ class Leading:
         outputs: list[messages.Output] = []
         for member, progress in self.others.items():
             progress.beats += 1
-            outputs.append(self._beat(member, progress, commit))
+            outputs.append(self._heartbeat_message(member, progress, commit))
             if progress.match < progress.relapsed:
-                outputs.append(self._outdated(member, progress))
+                outputs.append(self._outdated_message(member, progress))
             if progress.beats > STALLED_BEATS:
-                outputs += self.lost(member, commit)
+                outputs += self.restart_replication(member, commit)
         return outputs
 
     def replicate(self, commit: int) -> list[messages.Output]:
@@ -193,14 +193,14 @@ class Leading:
         outputs: list[messages.Output] = []
         for member, progress in self.others.items():
             while (
-                progress.mode is Mode.STREAM
+                progress.mode is ReplicationMode.STREAM
                 and progress.under_way < MAX_IN_FLIGHT
                 and progress.next <= self._log.last.index
             ):
-                outputs += self._entries(member, progress, commit)
+                outputs += self._append_messages(member, progress, commit)
         return outputs
 
-    def announce(self, commit: int) -> list[messages.Output]:
+    def announce_commit(self, commit: int) -> list[messages.Output]:
         """Return messages that announce the new commit index to the followers. Followers that already know the
         index are skipped.
 
@@ -208,24 +208,24 @@ class Leading:
         next heartbeat.
         """
         return [
-            self._beat(member, progress, commit)
+            self._heartbeat_message(member, progress, commit)
             for member, progress in self.others.items()
-            if progress.mode is Mode.STREAM and progress.commit_sent < min(commit, progress.match)
+            if progress.mode is ReplicationMode.STREAM and progress.commit_sent < min(commit, progress.match)
         ]
 
-    def lost(self, member: str, commit: int) -> list[messages.Output]:
+    def restart_replication(self, member: str, commit: int) -> list[messages.Output]:
         """Restart replication to a follower on the assumption that the messages in flight were lost. The leader
         probes the follower's log again or, during a snapshot transfer, resends the current chunk.
         """
         progress = self.others[member]
         progress.under_way = progress.beats = 0
-        if progress.mode is Mode.SNAPSHOT:
-            return [messages.SendPiece(member, self._term, max(progress.piece_offset, 0), progress.piece_end)]
-        progress.mode = Mode.PROBE
+        if progress.mode is ReplicationMode.SNAPSHOT:
+            return [messages.SendChunk(member, self._term, max(progress.piece_offset, 0), progress.piece_end)]
+        progress.mode = ReplicationMode.PROBE
         progress.next = (progress.parted or max(progress.match, self._log.prev.index)) + 1
-        return [self._beat(member, progress, commit)]
+        return [self._heartbeat_message(member, progress, commit)]
 
-    def claimed(self, member: str, last: int, commit: int) -> list[messages.Output]:
+    def on_log_summary(self, member: str, last: int, commit: int) -> list[messages.Output]:
         """Handle a follower's report that its log ends at the index `last`. If the follower had acknowledged later
         entries, it is treated as having lost them.
         """
@@ -239,13 +239,18 @@ class Leading:
         """Handle a follower that has lost entries that it had acknowledged. The leader probes the follower's log,
         and tells the follower not to vote until it has caught up.
         """
-        acknowledged, progress.match, progress.mode, progress.denied = progress.match, 0, Mode.PROBE, 0
+        acknowledged, progress.match, progress.mode, progress.denied = (
+            progress.match,
+            0,
+            ReplicationMode.PROBE,
+            0,
+        )
         if member not in self.greeted:
-            return self.lost(member, commit)
+            return self.restart_replication(member, commit)
         progress.relapsed = acknowledged
-        return [self._outdated(member, progress), *self.lost(member, commit)]
+        return [self._outdated_message(member, progress), *self.restart_replication(member, commit)]
 
-    def parted(self, member: str, place: int) -> None:
+    def record_conflict(self, member: str, place: int) -> None:
         """Record that a follower's log conflicts with a committed entry, and restart replication to the follower.
         `place` is the index of the conflict.
 
@@ -253,15 +258,15 @@ class Leading:
         leader ignores all responses from such a follower.
         """
         progress = self.others[member]
-        progress.match, progress.parted, progress.mode, progress.beats = 0, place, Mode.PROBE, 0
+        progress.match, progress.parted, progress.mode, progress.beats = 0, place, ReplicationMode.PROBE, 0
         progress.next = place + 1
 
-    def _outdated(self, member: str, progress: Progress) -> messages.Output:
+    def _outdated_message(self, member: str, progress: Progress) -> messages.Output:
         entry_term = self._log.past_term(progress.relapsed) or 0
         return messages.Send(member, messages.Outdated(self._term, progress.relapsed, entry_term), early=True)
 
-    def appended(
-        self, member: str, answer: messages.Appended, now: float, commit: int
+    def on_append_response(
+        self, member: str, answer: messages.AppendResponse, now: float, commit: int
     ) -> list[messages.Output]:
         """Update a follower's replication progress from its response to an `Append` message of the current term."""
         progress = self.others[member]
@@ -279,30 +284,32 @@ class Leading:
                     progress.under_way = 0
             progress.next = max(progress.next, progress.match + 1)
             if progress.match >= self._log.prev.index:
-                progress.mode, progress.piece_offset, progress.piece_end = Mode.STREAM, -1, None
+                progress.mode, progress.piece_offset, progress.piece_end = ReplicationMode.STREAM, -1, None
             elif progress.piece_end is not None and progress.piece_end.index <= progress.match:
                 # The follower has the whole snapshot, but the log has grown beyond it. Send the next snapshot.
                 progress.piece_offset, progress.piece_end = -1, None
-                return [messages.SendPiece(member, self._term, 0, None)]
+                return [messages.SendChunk(member, self._term, 0, None)]
             return []
-        if progress.mode is Mode.PROBE and 0 < progress.match == progress.next - 1:
+        if progress.mode is ReplicationMode.PROBE and 0 < progress.match == progress.next - 1:
             return self._confirm_loss(member, progress, answer.round, commit)
         return self._handle_mismatch(member, progress, answer.index, commit)
 
-    def installed(self, member: str, answer: messages.Installed, now: float) -> list[messages.Output]:
+    def on_install_response(
+        self, member: str, answer: messages.InstallResponse, now: float
+    ) -> list[messages.Output]:
         """Handle a follower's acknowledgement of a snapshot chunk, and return the output that sends the next chunk.
         A duplicate acknowledgement is ignored.
         """
         progress = self.others[member]
         progress.heard = now
-        if progress.mode is not Mode.SNAPSHOT:
+        if progress.mode is not ReplicationMode.SNAPSHOT:
             return []
         if (answer.end, answer.offset) == (progress.piece_end, progress.piece_offset):
             return []
         progress.piece_end, progress.piece_offset, progress.beats = answer.end, answer.offset, 0
-        return [messages.SendPiece(member, self._term, answer.offset, answer.end)]
+        return [messages.SendChunk(member, self._term, answer.offset, answer.end)]
 
-    def ask(self, ticket: int, commit: int) -> list[messages.Output]:
+    def start_read_barrier(self, ticket: int, commit: int) -> list[messages.Output]:
         """Start a read barrier, which confirms with a round of heartbeats that this member is still the leader. If
         a round is already in progress, the barrier waits for the next round, which serves all waiting barriers.
         """
@@ -310,7 +317,7 @@ class Leading:
         self._barriers.append(_Barrier(ticket, self._round + 1))
         return self.heartbeat(commit) if idle and self.others else []
 
-    def confirmed(self, commit: int) -> list[messages.Output]:
+    def complete_read_barriers(self, commit: int) -> list[messages.Output]:
         """Complete the read barriers for which a majority has confirmed this member's leadership. If other barriers
         are still waiting, start the next round of heartbeats.
         """
@@ -323,12 +330,12 @@ class Leading:
             self._confirmed = self._round = self._round + 1
         ready = [b for b in self._barriers if b.round <= self._confirmed]
         self._barriers = [b for b in self._barriers if b.round > self._confirmed]
-        outputs: list[messages.Output] = [messages.Readable(b.ticket, commit) for b in ready]
+        outputs: list[messages.Output] = [messages.ReadReady(b.ticket, commit) for b in ready]
         if ready and self._barriers:
             outputs += self.heartbeat(commit)
         return outputs
 
-    def retire(self) -> list[messages.Output]:
+    def decline_read_barriers(self) -> list[messages.Output]:
         """Decline the pending read barriers, because this member is no longer the leader."""
         return [messages.Declined(barrier.ticket) for barrier in self._barriers]
 
@@ -343,7 +350,7 @@ class Leading:
         if not progress.denied:
             self._round += 1
             progress.denied = self._round
-            return [self._beat(member, progress, commit)]
+            return [self._heartbeat_message(member, progress, commit)]
         return (
             self._handle_lost_entries(member, progress, commit) if heartbeat_round >= progress.denied else []
         )
@@ -354,35 +361,37 @@ class Leading:
         """Handle a follower that rejected an `Append` because its log is shorter than the leader's log or differs
         from it. The leader retries from `index`, where the two logs may match.
         """
-        if progress.mode is Mode.SNAPSHOT and index < self._log.prev.index:
+        if progress.mode is ReplicationMode.SNAPSHOT and index < self._log.prev.index:
             return []
         progress.next = max(progress.match + 1, min(index + 1, progress.next))
         progress.under_way = progress.beats = 0
         if progress.next <= self._log.prev.index:
-            progress.mode, progress.piece_offset = Mode.SNAPSHOT, -1
-            return [messages.SendPiece(member, self._term, 0, None)]
-        progress.mode = Mode.PROBE
-        return [self._beat(member, progress, commit)]
+            progress.mode, progress.piece_offset = ReplicationMode.SNAPSHOT, -1
+            return [messages.SendChunk(member, self._term, 0, None)]
+        progress.mode = ReplicationMode.PROBE
+        return [self._heartbeat_message(member, progress, commit)]
 
-    def _beat(self, member: str, progress: Progress, commit: int) -> messages.Output:
-        prev_index = progress.match if progress.mode is Mode.STREAM else progress.next - 1
-        if progress.mode is Mode.SNAPSHOT:
+    def _heartbeat_message(self, member: str, progress: Progress, commit: int) -> messages.Output:
+        prev_index = progress.match if progress.mode is ReplicationMode.STREAM else progress.next - 1
+        if progress.mode is ReplicationMode.SNAPSHOT:
             prev_index = self._log.prev.index
         term = self._log.past_term(prev_index) if progress.parted else self._log.term_at(prev_index)
         prev = self._log.prev if term is None else log.Position(prev_index, term)
         progress.commit_sent = min(commit, prev.index)
-        return messages.Send(member, messages.Append(self._term, prev, (), commit, self._round), early=True)
+        return messages.Send(
+            member, messages.AppendEntries(self._term, prev, (), commit, self._round), early=True
+        )
 
-    def _entries(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:
+    def _append_messages(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:
         before = self._log.term_at(progress.next - 1)
         if before is None:
-            progress.mode, progress.piece_offset, progress.piece_end = Mode.SNAPSHOT, -1, None
-            return [messages.SendPiece(member, self._term, 0, None)]
+            progress.mode, progress.piece_offset, progress.piece_end = ReplicationMode.SNAPSHOT, -1, None
+            return [messages.SendChunk(member, self._term, 0, None)]
         entries = self._log.batch(progress.next, APPEND_BYTES, APPEND_ENTRIES)
         prev = log.Position(progress.next - 1, before)
         # A large entry counts as many small appends, which limits the bytes that are pending.
         progress.under_way += 1 + sum(len(entry.data) for entry in entries) // APPEND_BYTES
         progress.next = entries[-1].index + 1
         progress.commit_sent = max(progress.commit_sent, min(commit, progress.next - 1))
-        message = messages.Append(self._term, prev, entries, commit, self._round)
+        message = messages.AppendEntries(self._term, prev, entries, commit, self._round)
         return [messages.Send(member, message, early=True)]

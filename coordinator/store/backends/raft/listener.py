@@ -26,7 +26,7 @@ from coordinator.trust import connection_limit
 ROOM: Final = 64  # enough for a few attempts by each of four other members, and for unknown peers
 
 
-class Accepting:
+class Listener:
     """The listener of one member. Create it inside the running event loop."""
 
     def __init__(
@@ -57,18 +57,18 @@ class Accepting:
 
     def _accept(self, connected: socket.socket, address: str) -> None:
         with contextlib.suppress(OSError):  # it is closed already
-            silence.bound(connected)
-        task = self._loop.create_task(self._greet(connected))
+            silence.set_timeout(connected)
+        task = self._loop.create_task(self._handshake(connected))
         evict = functools.partial(connection_limit.hang_up, connected)
         ticket = self._pending_connections.enter(connection_limit.of_one(address), evict)
         self._greeted[task] = connected
-        task.add_done_callback(functools.partial(self._ended, ticket))
+        task.add_done_callback(functools.partial(self._on_task_done, ticket))
 
-    def _ended(self, ticket: int, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, ticket: int, task: asyncio.Task[None]) -> None:
         self._pending_connections.leave(ticket)
         del self._greeted[task]
 
-    async def _greet(self, connected: socket.socket) -> None:
+    async def _handshake(self, connected: socket.socket) -> None:
         try:
             await self._loop.connect_accepted_socket(
                 self._make, connected, ssl=self._context(), ssl_handshake_timeout=limits.HELLO_S

@@ -29,7 +29,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 NOTHING: Final = Position(0, 0)
 
 
-def term_in(beginnings: Sequence[Position], index: int) -> int | None:
+def term_at_index(beginnings: Sequence[Position], index: int) -> int | None:
     """Return the term of the log entry at `index`. `beginnings` lists the position of the first entry of each term.
     Return None if `index` is before the first listed position.
     """
@@ -83,9 +83,9 @@ class Log:
         """Return the term of the entry at `index`, even if the entry has been compacted. Return None if the term is
         no longer known.
         """
-        return self.term_at(index) if index >= self.prev.index else term_in(self._removed, index)
+        return self.term_at(index) if index >= self.prev.index else term_at_index(self._removed, index)
 
-    def terms(self, index: int) -> tuple[Position, ...]:
+    def term_starts(self, index: int) -> tuple[Position, ...]:
         """Return the position of the first entry of each recent term, up to `index`. `index` must not be before
         `prev`.
         """
@@ -98,7 +98,7 @@ class Log:
             after = bisect.bisect_right(self._entries, first.term, lo=after, key=lambda one: one.term)
         return tuple(term_starts[-TERMS:])
 
-    def recall(self, terms: Sequence[Position]) -> None:
+    def restore_term_starts(self, terms: Sequence[Position]) -> None:
         """Restore the log's record of where each recent term began. `terms` comes from the header of a snapshot
         that ends at `prev`. If an older version wrote the snapshot, `terms` is empty and nothing changes.
         """
@@ -124,7 +124,7 @@ class Log:
             chosen.append(entry)
         return tuple(chosen)
 
-    def before(self, index: int, count: int, size_bytes: int) -> int:
+    def compaction_index(self, index: int, count: int, size_bytes: int) -> int:
         """Return the index up to which the log should be compacted after a snapshot at `index`.
 
         Compaction keeps the last `count` entries that the snapshot covers, or the last `self.copied` entries if
@@ -143,7 +143,7 @@ class Log:
             assert entry.index == self.last.index + 1, "the log must have no gaps"
             self._entries.append(entry)
 
-    def cut(self, index: int) -> None:
+    def truncate_from(self, index: int) -> None:
         """Remove the entry at `index` and all after it."""
         assert index > self.prev.index, "entries in a snapshot are committed and cannot be truncated"
         del self._entries[index - self.prev.index - 1 :]
@@ -152,7 +152,7 @@ class Log:
         """Remove the entries up to `index`. Does nothing if they have already been removed."""
         term = self.term_at(index)
         if index > self.prev.index and term is not None:
-            self._removed = self.terms(index)
+            self._removed = self.term_starts(index)
             del self._entries[: index - self.prev.index]
             self.prev = Position(index, term)
 
@@ -166,4 +166,4 @@ class Log:
             self.prev = prev
             self._removed = (prev,)
             self._entries.clear()
-        self.recall(terms)
+        self.restore_term_starts(terms)

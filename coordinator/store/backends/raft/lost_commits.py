@@ -19,7 +19,7 @@ from coordinator.store.backends.raft.disk import journal
 GROUP_CHARACTERS = 12
 
 
-def refusal() -> errors.NeedsRecoveryError:
+def recovery_error() -> errors.NeedsRecoveryError:
     """Return the error with which this member rejects every request after the other members have lost data. The
     error applies if this member still has the committed entries that the others lost.
     """
@@ -31,8 +31,8 @@ def refusal() -> errors.NeedsRecoveryError:
     )
 
 
-def missing(
-    held: core.Core, claims: Mapping[str, messages.Claim], seen: Iterable[port.Point]
+def find_missing(
+    held: core.Core, claims: Mapping[str, messages.LogSummary], seen: Iterable[port.CommitPoint]
 ) -> tuple[str, ...]:
     """Look for committed entries that are missing from this member's log, and return messages for the operator.
 
@@ -46,9 +46,9 @@ def missing(
     losses = [
         f"store member {other} still has some acknowledged changes, but the other members have lost them"
         for other, claim in claims.items()
-        if held.lacks(claim.committed)
+        if held.is_missing(claim.committed)
     ]
-    if any(held.lacks(log.Position(one.index, one.term)) for one in seen):
+    if any(held.is_missing(log.Position(one.index, one.term)) for one in seen):
         losses.append(
             "servers have seen a newer store than this one, so the store has lost acknowledged writes"
         )
@@ -59,20 +59,22 @@ def alarms(held: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
     """Return this member's data-loss alarms for `tiercast store status`. `lost` lists the losses that have been
     proven.
     """
-    own = ((refusal().message,) if held.outvoted else ()) + (() if held.votes else (catching_up.ALARM,))
+    own = ((recovery_error().message,) if held.is_isolated else ()) + (
+        () if held.votes else (catching_up.ALARM,)
+    )
     return (*own, *lost)
 
 
-def group(identity: journal.Identity) -> str:
+def group_id(identity: journal.Identity) -> str:
     """Return an id for the Raft group, derived from its member list. A handover or a restore creates a new group,
     and the id keeps the log positions of the two groups apart.
     """
     return hashlib.sha256("\n".join(identity.members).encode()).hexdigest()[:GROUP_CHARACTERS]
 
 
-def point(held: core.Core, of: str) -> port.Point:
+def commit_point(held: core.Core, of: str) -> port.CommitPoint:
     """Return this member's commit position in the Raft group with the id `of`. Servers remember the position, so
     that a later loss of data can be detected.
     """
-    committed = held.claim().committed
-    return port.Point(of, committed.index, committed.term)
+    committed = held.log_summary().committed
+    return port.CommitPoint(of, committed.index, committed.term)

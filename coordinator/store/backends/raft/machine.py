@@ -17,13 +17,13 @@ from coordinator.store.backends.raft import feature_levels, log, messages, pendi
 from coordinator.store.backends.raft.disk import recovery
 
 
-class Machine:
+class StateMachine:
     """The state machine of a running Raft member, to which committed entries are applied."""
 
-    def __init__(self, opened: recovery.Opened, clock: effects.Clock) -> None:
+    def __init__(self, opened: recovery.OpenedMember, clock: effects.Clock) -> None:
         self.replica = replica.Replica(opened.state)
         self.applied = opened.held.prev.index
-        self.pending = pending.Pending()
+        self.pending = pending.PendingCalls()
         identity = opened.identity
         others = (item for item in identity.members if item != identity.member)
         self.levels = feature_levels.Levels(others, clock.monotonic())
@@ -43,22 +43,22 @@ class Machine:
             assert entry.index == self.applied + 1, "log entries must be applied in order"
             result: mvcc.Result = mvcc.Applied()
             if entry.kind not in log.KINDS:
-                commands.committed(entry.index, b"")
+                commands.decode_committed(entry.index, b"")
             if entry.kind == log.COMMAND:
-                command = commands.committed(entry.index, entry.data)
+                command = commands.decode_committed(entry.index, entry.data)
                 if isinstance(command, commands.RaiseLevel) and command.level > commands.RELEASED:
                     self.before_rise = (command.level, self.applied, self.replica.state)
                 result = self.replica.apply(command, now)
                 if self._leases is not None:
-                    self._leases.applied(command, result, self.replica.state, now)
+                    self._leases.on_applied(command, result, self.replica.state, now)
             self.applied = entry.index
-            self.pending.applied(entry, result)
+            self.pending.on_applied(entry, result)
 
     def replace(self, end: log.Position, state: mvcc.State) -> None:
         """Replace the applied state with a snapshot that ends at `end`."""
         self.replica.replace(state)
         self.applied = end.index
-        self.pending.skipped(end.index)
+        self.pending.fail_up_to(end.index)
 
     def on_leader_changed(self, output: messages.LeaderChanged) -> None:
         """Handle a change of the Raft leader. Callers that are waiting for a command are told that its outcome is
@@ -81,24 +81,24 @@ class Machine:
         lease_deadline = self._leases.deadline if self._leases is not None else None
         return float("inf") if lease_deadline is None else lease_deadline
 
-    def due(self) -> tuple[bytes, ...]:
+    def due_lease_expiries(self) -> tuple[bytes, ...]:
         """Return the commands that remove the expired leases."""
         if self._leases is None:
             return ()
-        return tuple(map(commands.encode, self._leases.due(self._clock.monotonic())))
+        return tuple(map(commands.encode, self._leases.due_expiries(self._clock.monotonic())))
 
-    def rise(self) -> commands.RaiseLevel | None:
+    def due_upgrade(self) -> commands.RaiseLevel | None:
         """Return the command that raises the group's feature level, if that is due."""
-        return self.levels.due(self.replica.state.level, self._clock.monotonic())
+        return self.levels.due_upgrade(self.replica.state.level, self._clock.monotonic())
 
     # Waiting.
 
-    async def moved(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until the member's state next changes."""
         self._moved = self._moved or asyncio.Event()
         await self._moved.wait()
 
-    def tell_moved(self) -> None:
+    def notify_change(self) -> None:
         if self._moved is not None:
             self._moved.set()
             self._moved = None

@@ -67,13 +67,13 @@ class Member:
 
     def __init__(
         self,
-        opened: recovery.Opened,
+        opened: recovery.OpenedMember,
         clock: effects.Clock,
         random: effects.Random,
         halt: Callable[[BaseException], None],
     ) -> None:
         self.opened = opened
-        self.machine = machine.Machine(opened, clock)
+        self.machine = machine.StateMachine(opened, clock)
         identity = opened.identity
         self.core = core.Core(
             identity.member,
@@ -83,19 +83,19 @@ class Member:
             lambda: random.uniform(0.0, 1.0),
         )
         self.core.known = opened.committed
-        self.core.votes = not catching_up.marked(opened.directory)
-        self.core.owed = catching_up.owed(opened.directory)
-        self.claims: dict[str, messages.Claim] = {}
+        self.core.votes = not catching_up.is_marked(opened.directory)
+        self.core.owed = catching_up.lost_log_end(opened.directory)
+        self.claims: dict[str, messages.LogSummary] = {}
         """What each other member reported about its log when it last connected."""
         self._liveness = liveness.Liveness(name for name in identity.members if name != identity.member)
         self.failure: BaseException | None = None
         self._clock, self._halt = clock, halt
         self._disk = disk_thread.Worker("store-disk")
         self.compactor = compaction.Compactor(opened, self._disk)
-        self.levels = level_raising.Raising(self.machine, self.compactor, self._header_at, self._queue)
+        self.levels = level_raising.LevelUpgrader(self.machine, self.compactor, self._header_at, self._queue)
         self.alone = len(identity.members) == 1
-        self._notes = commit_notes.Notes(opened.committed, alone=self.alone)
-        self.room = room.Room(opened.writer, alone=self.alone)
+        self._notes = commit_notes.CommitIndexSchedule(opened.committed, alone=self.alone)
+        self.room = room.DiskSpace(opened.writer, alone=self.alone)
         self._inputs: deque[messages.Input] = deque()
         self._proposals = proposal_queue.ProposalQueue()
         self._wake = asyncio.Event()
@@ -103,18 +103,18 @@ class Member:
         self._timer_due = 0.0
         self._logged_bytes = 0
         self._snapshot: asyncio.Task[None] | None = None
-        self._snapshot_at = self.applied
-        self._to_send: deque[messages.SendPiece] = deque()
-        self._to_keep: deque[tuple[str, messages.Install]] = deque()
+        self._snapshot_at = self.applied_index
+        self._to_send: deque[messages.SendChunk] = deque()
+        self._to_keep: deque[tuple[str, messages.InstallSnapshot]] = deque()
         self._links: Links | None = None
-        self._fail_in_flight: Callable[[], None] = _nothing
-        self._catch_up: Callable[[], None] = _nothing
+        self._fail_in_flight: Callable[[], None] = _noop
+        self._catch_up: Callable[[], None] = _noop
         self._writing = False
         self._closing = False
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     @property
-    def applied(self) -> int:
+    def applied_index(self) -> int:
         """Return the index of the last applied entry."""
         return self.machine.applied
 
@@ -133,10 +133,10 @@ class Member:
 
     async def propose(self, data: bytes) -> pending.Proposal:
         """Queue a command. If the queue is full, wait for space."""
-        self.check()
-        while self._proposals.full:
-            await self.machine.moved()
-            self.check()
+        self.check_available()
+        while self._proposals.is_full:
+            await self.machine.wait_for_change()
+            self.check_available()
         return self._queue(data)
 
     async def result_at(self, position: log.Position) -> mvcc.Result:
@@ -144,24 +144,24 @@ class Member:
         `position` is where the leader put the command in the log. Raises `OverwrittenError` if another entry has
         taken that position, and `OutcomeUnknownError` if the result is unknown.
         """
-        self.check()
-        return await self.machine.pending.result_at(position, self.applied)
+        self.check_available()
+        return await self.machine.pending.result_at(position, self.applied_index)
 
     async def barrier(self) -> bool:
         """Wait until the local state contains every write that was acknowledged before this call, and return True.
         Return False if this member is not the leader or cannot confirm its leadership.
         """
-        self.check()
-        ticket, confirmed = self.machine.pending.ask()
+        self.check_available()
+        ticket, confirmed = self.machine.pending.add_read_barrier()
         try:
             # A read guarantees nothing new, so it need not wait for the disk.
             self._perform(self.core.handle(messages.Read(ticket), self._clock.monotonic()))
             index = await confirmed
-            await self.applied_to(index)
+            await self.wait_applied(index)
         except errors.NoQuorumError:
             return False
         finally:
-            self.machine.pending.forget(ticket)
+            self.machine.pending.remove_read_barrier(ticket)
         return True
 
     async def barrier_with_leader(self) -> None:
@@ -169,15 +169,15 @@ class Member:
         before that, the error that stopped it is raised.
         """
         while not await self.barrier():
-            await self.machine.moved()
+            await self.machine.wait_for_change()
 
-    async def applied_to(self, index: int) -> None:
+    async def wait_applied(self, index: int) -> None:
         """Wait until this member has applied all log entries up to `index`."""
-        while self.applied < index:
-            await self.machine.moved()
-            self.check()
+        while self.applied_index < index:
+            await self.machine.wait_for_change()
+            self.check_available()
 
-    def give(self, given: messages.Input) -> None:
+    def enqueue_input(self, given: messages.Input) -> None:
         """Queue an input for the Raft state machine."""
         self._inputs.append(given)
         self._wake.set()
@@ -190,43 +190,43 @@ class Member:
         """Return whether this member is the leader and considers the other member to have failed."""
         return self._liveness.has_failed(other, self._clock.monotonic())
 
-    def claimed(self, other: str, claim: messages.Claim) -> None:
+    def on_log_summary(self, other: str, claim: messages.LogSummary) -> None:
         """Record what another member reported about its log when it connected."""
         self.claims[other] = claim
-        self.give(messages.Claimed(other, claim))
+        self.enqueue_input(messages.LogSummaryReceived(other, claim))
 
-    async def catching_up(self, *, over: bool) -> None:
+    async def record_catch_up(self, *, over: bool) -> None:
         """Durably record whether this member is catching up. If `over` is set, the member has caught up and may
         vote again.
         """
         directory, end = self.opened.directory, self.core.owed
-        await catching_up.until_kept(
-            lambda: self._disk.run(lambda: catching_up.keep(directory, end, over=over))
+        await catching_up.retry_while_exhausted(
+            lambda: self._disk.run(lambda: catching_up.update_marker(directory, end, over=over))
         )
         if over:
-            self.give(messages.CaughtUp())
+            self.enqueue_input(messages.CaughtUp())
 
     async def snapshot_now(self) -> None:
         """Take a snapshot of the applied state and remove the journal files that the snapshot covers."""
-        header = self.header()
+        header = self.snapshot_header()
         self._snapshot_at, self._logged_bytes = header.end.index, 0
-        await self.compactor.take(header, self.state)
+        await self.compactor.take_snapshot(header, self.state)
         end = header.end.index
-        keep = self.core.log.before(end, 0 if self.alone else KEEP_ENTRIES, KEEP_BYTES)
-        self.give(messages.Snapshotted(max(keep, self.core.log.prev.index)))
+        keep = self.core.log.compaction_index(end, 0 if self.alone else KEEP_ENTRIES, KEEP_BYTES)
+        self.enqueue_input(messages.Snapshotted(max(keep, self.core.log.prev.index)))
 
-    def understands(self, other: str, level: int | None) -> None:
+    def record_level(self, other: str, level: int | None) -> None:
         """Record the highest feature level that another member supports. A `level` of None means that the member
         has disconnected.
         """
         self._liveness.connection_changed(other, connected=level is not None)
-        self.machine.levels.understands(other, level, self._clock.monotonic())
-        self.levels.changed()
+        self.machine.levels.record_level(other, level, self._clock.monotonic())
+        self.levels.allow_retry()
         self._consider_level()
 
-    def hand_to(self, other: str) -> None:
+    def transfer_leadership(self, other: str) -> None:
         """Hand leadership to `other` if that member can take over immediately."""
-        self.give(messages.Resign(other))
+        self.enqueue_input(messages.Resign(other))
 
     async def resign(self) -> None:
         """If this member is the leader, hand leadership over, so that the group need not wait for an election
@@ -234,11 +234,11 @@ class Member:
         """
         if self.core.lead is None or self.alone or self._closing:
             return
-        self.give(messages.Resign())
+        self.enqueue_input(messages.Resign())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RESIGN_S):
                 while self.core.leader in {None, self.core.member} and not self._closing:
-                    await self.machine.moved()
+                    await self.machine.wait_for_change()
 
     async def close(self) -> None:
         """Finish pending work and release the directory."""
@@ -251,7 +251,7 @@ class Member:
         await self.compactor.close()
         await self._disk.close()
         self.opened.writer.close()
-        self._end(errors.NoQuorumError("the store was closed"))
+        self._fail_waiters(errors.NoQuorumError("the store was closed"))
 
     # The loop.
 
@@ -270,9 +270,9 @@ class Member:
         Return the next batch if its disk write has already started, and None otherwise.
         """
         if batch is None and not self._is_idle():
-            batch = await self._begin()
+            batch = await self._start_batch()
         if batch is None:
-            self._notes.plan(self.core.commit, self.state.revision, self._clock.monotonic())
+            self._notes.schedule(self.core.commit, self.state.revision, self._clock.monotonic())
             self._set_timer()
             await self._wake.wait()
             return None
@@ -281,32 +281,34 @@ class Member:
             await self._wait_until_durable(batch.durable)
             if batch.last is not None:
                 batch.late += self.core.handle(messages.Persisted(batch.last), self._clock.monotonic())
-            if not (self._closing or self._is_idle() or messages.KeepPiece in map(type, batch.late)):
-                next_batch = await self._begin()
+            if not (self._closing or self._is_idle() or messages.SaveChunk in map(type, batch.late)):
+                next_batch = await self._start_batch()
         self._perform(batch.late)
         if self._to_send or self._to_keep:
             await self._move_pieces()
-        self.machine.tell_moved()
+        self.machine.notify_change()
         self._consider_snapshot()
         self._consider_level()
         return next_batch
 
     def _is_idle(self) -> bool:
-        """Return whether `_begin` would find nothing to do. If so, only a new input or a timer wakes the loop."""
+        """Return whether `_start_batch` would find nothing to do. If so, only a new input or a timer wakes the loop."""
         if self._inputs or self._proposals or self.room.full != self.core.full:
             return False
         now = self._clock.monotonic()
-        if now >= min(self.core.deadline, self.machine.deadline, self._notes.at) or self.room.asks(0, now):
+        if now >= min(
+            self.core.deadline, self.machine.deadline, self._notes.at
+        ) or self.room.needs_reservation(0, now):
             return False
         self._wake.clear()
         return True
 
-    async def _begin(self) -> "_Batch | None":
+    async def _start_batch(self) -> "_Batch | None":
         """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
         the new batch, or None if there is nothing to do.
         """
         self._wake.clear()
-        inputs = await self._take()
+        inputs = await self._take_inputs()
         now = self._clock.monotonic()
         if not inputs and not self._proposals:
             return _Batch([], None, self._write([])) if now >= self._notes.at else None
@@ -348,17 +350,17 @@ class Member:
                 late.append(output)
         return late
 
-    async def _take(self) -> list[messages.Input]:
+    async def _take_inputs(self) -> list[messages.Input]:
         inputs = list(self._inputs)
         self._inputs.clear()
         if self._clock.monotonic() >= self.core.deadline:
             inputs.append(messages.Tick())
-        for expire in self.machine.due():
+        for expire in self.machine.due_lease_expiries():
             self._queue(expire)
         if not inputs and self._proposals:
             return []  # `_propose_batch` reserves the disk space
         size = sum(map(proposal_queue.entries_bytes, inputs))
-        return await self._make_room(size) + self.room.fitting(inputs, size, self.core.term)
+        return await self._make_room(size) + self.room.filter_inputs(inputs, size, self.core.term)
 
     def _queue(self, data: bytes) -> pending.Proposal:
         self._wake.set()
@@ -366,16 +368,16 @@ class Member:
 
     async def _propose_batch(self) -> list[messages.Output]:
         """Reserve disk space for the queued commands, and then propose them to the Raft state machine."""
-        batch, size = self._proposals.batch()
+        batch, size = self._proposals.take_batch()
         if not batch:
             return []
         space_inputs = await self._make_room(size)
         now = self._clock.monotonic()
         outputs = [output for one in space_inputs for output in self.core.handle(one, now)]
-        batch = self.room.admitted(batch, size, self.core, now)
+        batch = self.room.admit_proposals(batch, size, self.core, now)
         if not batch:
             return outputs
-        items = tuple([(self.machine.pending.propose(proposal), proposal.data) for proposal in batch])
+        items = tuple([(self.machine.pending.add_proposal(proposal), proposal.data) for proposal in batch])
         return [*outputs, *self.core.handle(messages.Propose(items), now)]
 
     async def _make_room(self, size_bytes: int) -> list[messages.Input]:
@@ -383,22 +385,22 @@ class Member:
         return an input that reports the change to the Raft state machine.
         """
         now = self._clock.monotonic()
-        if self.room.asks(size_bytes, now):
-            await self._disk.run(lambda: self.room.ask(size_bytes, now))
-        return [] if self.room.full == self.core.full else [messages.Space(self.room.full)]
+        if self.room.needs_reservation(size_bytes, now):
+            await self._disk.run(lambda: self.room.reserve(size_bytes, now))
+        return [] if self.room.full == self.core.full else [messages.DiskSpaceChanged(self.room.full)]
 
     def _write(self, persists: list[messages.Persist]) -> "asyncio.Future[None]":
         """Start writing the `Persist` outputs and the commit index to the journal. Return a future that completes
         when the data is durable.
         """
-        committed = self._notes.take(self.core.commit, self.state.revision)
+        committed = self._notes.take_index(self.core.commit, self.state.revision)
 
         def act() -> None:
             writer = self.opened.writer
             for persist in persists:
                 writer.append(persist.term, persist.vote, persist.cut, persist.entries)
             if committed:
-                writer.note(committed)
+                writer.write_commit_index(committed)
             writer.sync()
 
         return self._disk.begin(act)
@@ -424,26 +426,26 @@ class Member:
         self.machine.on_leader_changed(output)
         self._liveness.leader_changed(output.leader, self._clock.monotonic(), leading=output.leading)
         self._fail_in_flight()
-        self.levels.changed()
+        self.levels.allow_retry()
         self._consider_level()
 
     def _consider_level(self) -> None:
-        self.levels.consider(leads=self.core.lead is not None)
+        self.levels.advance(leads=self.core.lead is not None)
 
-    def _sent(self, output: messages.Send) -> None:
+    def _on_send(self, output: messages.Send) -> None:
         self._send(output.to, output.message)
 
     def _send(self, to: str, frame: messages.Frame) -> None:
         if self._links is not None:
             self._links.send(to, frame)
 
-    def _send_piece(self, output: messages.SendPiece) -> None:
+    def _send_piece(self, output: messages.SendChunk) -> None:
         self._to_send.append(output)
 
-    def _keep_piece(self, output: messages.KeepPiece) -> None:
+    def _keep_piece(self, output: messages.SaveChunk) -> None:
         self._to_keep.append((output.sender, output.piece))
 
-    def _persisted(self, output: messages.Persist) -> None:
+    def _on_persist(self, output: messages.Persist) -> None:
         """Handle a `Persist` output. Nothing remains to be done, because `_write` has already made the data
         durable.
         """
@@ -454,9 +456,9 @@ class Member:
         # The threshold is at least the size of the state. A growing state is thus written at most twice: once to the
         # log and once to a snapshot.
         threshold_bytes = max(SNAPSHOT_BYTES, self.state.size_bytes)
-        if self._logged_bytes < threshold_bytes and self.applied - self._snapshot_at < SNAPSHOT_ENTRIES:
+        if self._logged_bytes < threshold_bytes and self.applied_index - self._snapshot_at < SNAPSHOT_ENTRIES:
             return
-        if not self.compactor.busy:
+        if not self.compactor.is_busy:
             self._snapshot = asyncio.get_running_loop().create_task(self._snapshot_quietly())
 
     async def _snapshot_quietly(self) -> None:
@@ -470,47 +472,49 @@ class Member:
         except Exception as error:  # noqa: BLE001 a bug; the state on disk is whole, so starting again is safe
             self._fail(error)
 
-    def header(self) -> snapshot.Header:
+    def snapshot_header(self) -> snapshot.Header:
         """Return the header for a snapshot of the applied state."""
-        return self._header_at(self.applied)
+        return self._header_at(self.applied_index)
 
     def _header_at(self, index: int) -> snapshot.Header:
         term = self.core.log.term_at(index)
         assert term is not None, "the log must contain the last applied entry"
         identity = self.opened.identity
         end = log.Position(index, term)
-        terms = self.core.log.terms(index)
+        terms = self.core.log.term_starts(index)
         return snapshot.Header(snapshot.FORMAT, identity.cluster, end, identity.members, terms)
 
     async def _move_pieces(self) -> None:
         """Send the queued snapshot chunks to other members, and save the chunks that have arrived from the leader."""
         while self._to_send:
             wanted = self._to_send.popleft()
-            piece = await self.compactor.piece(wanted)
+            piece = await self.compactor.read_chunk(wanted)
             if piece is not None:
                 self._send(wanted.to, piece)
         while self._to_keep:
             sender, arrived = self._to_keep.popleft()
-            result = await self.compactor.keep(self.core.term, arrived)
-            if isinstance(result, messages.Installed):
+            result = await self.compactor.save_chunk(self.core.term, arrived)
+            if isinstance(result, messages.InstallResponse):
                 self._send(sender, result)
             elif result is not None and result.header.end.index > self.core.commit:
                 await self._install(sender, result)
 
-    async def _install(self, sender: str, loaded: snapshot.Loaded) -> None:
+    async def _install(self, sender: str, loaded: snapshot.LoadedSnapshot) -> None:
         end, terms = loaded.header.end, loaded.header.terms
-        if self.core.gives_up(sender, end, terms):
+        if self.core.would_discard_committed(sender, end, terms):
             return
         after = log.Log(self.core.log.prev, self.core.log.entries)
         after.replace(end)
         await self.compactor.install(end, after.last)
         self.machine.replace(end, loaded.state)
         self._snapshot_at = end.index
-        self._perform(self.core.handle(messages.Replaced(sender, end, terms), self._clock.monotonic()))
+        self._perform(
+            self.core.handle(messages.SnapshotInstalled(sender, end, terms), self._clock.monotonic())
+        )
 
     # Closing.
 
-    def check(self) -> None:
+    def check_available(self) -> None:
         """If this member cannot handle requests, raise the error that explains why."""
         if self.failure is not None:
             raise errors.DamagedError(
@@ -519,13 +523,13 @@ class Member:
             )
         if self._closing:
             raise errors.NoQuorumError("the store was closed")
-        if self.core.apart and self.core.outvoted:
-            raise lost_commits.refusal()
+        if self.core.apart and self.core.is_isolated:
+            raise lost_commits.recovery_error()
 
     def _fail(self, error: BaseException) -> None:
         if self.failure is None:
             self.failure = error
-            self._end(
+            self._fail_waiters(
                 errors.UnknownOutcomeError(
                     f"the store stopped before the request was confirmed: {redaction.summary(error)}"
                 )
@@ -534,31 +538,31 @@ class Member:
             self._closing = True
             self._halt(error)
 
-    def _end(self, error: errors.TiercastError) -> None:
+    def _fail_waiters(self, error: errors.TiercastError) -> None:
         """Fail all waiting calls with this error."""
         if self._timer is not None:
             self._timer.cancel()
-        self._proposals.end(error)
-        self.machine.pending.end(error)
+        self._proposals.fail_all(error)
+        self.machine.pending.fail_all(error)
         self.machine.replica.close()
-        self.machine.tell_moved()
+        self.machine.notify_change()
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing. This function is the default callback for leader changes and lost entries, which a single-member
     group does not need to handle.
     """
 
 
 _PERFORM: Final[dict[type[messages.Output], Callable[[Member, Any], None]]] = {
-    messages.Persist: Member._persisted,  # noqa: SLF001 the class's own table
-    messages.Send: Member._sent,  # noqa: SLF001
-    messages.SendPiece: Member._send_piece,  # noqa: SLF001
-    messages.KeepPiece: Member._keep_piece,  # noqa: SLF001
+    messages.Persist: Member._on_persist,  # noqa: SLF001 the class's own table
+    messages.Send: Member._on_send,  # noqa: SLF001
+    messages.SendChunk: Member._send_piece,  # noqa: SLF001
+    messages.SaveChunk: Member._keep_piece,  # noqa: SLF001
     messages.Commit: lambda member, output: member.machine.commit(output.entries),
-    messages.Accepted: lambda member, output: member.machine.pending.accepted(output),
-    messages.Declined: lambda member, output: member.machine.pending.declined(output),
-    messages.Readable: lambda member, output: member.machine.pending.readable(output),
+    messages.Accepted: lambda member, output: member.machine.pending.on_accepted(output),
+    messages.Declined: lambda member, output: member.machine.pending.on_declined(output),
+    messages.ReadReady: lambda member, output: member.machine.pending.on_read_ready(output),
     messages.LeaderChanged: Member._on_leader_change,  # noqa: SLF001
     messages.CatchUp: lambda member, _output: member._catch_up(),  # noqa: SLF001
 }

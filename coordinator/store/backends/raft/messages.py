@@ -16,7 +16,7 @@ from coordinator.store.backends.raft import log
 # Messages.
 
 
-class Vote(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A message that requests a vote in `term`. If `pre` is set, the message is a pre-vote: it only asks whether
     the vote would be granted, and changes nothing.
 
@@ -30,8 +30,8 @@ class Vote(msgspec.Struct, frozen=True, array_like=True, tag=1):
     bidden: bool = False
 
 
-class Voted(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The response to a `Vote` message. If the vote is granted, `term` is the requested term. Otherwise it is the
+class VoteResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """The response to a `VoteRequest` message. If the vote is granted, `term` is the requested term. Otherwise it is the
     responding member's own term.
     """
 
@@ -40,7 +40,7 @@ class Voted(msgspec.Struct, frozen=True, array_like=True, tag=2):
     pre: bool = False
 
 
-class Append(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Raft's AppendEntries message, which carries the entries that follow the position `prev`. A message without
     entries is a heartbeat. `round` numbers the heartbeat rounds with which the leader confirms read barriers.
     """
@@ -52,8 +52,8 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=3):
     round: int
 
 
-class Appended(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A follower's response to an `Append` message. On success, the follower's log matches the leader's log up to
+class AppendResponse(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """A follower's response to an `AppendEntries` message. On success, the follower's log matches the leader's log up to
     `index`. On failure, the leader should retry from `index`.
     """
 
@@ -65,7 +65,7 @@ class Appended(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Whether the sender's disk is full."""
 
 
-class Install(msgspec.Struct, frozen=True, array_like=True, tag=5):
+class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """A message that carries one chunk of the leader's snapshot. `end` is the position of the last entry that the
     snapshot covers.
     """
@@ -77,7 +77,7 @@ class Install(msgspec.Struct, frozen=True, array_like=True, tag=5):
     last: bool
 
 
-class Installed(msgspec.Struct, frozen=True, array_like=True, tag=6):
+class InstallResponse(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """A member's acknowledgement of a snapshot chunk. The member has received the first `offset` bytes of the
     snapshot. `end` identifies the snapshot by the position of its last entry.
     """
@@ -99,7 +99,7 @@ class Outdated(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """A message from the leader of `term` to a member that has lost entries. Before the loss, the member had
     acknowledged all entries up to `index` to this leader.
 
-    Older versions do not know this message. The leader therefore sends it only to members that have sent a `Claim`.
+    Older versions do not know this message. The leader therefore sends it only to members that have sent a `LogSummary`.
     """
 
     term: int
@@ -108,10 +108,19 @@ class Outdated(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """The term of the last entry that the member had acknowledged, or 0 if the leader does not provide the term."""
 
 
-Message = Vote | Voted | Append | Appended | Install | Installed | Succeed | Outdated
+Message = (
+    VoteRequest
+    | VoteResponse
+    | AppendEntries
+    | AppendResponse
+    | InstallSnapshot
+    | InstallResponse
+    | Succeed
+    | Outdated
+)
 
 
-class Claim(msgspec.Struct, frozen=True, array_like=True):
+class LogSummary(msgspec.Struct, frozen=True, array_like=True):
     """A summary of a member's own log, which the member sends when it connects to another member."""
 
     term: int
@@ -131,7 +140,7 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=7):
     data: bytes
 
 
-class Forwarded(msgspec.Struct, frozen=True, array_like=True, tag=8):
+class ForwardResponse(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """The leader's response to a `Forward` message. `position` is the command's position in the log. If the leader
     rejected the command, `position` is None and `reason` gives the cause.
     """
@@ -143,7 +152,7 @@ class Forwarded(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """The message to show to the user."""
 
 
-class Ask(msgspec.Struct, frozen=True, array_like=True, tag=9):
+class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """A message that asks the leader for a read barrier: the log index that the sender must apply before it can
     serve a linearizable read.
     """
@@ -151,8 +160,8 @@ class Ask(msgspec.Struct, frozen=True, array_like=True, tag=9):
     ticket: int
 
 
-class Answer(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The leader's response to a request for a read barrier (`Ask`). `index` is the log index that must be applied
+class ReadIndexResponse(msgspec.Struct, frozen=True, array_like=True, tag=10):
+    """The leader's response to a request for a read barrier (`ReadIndexRequest`). `index` is the log index that must be applied
     before the read, or None if the barrier failed.
     """
 
@@ -160,7 +169,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag=10):
     index: int | None
 
 
-Request = Forward | Forwarded | Ask | Answer
+Request = Forward | ForwardResponse | ReadIndexRequest | ReadIndexResponse
 Frame = Message | Request
 
 # Inputs of the core.
@@ -205,7 +214,7 @@ class Snapshotted(msgspec.Struct, frozen=True):
     keep: int
 
 
-class Replaced(msgspec.Struct, frozen=True):
+class SnapshotInstalled(msgspec.Struct, frozen=True):
     """An input to the Raft state machine: the snapshot from `leader` is durable and has been loaded."""
 
     leader: str
@@ -231,14 +240,14 @@ class Resign(msgspec.Struct, frozen=True):
     to: str | None = None
 
 
-class Claimed(msgspec.Struct, frozen=True):
+class LogSummaryReceived(msgspec.Struct, frozen=True):
     """An input to the Raft state machine: another member has connected and has sent a summary of its log."""
 
     member: str
-    claim: Claim
+    claim: LogSummary
 
 
-class Space(msgspec.Struct, frozen=True):
+class DiskSpaceChanged(msgspec.Struct, frozen=True):
     """An input to the Raft state machine: the local disk has become full, or has free space again."""
 
     full: bool
@@ -257,12 +266,12 @@ Input = (
     | Read
     | Persisted
     | Snapshotted
-    | Replaced
+    | SnapshotInstalled
     | Reconnected
     | Resign
-    | Claimed
+    | LogSummaryReceived
     | CaughtUp
-    | Space
+    | DiskSpaceChanged
 )
 
 # Outputs of the core.
@@ -289,8 +298,8 @@ class Send(msgspec.Struct, frozen=True):
     early: bool = False
 
 
-class SendPiece(msgspec.Struct, frozen=True):
-    """An output that tells the caller to send the snapshot chunk at `offset` to the member `to`, in an `Install`
+class SendChunk(msgspec.Struct, frozen=True):
+    """An output that tells the caller to send the snapshot chunk at `offset` to the member `to`, in an `InstallSnapshot`
     message. If a transfer is in progress, `end` identifies its snapshot. Otherwise the newest snapshot is used.
     """
 
@@ -300,13 +309,13 @@ class SendPiece(msgspec.Struct, frozen=True):
     end: log.Position | None
 
 
-class KeepPiece(msgspec.Struct, frozen=True):
-    """An output that tells the caller to save a snapshot chunk and to respond with `Installed`. Once the snapshot
-    is complete and loaded, the caller must pass `Replaced` to the Raft state machine.
+class SaveChunk(msgspec.Struct, frozen=True):
+    """An output that tells the caller to save a snapshot chunk and to respond with `InstallResponse`. Once the snapshot
+    is complete and loaded, the caller must pass `SnapshotInstalled` to the Raft state machine.
     """
 
     sender: str
-    piece: Install
+    piece: InstallSnapshot
 
 
 class Commit(msgspec.Struct, frozen=True):
@@ -334,7 +343,7 @@ class Declined(msgspec.Struct, frozen=True):
     ticket: int
 
 
-class Readable(msgspec.Struct, frozen=True):
+class ReadReady(msgspec.Struct, frozen=True):
     """An output that completes a read barrier. The caller may read the state once all entries up to `index` are
     applied.
     """
@@ -360,5 +369,14 @@ class CatchUp(msgspec.Struct, frozen=True):
 
 
 Output = (
-    Persist | Send | SendPiece | KeepPiece | Commit | Accepted | Declined | Readable | LeaderChanged | CatchUp
+    Persist
+    | Send
+    | SendChunk
+    | SaveChunk
+    | Commit
+    | Accepted
+    | Declined
+    | ReadReady
+    | LeaderChanged
+    | CatchUp
 )

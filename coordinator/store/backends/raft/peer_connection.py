@@ -35,7 +35,7 @@ _STRANGE = (errors.TiercastError, msgspec.MsgspecError, UnicodeDecodeError)
 class Host(Protocol):
     """The callbacks of the transport that owns the connections. They must not block."""
 
-    def admit(self, connection: "Incoming") -> bool:
+    def admit(self, connection: "IncomingConnection") -> bool:
         """Register a new incoming connection, and return whether it is within the connection limit."""
         ...
 
@@ -43,22 +43,22 @@ class Host(Protocol):
         """Return the member to which a certificate belongs. Raises `IdentityError` if it belongs to no member."""
         ...
 
-    def greeted(self, sender: str, greeting: bytes) -> None:
+    def on_greeting(self, sender: str, greeting: bytes) -> None:
         """Handle the peer's first message. Raises `IdentityError` if the greeting does not match the certificate,
         and `MsgspecError` if it is malformed.
         """
         ...
 
-    def received(self, sender: str, frame: messages.Frame) -> None: ...
+    def on_frame(self, sender: str, frame: messages.Frame) -> None: ...
 
-    def ended(self, connection: "Incoming", sender: str | None) -> None:
+    def on_closed(self, connection: "IncomingConnection", sender: str | None) -> None:
         """Handle the closing of an incoming connection. `sender` is the peer's member id, or None if the peer had
         not identified itself yet.
         """
         ...
 
 
-class Incoming(asyncio.BufferedProtocol):
+class IncomingConnection(asyncio.BufferedProtocol):
     """One incoming connection, from its handshake until it closes."""
 
     def __init__(self, host: Host) -> None:
@@ -106,7 +106,7 @@ class Incoming(asyncio.BufferedProtocol):
     def connection_lost(self, _problem: Exception | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._host.ended(self, self._sender)
+        self._host.on_closed(self, self._sender)
 
     def get_buffer(self, _sizehint: int) -> memoryview:
         return self._stage[self._staged :] if self._body is None else self._body[self._filled :]
@@ -117,18 +117,18 @@ class Incoming(asyncio.BufferedProtocol):
         try:
             if self._body is None:
                 self._staged += size_bytes
-                self._unstage()
+                self._process_buffer()
                 return
             self._filled += size_bytes
             if self._filled == len(self._body):
                 body, self._body = self._body, None
-                self._fragment(self._flags, body)
+                self._on_fragment(self._flags, body)
         except _STRANGE:
             self.abort()  # a member reconnects; an unknown peer is dropped
 
     # Fragments and messages.
 
-    def _unstage(self) -> None:
+    def _process_buffer(self) -> None:
         """Process the complete message fragments in the connection's receive buffer. If an incomplete fragment is
         too large for that buffer, move the fragment to a buffer of its own.
         """
@@ -142,7 +142,7 @@ class Incoming(asyncio.BufferedProtocol):
                 )
             begin, end = position + HEAD.size, position + HEAD.size + size
             if end <= self._staged:
-                self._fragment(flags, bytes(self._stage[begin:end]))
+                self._on_fragment(flags, bytes(self._stage[begin:end]))
                 position = end
             elif HEAD.size + size > STAGE_BYTES:
                 self._body, self._flags = memoryview(bytearray(size)), flags
@@ -156,9 +156,9 @@ class Incoming(asyncio.BufferedProtocol):
         self._stage[:left] = bytes(self._stage[position : self._staged])
         self._staged = left
 
-    def _fragment(self, flags: int, data: bytes | memoryview) -> None:
+    def _on_fragment(self, flags: int, data: bytes | memoryview) -> None:
         if self._sender is None:
-            self._greeting(bytes(data))
+            self._on_greeting(bytes(data))
             return
         lane = flags & BULK
         self._parts[lane].append(data)
@@ -168,14 +168,14 @@ class Incoming(asyncio.BufferedProtocol):
         if flags & LAST:
             parts = self._parts[lane]
             self._parts[lane], self._sizes[lane] = [], 0
-            self._message(parts[0] if len(parts) == 1 else b"".join(parts))
+            self._on_message(parts[0] if len(parts) == 1 else b"".join(parts))
 
-    def _message(self, data: bytes | memoryview) -> None:
+    def _on_message(self, data: bytes | memoryview) -> None:
         assert self._sender is not None, "the peer must send its greeting first"
-        self._host.received(self._sender, _FRAME.decode(data))
+        self._host.on_frame(self._sender, _FRAME.decode(data))
 
-    def _greeting(self, data: bytes) -> None:
-        self._host.greeted(self._peer, data)
+    def _on_greeting(self, data: bytes) -> None:
+        self._host.on_greeting(self._peer, data)
         self._sender = self._peer
         if self._timer is not None:
             self._timer.cancel()

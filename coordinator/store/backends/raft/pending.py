@@ -38,7 +38,7 @@ class OverwrittenError(Exception):
     """Another entry has taken the command's position in the log, so the command was not applied and never will be."""
 
 
-class _Waiting(msgspec.Struct, frozen=True):
+class _Waiter(msgspec.Struct, frozen=True):
     """A caller that is waiting for its command to be applied. `term` is the term of the command's log entry. If the
     entry at that index has a different term when it is applied, another entry has replaced the command.
     """
@@ -47,17 +47,17 @@ class _Waiting(msgspec.Struct, frozen=True):
     result: "asyncio.Future[mvcc.Result]"
 
 
-class Pending:
+class PendingCalls:
     """Tracks the callers that are waiting for a Raft member to complete their commands or reads."""
 
     def __init__(self) -> None:
         self._tickets = 0
         self._proposed: dict[int, Proposal] = {}
         self._barriers: dict[int, asyncio.Future[int]] = {}
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _Waiter] = {}
         self._recent: dict[int, tuple[int, mvcc.Result]] = {}
 
-    def propose(self, proposal: Proposal) -> int:
+    def add_proposal(self, proposal: Proposal) -> int:
         """Register a proposed command, and return the ticket number that identifies it in the outputs of the Raft
         state machine.
         """
@@ -65,7 +65,7 @@ class Pending:
         self._proposed[self._tickets] = proposal
         return self._tickets
 
-    def ask(self) -> tuple[int, "asyncio.Future[int]"]:
+    def add_read_barrier(self) -> tuple[int, "asyncio.Future[int]"]:
         """Register a read barrier. Return its ticket number, and a future for the log index that must be applied
         before the read. The future fails with `NoQuorumError` if the barrier cannot be confirmed.
         """
@@ -74,31 +74,31 @@ class Pending:
         self._barriers[self._tickets] = future
         return self._tickets, future
 
-    def forget(self, ticket: int) -> None:
+    def remove_read_barrier(self, ticket: int) -> None:
         self._barriers.pop(ticket, None)
 
-    def accepted(self, output: messages.Accepted) -> None:
+    def on_accepted(self, output: messages.Accepted) -> None:
         proposal = self._proposed.pop(output.ticket, None)
         if proposal is not None:
             self._wait_at(output.position, proposal.result)
             if not proposal.accepted.done():
                 proposal.accepted.set_result(output.position)
 
-    def declined(self, output: messages.Declined) -> None:
+    def on_declined(self, output: messages.Declined) -> None:
         error = errors.NoQuorumError("the store currently has no leader")
         proposal = self._proposed.pop(output.ticket, None)
         if proposal is not None:
-            refuse(proposal.accepted, error)
+            fail_future(proposal.accepted, error)
         barrier = self._barriers.pop(output.ticket, None)
         if barrier is not None:
-            refuse(barrier, error)
+            fail_future(barrier, error)
 
-    def readable(self, output: messages.Readable) -> None:
+    def on_read_ready(self, output: messages.ReadReady) -> None:
         barrier = self._barriers.pop(output.ticket, None)
         if barrier is not None and not barrier.done():
             barrier.set_result(output.index)
 
-    def applied(self, entry: log.Entry, result: mvcc.Result) -> None:
+    def on_applied(self, entry: log.Entry, result: mvcc.Result) -> None:
         """Pass the result of an applied log entry to the waiting caller.
 
         The result is also cached, because the caller may not be waiting yet. The caller of a forwarded command must
@@ -112,7 +112,7 @@ class Pending:
         if waiting.term == entry.term:
             waiting.result.set_result(result)
         else:
-            refuse(waiting.result, OverwrittenError())
+            fail_future(waiting.result, OverwrittenError())
 
     def result_at(self, position: log.Position, applied: int) -> "asyncio.Future[mvcc.Result]":
         """Return a future for the result of a command that was forwarded to the leader. `position` is where the
@@ -126,44 +126,44 @@ class Pending:
         if term == position.term:
             future.set_result(result)
         else:
-            refuse(future, OutcomeUnknownError())
+            fail_future(future, OutcomeUnknownError())
         return future
 
-    def skipped(self, index: int) -> None:
+    def fail_up_to(self, index: int) -> None:
         """Fail the callers that are waiting for entries up to `index`. A snapshot has replaced those entries, so
         their results are unknown.
         """
         for position in [offset for offset in self._waiting if offset <= index]:
-            refuse(self._waiting.pop(position).result, OutcomeUnknownError())
+            fail_future(self._waiting.pop(position).result, OutcomeUnknownError())
 
     def fail_in_flight(self) -> None:
         """Fail every caller that is waiting for a log entry to be applied. Call this method after a leader change,
         which makes the outcome of those entries unknown.
         """
         for waiting in self._waiting.values():
-            refuse(waiting.result, OutcomeUnknownError())
+            fail_future(waiting.result, OutcomeUnknownError())
         self._waiting.clear()
 
-    def end(self, error: errors.TiercastError) -> None:
+    def fail_all(self, error: errors.TiercastError) -> None:
         """Fail all waiting calls with this error."""
         for proposal in self._proposed.values():
-            refuse(proposal.accepted, error)
+            fail_future(proposal.accepted, error)
         for waiting in self._waiting.values():
-            refuse(
+            fail_future(
                 waiting.result,
                 errors.UnknownOutcomeError("the store stopped before the command was confirmed"),
             )
         for barrier in self._barriers.values():
-            refuse(barrier, errors.NoQuorumError("the store has stopped"))
+            fail_future(barrier, errors.NoQuorumError("the store has stopped"))
 
     def _wait_at(self, position: log.Position, future: "asyncio.Future[mvcc.Result]") -> None:
         before = self._waiting.get(position.index)
         if before is not None:
-            refuse(before.result, OutcomeUnknownError())
-        self._waiting[position.index] = _Waiting(position.term, future)
+            fail_future(before.result, OutcomeUnknownError())
+        self._waiting[position.index] = _Waiter(position.term, future)
 
 
-def refuse(future: "asyncio.Future[Any]", error: BaseException) -> None:
+def fail_future(future: "asyncio.Future[Any]", error: BaseException) -> None:
     """Set an exception on a future unless it is already done."""
     if not future.done():
         future.set_exception(error)

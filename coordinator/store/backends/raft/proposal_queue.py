@@ -24,7 +24,7 @@ class ProposalQueue:
         self._bytes = 0
 
     @property
-    def full(self) -> bool:
+    def is_full(self) -> bool:
         return self._bytes > QUEUE_BYTES
 
     def __len__(self) -> int:
@@ -37,7 +37,7 @@ class ProposalQueue:
         self._bytes += len(data)
         return proposal
 
-    def batch(self) -> tuple[list[pending.Proposal], int]:
+    def take_batch(self) -> tuple[list[pending.Proposal], int]:
         """Return the next batch of commands, and the journal space that they need."""
         result: list[pending.Proposal] = []
         size = 0
@@ -48,17 +48,17 @@ class ProposalQueue:
             result.append(proposal)
         return result, size
 
-    def end(self, error: errors.TiercastError) -> None:
+    def fail_all(self, error: errors.TiercastError) -> None:
         """Fail all waiting calls with this error."""
         for proposal in self._waiting:
-            pending.refuse(proposal.accepted, error)
+            pending.fail_future(proposal.accepted, error)
 
 
 def entries_bytes(given: messages.Input) -> int:
     """Return the number of journal bytes needed for the log entries in a Raft input. The result is 0 unless the
     input is an `Append` message from the leader.
     """
-    if isinstance(given, messages.Received) and isinstance(given.message, messages.Append):
+    if isinstance(given, messages.Received) and isinstance(given.message, messages.AppendEntries):
         return sum(map(entry_bytes, given.message.entries))
     return 0
 

@@ -25,13 +25,18 @@ AHEAD_BYTES: Final = 256 * 1024  # how much a leader may send before it learns t
 RETRY_INTERVAL_S: Final = 1.0  # interval between attempts to reserve space on a full disk
 # Part of the margin; more than enough for one batch of votes, no-op entries and commit notes.
 VITAL_BYTES: Final = 1024
-_IN_TERM: Final = (messages.Append, messages.Appended, messages.Install, messages.Installed)
+_IN_TERM: Final = (
+    messages.AppendEntries,
+    messages.AppendResponse,
+    messages.InstallSnapshot,
+    messages.InstallResponse,
+)
 """The message types that a member can handle without writing its term or vote to disk, provided that the message
 does not have a newer term.
 """
 
 
-class Room:
+class DiskSpace:
     """Tracks and reserves disk space for one running Raft member."""
 
     def __init__(self, writer: journal.Journal, *, alone: bool) -> None:
@@ -50,7 +55,7 @@ class Room:
         return (f"NOSPACE: {self._cause.message}",) if self.full else ()
 
     @property
-    def silence(self) -> errors.NoQuorumError:
+    def read_timeout_error(self) -> errors.NoQuorumError:
         """Return the error to raise when a read times out while it waits for confirmation from the Raft leader. The
         message blames the local disk if it is full, and a missing quorum otherwise.
         """
@@ -60,15 +65,15 @@ class Room:
             )
         return errors.NoQuorumError("a majority of the store's members is not responding")
 
-    def asks(self, size_bytes: int, now: float) -> bool:
+    def needs_reservation(self, size_bytes: int, now: float) -> bool:
         """Return whether more disk space should be reserved before `size_bytes` bytes are written to the journal.
-        If so, the caller reserves the space with `ask`.
+        If so, the caller reserves the space with `reserve`.
         """
-        if size_bytes and not self._writer.room(size_bytes):
+        if size_bytes and not self._writer.has_space(size_bytes):
             return True
-        return now >= self.at if self.full else not self._writer.room(size_bytes + self._ahead)
+        return now >= self.at if self.full else not self._writer.has_space(size_bytes + self._ahead)
 
-    def ask(self, size_bytes: int, now: float) -> None:
+    def reserve(self, size_bytes: int, now: float) -> None:
         """Reserve disk space. The call blocks, and raises `OSError` if the disk has failed."""
         try:
             self._writer.reserve(size_bytes + self._ahead)
@@ -77,15 +82,17 @@ class Room:
         else:
             self.full, self.at = False, float("inf")
 
-    def fitting(self, given: Sequence[messages.Input], size_bytes: int, term: int) -> list[messages.Input]:
+    def filter_inputs(
+        self, given: Sequence[messages.Input], size_bytes: int, term: int
+    ) -> list[messages.Input]:
         """Return the Raft inputs whose entries fit on the disk. The other inputs are dropped as if the network had
         lost them.
 
         `size_bytes` is the space that the entries of all inputs need, and `term` is this member's term.
         """
-        if self.full and not self._writer.spare(VITAL_BYTES):
+        if self.full and not self._writer.has_space_with_margin(VITAL_BYTES):
             given = [one for one in given if not _writes_hard_state(one, term)]
-        return list(given) if self._writer.room(size_bytes) or not size_bytes else self._shorten(given)
+        return list(given) if self._writer.has_space(size_bytes) or not size_bytes else self._shorten(given)
 
     def _shorten(self, inputs: Iterable[messages.Input]) -> list[messages.Input]:
         """Shorten incoming `Append` messages to the entries that fit on the disk. A shortened message is still
@@ -98,11 +105,11 @@ class Room:
                 result.append(one)
                 continue
             assert isinstance(one, messages.Received)
-            assert isinstance(one.message, messages.Append)
+            assert isinstance(one.message, messages.AppendEntries)
             entries = []
             for entry in one.message.entries:
                 size += proposal_queue.entry_bytes(entry)
-                if not self._writer.room(size):
+                if not self._writer.has_space(size):
                     break
                 entries.append(entry)
             if entries:
@@ -110,38 +117,38 @@ class Room:
                 result.append(messages.Received(one.sender, shorter))
         return result
 
-    def admitted(
+    def admit_proposals(
         self, batch: Sequence[pending.Proposal], size_bytes: int, held: core.Core, now: float
     ) -> list[pending.Proposal]:
         """Return the commands in `batch` for which there is enough disk space. Each of the other commands fails
         with an error that gives the reason. `size_bytes` is the space that the whole batch needs.
         """
-        if self._writer.room(size_bytes) and not held.without_room(now):
+        if self._writer.has_space(size_bytes) and not held.is_quorum_disk_full(now):
             return list(batch)
         size, accepted = 0, []
         for proposal in batch:
             size += len(proposal.data) + proposal_queue.ENTRY_BYTES
-            refusal = self.refusal(proposal.data, size, held, now)
+            refusal = self.no_space_error(proposal.data, size, held, now)
             if refusal is None:
                 accepted.append(proposal)
             else:
                 size -= len(proposal.data) + proposal_queue.ENTRY_BYTES
-                pending.refuse(proposal.accepted, refusal)
+                pending.fail_future(proposal.accepted, refusal)
         return accepted
 
-    def refusal(
+    def no_space_error(
         self, data: bytes, size_bytes: int, held: core.Core, now: float
     ) -> errors.TiercastError | None:
         """Check on the leader whether there is enough disk space for a command. Return None if the command fits,
         and otherwise the error with which to reject it. `size_bytes` is the total size of this command and all
         earlier commands of the batch.
         """
-        if held.without_room(now) and not _keeps(data):
+        if held.is_quorum_disk_full(now) and not _is_lease_upkeep(data):
             return errors.NoSpaceError(
                 "too many of the store's members have a full disk",
                 hint="free some disk space; the store will resume automatically",
             )
-        if held.lead is None or self._writer.room(size_bytes):
+        if held.lead is None or self._writer.has_space(size_bytes):
             return None
         if held.pick_transferee(now) is not None:
             return errors.NoQuorumError(
@@ -150,7 +157,7 @@ class Room:
         return errors.NoSpaceError(self._cause.message, hint=self._cause.hint)
 
 
-def _keeps(data: bytes) -> bool:
+def _is_lease_upkeep(data: bytes) -> bool:
     """Return whether a command only renews or expires a lease. Such commands are still accepted when too many disks
     are full, because they are small and the coordinator needs them to stay the leader.
     """

@@ -40,7 +40,7 @@ class RaftStore:
         directory: files.DiskFiles,
         clock: effects.Clock,
         through: client_calls.Calls,
-        links: tuple[transport.Transport, forwarding.Forwarding] | None = None,
+        links: tuple[transport.Transport, forwarding.Forwarder] | None = None,
     ) -> None:
         self._member = running
         self._replica = running.machine.replica
@@ -48,7 +48,7 @@ class RaftStore:
         self._clock = clock
         self._calls = through
         self._links = links
-        self._group = lost_commits.group(running.opened.identity)
+        self._group = lost_commits.group_id(running.opened.identity)
         self._lost: tuple[str, ...] = ()
         """The messages about lost data that the last call of `lost` returned."""
         self._closed = False
@@ -59,7 +59,7 @@ class RaftStore:
         return self._member.opened.identity.member
 
     @property
-    def group(self) -> tuple[str, ...]:
+    def member_ids(self) -> tuple[str, ...]:
         """Return the ids of all members of the Raft group."""
         return self._member.opened.identity.members
 
@@ -68,7 +68,7 @@ class RaftStore:
         return self._replica.state.keys.get(key)
 
     def has_failed(self, server: names.ServerId) -> bool:
-        parsed_ids = (membership.parse_member(name) for name in self.group)
+        parsed_ids = (membership.parse_member(name) for name in self.member_ids)
         members = [parsed.member for parsed in parsed_ids if parsed is not None and parsed.server == server]
         return any(self._member.has_failed(name) for name in members)
 
@@ -76,14 +76,14 @@ class RaftStore:
         self._member.machine.restart_lease_timers()
 
     @property
-    def empty(self) -> bool:
+    def is_empty(self) -> bool:
         """Return whether the store has never been written to, according to the entries that this member has
         applied.
         """
         return self._state.revision == 0
 
     @property
-    def sealed(self) -> tuple[str, ...]:
+    def next_members(self) -> tuple[str, ...]:
         """Return the members of the next Raft group, or an empty tuple if this group is still in use. The result
         reflects only the entries that this member has applied.
         """
@@ -120,10 +120,10 @@ class RaftStore:
         return self._replica.open_watch(prefix, from_revision)
 
     async def open_session(self) -> int:
-        return await self._number(commands.SessionOpen())
+        return await self._execute_for_int(commands.SessionOpen())
 
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
-        return await self._number(commands.LeaseGrant(ttl_s, self._supported_guard(guard)))
+        return await self._execute_for_int(commands.LeaseGrant(ttl_s, self._supported_guard(guard)))
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
         await self._execute(commands.LeaseKeepalive(lease, self._supported_guard(guard)))
@@ -146,7 +146,7 @@ class RaftStore:
         """Raise the feature level to the one that all members support, and return it. Raises `RefusedError` if
         there is no higher level.
         """
-        command = await self._member.levels.now()
+        command = await self._member.levels.prepare_upgrade()
         await self._execute(command)
         return command.level
 
@@ -165,10 +165,10 @@ class RaftStore:
             keys=len(self._state.keys),
             term=core.term,
             committed=core.commit,
-            applied=self._member.applied,
+            applied=self._member.applied_index,
             sealed=bool(self._state.sealed),
             level=self._state.level,
-            next_level=max(self._member.machine.levels.common, self._state.level),
+            next_level=max(self._member.machine.levels.common_level, self._state.level),
             alarms=(*lost_commits.alarms(core, self._lost), *self._member.room.alarms),
         )
 
@@ -177,7 +177,7 @@ class RaftStore:
         lead, now = self._member.core.lead, self._clock.monotonic()
         others = lead.others if lead is not None else {}
         return tuple(
-            port.MemberStatus(name, "", others[name].match, now - others[name].heard, others[name].note)
+            port.MemberStatus(name, "", others[name].match, now - others[name].heard, others[name].disk_note)
             if name in others
             else port.MemberStatus(name)
             for name in self._member.opened.identity.members
@@ -191,15 +191,15 @@ class RaftStore:
     def term(self) -> int:
         return self._member.core.term
 
-    def point(self) -> port.Point:
-        return lost_commits.point(self._member.core, self._group)
+    def point(self) -> port.CommitPoint:
+        return lost_commits.commit_point(self._member.core, self._group)
 
-    async def lost(self, seen: Iterable[port.Point] = ()) -> tuple[str, ...]:
+    async def lost(self, seen: Iterable[port.CommitPoint] = ()) -> tuple[str, ...]:
         core, claims = self._member.core, dict(self._member.claims)
         seen = [one for one in seen if one.group == self._group]
-        if lost_commits.missing(core, claims, seen):
+        if lost_commits.find_missing(core, claims, seen):
             await self._calls.barrier()
-        self._lost = lost_commits.missing(core, claims, seen)
+        self._lost = lost_commits.find_missing(core, claims, seen)
         return self._lost
 
     async def seal(self, members: tuple[str, ...]) -> int:
@@ -215,17 +215,17 @@ class RaftStore:
         running = self._member
         running.core.log.copied = member.KEEP_ENTRIES
         return copying.Source(
-            running.opened.identity.members, running.core.log, running.applied, running.state
+            running.opened.identity.members, running.core.log, running.applied_index, running.state
         )
 
     async def wait_for_change(self) -> None:
         """Wait until this member may have applied more log entries."""
-        await self._member.machine.moved()
+        await self._member.machine.wait_for_change()
 
     async def snapshot(self, target: Path) -> int:
         """Write the store's content, with digests, to a new snapshot file. Return the snapshot's revision."""
         await self._calls.barrier()
-        header, state = self._member.header(), self._state
+        header, state = self._member.snapshot_header(), self._state
         await asyncio.to_thread(_export, target, header, state)
         return state.revision
 
@@ -235,7 +235,7 @@ class RaftStore:
 
     async def check(self) -> port.CheckReport:
         """Check the store for damage by reading every record and digest on disk."""
-        return await self._member.compactor.undisturbed(lambda: _check(self._directory))
+        return await self._member.compactor.run_exclusive(lambda: _check(self._directory))
 
     async def close(self) -> None:
         if not self._closed:
@@ -254,21 +254,21 @@ class RaftStore:
     async def __aexit__(self, *exc: object) -> None:
         await self.close()
 
-    async def _number(self, command: commands.Command) -> int:
+    async def _execute_for_int(self, command: commands.Command) -> int:
         answer = await self._execute(command)
         assert isinstance(answer, int)
         return answer
 
     async def _execute(self, command: commands.Command) -> port.TxnResult | int:
-        if commands.level(command) > self._state.level:
+        if commands.required_level(command) > self._state.level:
             raise errors.RefusedError(
                 "some members of the store do not support this operation yet (the store's feature level is "
                 f"{self._state.level})",
                 hint="install the new version on all members, and make sure that all of them are online",
             )
-        result = await self._calls.carry(command)
+        result = await self._calls.execute(command)
         if isinstance(result, mvcc.Rejected):
-            raise replica.refusal(result)
+            raise replica.rejection_error(result)
         return result.answer
 
 
@@ -288,7 +288,7 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
     clock: effects.Clock,
     random: effects.Random,
     create: bool,
-    group: transport.Group | None = None,
+    group: transport.GroupSettings | None = None,
     halt: Callable[[BaseException], None] = stop_process,
 ) -> RaftStore:
     """Open the store in `directory`. If there is no store and `create` is set, create a single-member store.
@@ -297,7 +297,7 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
     members requires `group`. For such a store, the call returns immediately, possibly before there is a quorum.
     `halt` is called if the disk fails, and should not return.
 
-    Raises `InUseError` if another process has the store open. The errors of `recovery.resume` are propagated.
+    Raises `InUseError` if another process has the store open. The errors of `recovery.open_member` are propagated.
     """
     store_files = await asyncio.to_thread(files.DiskFiles, directory)
     try:
@@ -308,10 +308,10 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
         raise
     running = member.Member(opened, clock, random, halt)
     if group is None:
-        store = RaftStore(running, store_files, clock, client_calls.AloneCalls(running))
+        store = RaftStore(running, store_files, clock, client_calls.SingleMemberCalls(running))
         await _or_close(store, running.barrier_with_leader())
         return store
-    route = forwarding.Forwarding(running, random)
+    route = forwarding.Forwarder(running, random)
     links = transport.Transport(opened.identity.member, cluster, group, route, random)
     route.attach(links)
     store = RaftStore(running, store_files, clock, client_calls.GroupCalls(route, clock), (links, route))
@@ -330,10 +330,10 @@ async def create_member(
         store_files = files.DiskFiles(directory)
         try:
             if snapshot_file is None:
-                recovery.begin(store_files, identity, random)
+                recovery.create_member(store_files, identity, random)
             else:
                 loaded = snapshot.decode(snapshot_file.name, snapshot_file.read_bytes())
-                recovery.begin_from(store_files, identity, random, loaded)
+                recovery.create_from_snapshot(store_files, identity, random, loaded)
         finally:
             store_files.close()
 
@@ -348,7 +348,7 @@ async def _or_close(store: RaftStore, act: Awaitable[None]) -> None:
         raise
 
 
-def _check_group(identity: journal.Identity, group: transport.Group | None) -> None:
+def _check_group(identity: journal.Identity, group: transport.GroupSettings | None) -> None:
     """Raise `IdentityError` unless `group` has exactly the members that the journal lists."""
     configured = set(group.addresses) if group is not None else {identity.member}
     if configured != set(identity.members):
@@ -361,11 +361,11 @@ def _check_group(identity: journal.Identity, group: transport.Group | None) -> N
 
 def _open(
     store_files: files.Files, cluster: names.ClusterId, random: effects.Random, create: bool
-) -> recovery.Opened:
+) -> recovery.OpenedMember:
     if create and not journal.exists(store_files):
         name = random.token(8)
-        recovery.begin(store_files, journal.Identity(cluster, name, (name,)), random)
-    return recovery.resume(store_files, cluster, random)
+        recovery.create_member(store_files, journal.Identity(cluster, name, (name,)), random)
+    return recovery.open_member(store_files, cluster, random)
 
 
 def _export(target: Path, header: snapshot.Header, state: mvcc.State) -> None:
@@ -378,12 +378,12 @@ def _check(directory: files.Files) -> port.CheckReport:
     records = size = 0
     end = log.NOTHING
     try:
-        loaded = recovery.load(directory)
+        loaded = recovery.load_snapshot(directory)
         if loaded:
             records, end = loaded.chunks, loaded.header.end
         recovered = journal.check(directory)
         records += recovered.records
-        recovery.join(recovered, end)
+        recovery.log_after_snapshot(recovered, end)
     except errors.DamagedError as error:
         findings.append(error.message)
     for name in directory.names():

@@ -44,11 +44,11 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     member: str
     level: int = 1
     """The highest feature level that the sender supports."""
-    claim: messages.Claim | None = None
+    claim: messages.LogSummary | None = None
     """A summary of the sender's log. Older versions do not send this field."""
 
 
-class Group(msgspec.Struct, frozen=True):
+class GroupSettings(msgspec.Struct, frozen=True):
     """The network settings of a Raft group: the members' addresses, and the functions that set up TLS and identify
     peers.
     """
@@ -72,36 +72,36 @@ class Events(Protocol):
     member. A callback must not block.
     """
 
-    def received(self, sender: str, frame: messages.Frame) -> None: ...
+    def on_frame(self, sender: str, frame: messages.Frame) -> None: ...
 
-    def linked(self, member: str) -> None:
+    def on_connected(self, member: str) -> None:
         """Handle a new connection to the member. Messages sent earlier may have been lost."""
 
-    def unlinked(self, member: str) -> None: ...
+    def on_disconnected(self, member: str) -> None: ...
 
-    def understands(self, member: str, level: int | None) -> None:
+    def record_level(self, member: str, level: int | None) -> None:
         """Record the highest feature level that a member supports. A `level` of None means that the member has
         disconnected, and may return with another version of Tiercast.
         """
 
-    def claim(self) -> messages.Claim:
+    def log_summary(self) -> messages.LogSummary:
         """Return the summary of this member's log that is sent in the first frame of each connection."""
         ...
 
-    def claimed(self, member: str, claim: messages.Claim) -> None:
+    def on_log_summary(self, member: str, claim: messages.LogSummary) -> None:
         """Handle the log summary that another member sent when it connected."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()
 _HELLO = msgspec.msgpack.Decoder(Hello)
 _SMALL: Final = (
-    messages.Vote
-    | messages.Voted
-    | messages.Appended
-    | messages.Installed
+    messages.VoteRequest
+    | messages.VoteResponse
+    | messages.AppendResponse
+    | messages.InstallResponse
     | messages.Succeed
-    | messages.Forwarded
-    | messages.Answer
+    | messages.ForwardResponse
+    | messages.ReadIndexResponse
 )
 
 
@@ -109,16 +109,21 @@ class Transport:
     """Manages all connections between one Raft member and the other members."""
 
     def __init__(
-        self, member: str, cluster: names.ClusterId, group: Group, events: Events, random: effects.Random
+        self,
+        member: str,
+        cluster: names.ClusterId,
+        group: GroupSettings,
+        events: Events,
+        random: effects.Random,
     ) -> None:
         self._hello = Hello(PROTOCOL, cluster, member, commands.LEVEL)
         self._group = group
         self._events = events
         self._random = random
-        self._outgoing = {other: Outgoing() for other in group.addresses if other != member}
-        self._accepting: listener.Accepting | None = None
+        self._outgoing = {other: SendQueue() for other in group.addresses if other != member}
+        self._accepting: listener.Listener | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._accepted: set[peer_connection.Incoming] = set()
+        self._accepted: set[peer_connection.IncomingConnection] = set()
         self._greetings: Counter[str] = Counter()
         """The number of open connections from each member. There can be several, because a member may reconnect
         before the end of its previous connection is noticed.
@@ -129,8 +134,8 @@ class Transport:
     async def start(self) -> None:
         """Start listening and dialling. Raises `OSError` if the address is not available."""
         address = self._group.addresses[self._hello.member]
-        self._accepting = listener.Accepting(
-            address, self._group.server_context, lambda: peer_connection.Incoming(self)
+        self._accepting = listener.Listener(
+            address, self._group.server_context, lambda: peer_connection.IncomingConnection(self)
         )
         self._spawn(self._keep_verifying_peers())
         for other, outgoing in self._outgoing.items():
@@ -141,10 +146,12 @@ class Transport:
         outgoing = self._outgoing.get(to)
         if outgoing is not None and outgoing.linked:
             bulk = not isinstance(frame, _SMALL) and not (
-                isinstance(frame, messages.Append) and not frame.entries
+                isinstance(frame, messages.AppendEntries) and not frame.entries
             )
             data = self._encode(frame) if bulk else _ENCODER.encode(frame)
-            outgoing.put(data, bulk=bulk, again=isinstance(frame, messages.Append | messages.Install))
+            outgoing.put(
+                data, bulk=bulk, again=isinstance(frame, messages.AppendEntries | messages.InstallSnapshot)
+            )
 
     def _encode(self, frame: messages.Frame) -> bytes:
         """Encode a frame, reusing the last encoding if possible, because a leader sends the same frame to all
@@ -154,7 +161,7 @@ class Transport:
             self._last = (frame, _ENCODER.encode(frame))
         return self._last[1]
 
-    def reaches(self, other: str) -> bool:
+    def is_connected(self, other: str) -> bool:
         """Return whether there is an open connection to the member."""
         outgoing = self._outgoing.get(other)
         return outgoing is not None and outgoing.linked
@@ -177,7 +184,7 @@ class Transport:
                 connection.judge()
             for other, outgoing in self._outgoing.items():
                 if outgoing.linked and not self._is_still(other, outgoing.certificate):
-                    outgoing.cut()
+                    outgoing.close()
 
     def _is_still(self, other: str, certificate: bytes | None) -> bool:
         try:
@@ -192,28 +199,28 @@ class Transport:
 
     # Sending.
 
-    async def _dial(self, other: str, outgoing: "Outgoing") -> None:
+    async def _dial(self, other: str, outgoing: "SendQueue") -> None:
         while True:
             try:
-                await self._linked(other, outgoing)
+                await self._run_connection(other, outgoing)
             except (OSError, errors.TiercastError, TimeoutError):
                 pass  # offline, or another identity: both may change, so try again
             finally:
-                outgoing.cut()
+                outgoing.close()
                 # This also applies if the peer has closed the connection and no connection is left.
                 if outgoing.certificate is not None:
                     outgoing.certificate = None
-                    self._events.unlinked(other)
+                    self._events.on_disconnected(other)
             await asyncio.sleep(self._random.uniform(BACKOFF_MIN_S, BACKOFF_MAX_S))
 
-    async def _linked(self, other: str, outgoing: "Outgoing") -> None:
+    async def _run_connection(self, other: str, outgoing: "SendQueue") -> None:
         (host, port), context = self._group.addresses[other], self._group.client_context()
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(
                 sock=await tcp.connect(host, port), ssl=context, server_hostname=""
             )
         try:
-            silence.bound(writer.get_extra_info("socket"))
+            silence.set_timeout(writer.get_extra_info("socket"))
             tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
             outgoing.certificate = tls.getpeercert(binary_form=True)
             if self.identify(outgoing.certificate) != other:
@@ -221,13 +228,13 @@ class Transport:
                     f"a different member responds at the address of store member {other}"
                 )
             writer.transport.set_write_buffer_limits(peer_connection.FRAGMENT_BYTES)
-            hello = msgspec.structs.replace(self._hello, claim=self._events.claim())
+            hello = msgspec.structs.replace(self._hello, claim=self._events.log_summary())
             _write(writer, peer_connection.LAST, _ENCODER.encode(hello))
             outgoing.open()
-            self._events.linked(other)
+            self._events.on_connected(other)
             # The peer never sends on this connection; reading ends when it closes.
             closed = asyncio.ensure_future(reader.read(1))
-            closed.add_done_callback(lambda _done: outgoing.cut())
+            closed.add_done_callback(lambda _done: outgoing.close())
             try:
                 await outgoing.write_to(writer)
             finally:
@@ -238,7 +245,7 @@ class Transport:
 
     # Receiving: `peer_connection.Host`.
 
-    def admit(self, connection: peer_connection.Incoming) -> bool:
+    def admit(self, connection: peer_connection.IncomingConnection) -> bool:
         self._accepted.add(connection)
         return len(self._accepted) <= CONNECTIONS
 
@@ -250,29 +257,29 @@ class Transport:
             raise errors.IdentityError(f"{member} is not a member of the store's Raft group")
         return member
 
-    def greeted(self, sender: str, greeting: bytes) -> None:
+    def on_greeting(self, sender: str, greeting: bytes) -> None:
         hello = _HELLO.decode(greeting)
         if (hello.protocol, hello.cluster, hello.member) != (PROTOCOL, self._hello.cluster, sender):
             raise errors.IdentityError(
                 f"the peer's greeting has the wrong protocol version, cluster or member id: {hello}"
             )
         self._greetings[sender] += 1
-        self._events.understands(sender, hello.level)
+        self._events.record_level(sender, hello.level)
         if hello.claim is not None:
-            self._events.claimed(sender, hello.claim)
+            self._events.on_log_summary(sender, hello.claim)
 
-    def received(self, sender: str, frame: messages.Frame) -> None:
-        self._events.received(sender, frame)
+    def on_frame(self, sender: str, frame: messages.Frame) -> None:
+        self._events.on_frame(sender, frame)
 
-    def ended(self, connection: peer_connection.Incoming, sender: str | None) -> None:
+    def on_closed(self, connection: peer_connection.IncomingConnection, sender: str | None) -> None:
         self._accepted.discard(connection)
         if sender is not None:
             self._greetings[sender] -= 1
             if not self._greetings[sender]:
-                self._events.understands(sender, None)
+                self._events.record_level(sender, None)
 
 
-class Outgoing:
+class SendQueue:
     """The send queue of one connection. Small messages go first, and large ones are sent in fragments."""
 
     def __init__(self) -> None:
@@ -292,7 +299,7 @@ class Outgoing:
         self._sent = self._bytes = 0
         self.linked = True
 
-    def cut(self) -> None:
+    def close(self) -> None:
         """Mark the connection as closed. The queued messages are lost."""
         self.linked = False
         self._wake.set()
@@ -306,7 +313,7 @@ class Outgoing:
         (self._bulk if bulk else self._small).append(data)
         self._bytes += len(data)
         if self._bytes > QUEUE_BYTES:
-            self.cut()
+            self.close()
         self._wake.set()
 
     async def write_to(self, writer: asyncio.StreamWriter) -> None:

@@ -16,7 +16,7 @@ from tests.released import check, formats
 SOURCE = base.Source(files=(base.File("a.yaml", "text"),))
 APPLY = base.Apply(source=SOURCE, message="m")
 TXN = commands.Txn(
-    (commands.absent(b"k"),),
+    (commands.compare_absent(b"k"),),
     (commands.put(b"k", b"v"), commands.delete_prefix(b"p")),
     (commands.read(b"k"),),
 )

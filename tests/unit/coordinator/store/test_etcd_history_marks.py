@@ -8,10 +8,10 @@ from coordinator.store.backends.etcd import history_marks
 OLD, NEW, LATER = 11, 12, 13
 
 
-def marks(*writers: int) -> history_marks.Mark:
-    found = history_marks.Mark()
+def marks(*writers: int) -> history_marks.WriteCounter:
+    found = history_marks.WriteCounter()
     for writer in writers:
-        found = found.after(writer)
+        found = found.incremented_by(writer)
     return found
 
 
@@ -29,11 +29,11 @@ def marks(*writers: int) -> history_marks.Mark:
 def test_position_beyond_the_counter_or_from_another_writer_counts_as_lost(
     number: int, writer: int, lost: bool
 ) -> None:
-    assert marks(OLD, OLD, NEW, NEW, LATER).lacks(port.Point("", number, writer)) is lost
+    assert marks(OLD, OLD, NEW, NEW, LATER).is_missing(port.CommitPoint("", number, writer)) is lost
 
 
 def test_forgotten_writers_are_not_reported() -> None:
     long = marks(*range(history_marks.WRITERS + 5))
     assert len(long.writers) == history_marks.WRITERS
-    assert not long.lacks(port.Point("", 2, 999))
-    assert long.lacks(port.Point("", 20, 999))
+    assert not long.is_missing(port.CommitPoint("", 2, 999))
+    assert long.is_missing(port.CommitPoint("", 20, 999))

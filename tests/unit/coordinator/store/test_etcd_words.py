@@ -13,7 +13,7 @@ from coordinator.runtime.store import engine
 from coordinator.store import commands
 from coordinator.store.backends.etcd import access, keys, large_values, messages, refusals, transactions
 
-OURS = transactions.Ours("/p", "root", 7)
+OURS = transactions.DataLocation("/p", "root", 7)
 GROUP = bytes(large_values.GROUP_BYTES)
 
 
@@ -67,19 +67,19 @@ def test_backend_settings_are_readable_only_by_their_owner(tmp_path: pathlib.Pat
 )
 def test_value_encoding_round_trips_and_preserves_order(values: list[bytes]) -> None:
     one, other = values
-    assert [large_values.opened(large_values.sealed(value)) for value in values] == values
-    assert (large_values.sealed(one) < large_values.sealed(other)) == (one < other)
+    assert [large_values.decode_value(large_values.encode_value(value)) for value in values] == values
+    assert (large_values.encode_value(one) < large_values.encode_value(other)) == (one < other)
 
 
 @hypothesis.given(st.lists(st.integers(0, 400_000), max_size=8))
 def test_large_values_are_replaced_by_references_without_loss(sizes: list[int]) -> None:
     puts = tuple(commands.put(b"%d" % at, bytes([at]) * size) for at, size in enumerate(sizes))
-    parted = large_values.part(commands.Txn(success=puts), GROUP)
+    parted = large_values.split_txn(commands.Txn(success=puts), GROUP)
     assert all(len(piece) <= large_values.PIECE_BYTES for piece in parted.pieces)
     assert bool(parted.pieces) <= (sum(sizes) > large_values.INLINE_BYTES // 2)
     for put, stored in zip(puts, parted.txn.success, strict=True):
         assert isinstance(stored, commands.Put)
-        found = large_values.opened(stored.value)
+        found = large_values.decode_value(stored.value)
         if isinstance(found, large_values.Reference):
             found = parted.pieces[found.piece][found.offset : found.offset + found.size]
         assert found == put.value
@@ -92,7 +92,7 @@ def test_large_values_are_replaced_by_references_without_loss(sizes: list[int]) 
 def test_value_that_tiercast_did_not_write_is_reported_as_damage() -> None:
     for broken in (b"\x00\xff", b"\x00\xffR", b"\x00\xffX12345678901234567890", b"\x00\xffR" + bytes(40)):
         with pytest.raises(errors.DamagedError):
-            large_values.opened(broken)
+            large_values.decode_value(broken)
 
 
 def allowed(request: messages.Message, room: int = transactions.MAX_OPERATIONS) -> bool:
@@ -121,36 +121,36 @@ def test_many_operations_are_nested_within_etcds_limits(
     done: int, else_done: int, compared: int, known: int
 ) -> None:
     request = commands.RequestId(1, 2, 2) if known else None
-    compare = (commands.absent(b"c"),) * compared
+    compare = (commands.compare_absent(b"c"),) * compared
     success = tuple(commands.put(b"s%d" % at, b"") for at in range(done))
     failure = tuple(commands.put(b"f%d" % at, b"") for at in range(else_done))
     try:
-        query = transactions.encoded(
-            large_values.Parted(commands.Txn(compare, success, failure, request)), OURS
+        query = transactions.encode(
+            large_values.ChunkedTxn(commands.Txn(compare, success, failure, request)), OURS
         )
     except errors.TooLargeError:
         assert compared > 40
         return
     assert allowed(query)
-    root = keys.Root("/p", "root")
-    assert puts_in(query["success"])[known:] == [root.data(put.key) for put in success]
+    root = keys.KeyLayout("/p", "root")
+    assert puts_in(query["success"])[known:] == [root.data_key(put.key) for put in success]
     inner = query["failure"][-1]["request_txn"]["success"]
-    assert puts_in(inner)[known:] == [root.data(put.key) for put in failure]
+    assert puts_in(inner)[known:] == [root.data_key(put.key) for put in failure]
     # etcd's quota check ignores nested transactions.
     assert not done or "request_put" in query["success"][known]
 
 
 def test_etcd_error_shows_whether_the_request_may_have_been_executed() -> None:
     fates = {
-        "etcdserver: no leader": refusals.Fate.NOT_NOW,
-        "etcdserver: request timed out": refusals.Fate.UNKNOWN,
-        "etcdserver: leader changed": refusals.Fate.UNKNOWN,
-        "etcdserver: mvcc: database space exceeded": refusals.Fate.REFUSED,
-        "etcdserver: invalid auth token": refusals.Fate.LOGIN,
-        'connection error: desc = "remote error: tls: bad certificate"': refusals.Fate.NOT_NOW,
-        "what nobody has ever heard of": refusals.Fate.UNKNOWN,
+        "etcdserver: no leader": refusals.ErrorOutcome.NOT_NOW,
+        "etcdserver: request timed out": refusals.ErrorOutcome.UNKNOWN,
+        "etcdserver: leader changed": refusals.ErrorOutcome.UNKNOWN,
+        "etcdserver: mvcc: database space exceeded": refusals.ErrorOutcome.REFUSED,
+        "etcdserver: invalid auth token": refusals.ErrorOutcome.LOGIN,
+        'connection error: desc = "remote error: tls: bad certificate"': refusals.ErrorOutcome.NOT_NOW,
+        "what nobody has ever heard of": refusals.ErrorOutcome.UNKNOWN,
     }
-    assert {text: refusals.classify(messages.Refusal(14, text)).fate for text in fates} == fates
+    assert {text: refusals.classify(messages.ErrorResponse(14, text)).fate for text in fates} == fates
 
 
 def test_watch_resumes_with_a_new_token_only_if_the_token_was_rejected() -> None:
@@ -160,9 +160,9 @@ def test_watch_resumes_with_a_new_token_only_if_the_token_was_rejected() -> None
 
 
 def test_user_keys_never_collide_with_internal_keys() -> None:
-    root = keys.Root("/p", "root")
-    ours = [root.session(1), root.request(1, 2), root.piece(GROUP, 3), root.holders(GROUP)]
-    assert not [key for key in ours if key.startswith(root.data(b""))]
-    assert root.key(root.data(b"/config/target")) == b"/config/target"
-    assert root.end(commands.EVERY_KEY_END) == root.end(b"") > root.data(b"\xff" * 1024)
+    root = keys.KeyLayout("/p", "root")
+    ours = [root.session_key(1), root.request_key(1, 2), root.chunk_key(GROUP, 3), root.holders_key(GROUP)]
+    assert not [key for key in ours if key.startswith(root.data_key(b""))]
+    assert root.store_key(root.data_key(b"/config/target")) == b"/config/target"
+    assert root.range_end(commands.EVERY_KEY_END) == root.range_end(b"") > root.data_key(b"\xff" * 1024)
     assert names.ClusterId("c") == keys.Guard(1, names.ClusterId("c"), "r").cluster

@@ -36,8 +36,8 @@ def sent(outputs: tuple[messages.Output, ...]) -> list[tuple[str, messages.Messa
 
 def append(
     term: int, prev: tuple[int, int], *terms: int, commit: int = 0, round_: int = 0
-) -> messages.Append:
-    return messages.Append(term, log.Position(*prev), entries(prev[0] + 1, *terms), commit, round_)
+) -> messages.AppendEntries:
+    return messages.AppendEntries(term, log.Position(*prev), entries(prev[0] + 1, *terms), commit, round_)
 
 
 def leader(*terms: int, members: tuple[str, ...] = (ONE, TWO, THREE)) -> core.Core:
@@ -46,9 +46,9 @@ def leader(*terms: int, members: tuple[str, ...] = (ONE, TWO, THREE)) -> core.Co
     made.handle(messages.Tick(), 9.0)
     needed = len(members) // 2
     for other in members[1 : 1 + needed]:
-        got(made, other, messages.Voted(made.term + 1, granted=True, pre=True), 9.0)
+        got(made, other, messages.VoteResponse(made.term + 1, granted=True, pre=True), 9.0)
     for other in members[1 : 1 + needed]:
-        got(made, other, messages.Voted(made.term, granted=True), 9.0)
+        got(made, other, messages.VoteResponse(made.term, granted=True), 9.0)
     assert made.lead is not None
     made.handle(messages.Persisted(made.log.last), 9.0)
     return made
@@ -61,7 +61,7 @@ def test_duplicate_old_append_does_not_truncate_later_entries(commit: int) -> No
     outputs = got(follower, TWO, append(1, (0, 0), 1))
     assert follower.log.last == log.Position(3, 1)
     assert not any(isinstance(o, messages.Persist) for o in outputs)
-    assert sent(outputs) == [(TWO, messages.Appended(1, success=True, index=1, round=0))]
+    assert sent(outputs) == [(TWO, messages.AppendResponse(1, success=True, index=1, round=0))]
 
 
 def test_log_is_truncated_only_at_a_conflict_and_the_truncation_is_persisted() -> None:
@@ -80,16 +80,16 @@ def test_follower_does_not_commit_beyond_the_matched_index() -> None:
 
 def test_vote_is_persisted_before_it_is_sent_and_granted_once_per_term() -> None:
     voter = member(1)
-    outputs = got(voter, TWO, messages.Vote(2, log.Position(1, 1)))
+    outputs = got(voter, TWO, messages.VoteRequest(2, log.Position(1, 1)))
     persist = next(o for o in outputs if isinstance(o, messages.Persist) and o.vote == TWO)
     assert outputs.index(persist) < len(outputs) - 1
-    assert sent(outputs)[-1] == (TWO, messages.Voted(2, granted=True))
-    assert sent(got(voter, THREE, messages.Vote(2, log.Position(9, 1)))) == [
-        (THREE, messages.Voted(2, granted=False))
+    assert sent(outputs)[-1] == (TWO, messages.VoteResponse(2, granted=True))
+    assert sent(got(voter, THREE, messages.VoteRequest(2, log.Position(9, 1)))) == [
+        (THREE, messages.VoteResponse(2, granted=False))
     ]
     again = member(1, term=2, vote=TWO)
-    assert sent(got(again, THREE, messages.Vote(2, log.Position(9, 1)))) == [
-        (THREE, messages.Voted(2, granted=False))
+    assert sent(got(again, THREE, messages.VoteRequest(2, log.Position(9, 1)))) == [
+        (THREE, messages.VoteResponse(2, granted=False))
     ]
 
 
@@ -98,9 +98,9 @@ def test_vote_is_persisted_before_it_is_sent_and_granted_once_per_term() -> None
 )
 def test_candidate_whose_log_is_not_up_to_date_gets_no_vote(last: tuple[int, int], granted: bool) -> None:
     voter = member(1, 1, 1)
-    assert sent(got(voter, TWO, messages.Vote(2, log.Position(*last))))[-1] == (
+    assert sent(got(voter, TWO, messages.VoteRequest(2, log.Position(*last))))[-1] == (
         TWO,
-        messages.Voted(2, granted=granted),
+        messages.VoteResponse(2, granted=granted),
     )
 
 
@@ -108,99 +108,103 @@ def test_the_same_vote_twice_counts_once() -> None:
     candidate = member(members=(ONE, TWO, THREE, FOUR, FIVE))
     candidate.handle(messages.Tick(), 9.0)
     for _ in range(3):
-        got(candidate, TWO, messages.Voted(1, granted=True, pre=True), 9.0)
+        got(candidate, TWO, messages.VoteResponse(1, granted=True, pre=True), 9.0)
     assert candidate.term == 0
-    got(candidate, THREE, messages.Voted(1, granted=True, pre=True), 9.0)
+    got(candidate, THREE, messages.VoteResponse(1, granted=True, pre=True), 9.0)
     assert candidate.term == 1
     for _ in range(3):
-        got(candidate, TWO, messages.Voted(1, granted=True), 9.0)
+        got(candidate, TWO, messages.VoteResponse(1, granted=True), 9.0)
     assert candidate.lead is None
-    got(candidate, FOUR, messages.Voted(1, granted=True), 9.0)
+    got(candidate, FOUR, messages.VoteResponse(1, granted=True), 9.0)
     assert candidate.lead is not None
 
 
 def test_votes_of_another_term_or_of_a_non_member_are_ignored() -> None:
     candidate = member()
     candidate.handle(messages.Tick(), 9.0)
-    assert got(candidate, "stranger", messages.Voted(1, granted=True, pre=True), 9.0) == ()
-    got(candidate, TWO, messages.Voted(7, granted=True, pre=True), 9.0)
-    got(candidate, TWO, messages.Voted(1, granted=True, pre=False), 9.0)
+    assert got(candidate, "stranger", messages.VoteResponse(1, granted=True, pre=True), 9.0) == ()
+    got(candidate, TWO, messages.VoteResponse(7, granted=True, pre=True), 9.0)
+    got(candidate, TWO, messages.VoteResponse(1, granted=True, pre=False), 9.0)
     assert candidate.term == 0
 
 
 def test_partitioned_member_does_not_disrupt_a_healthy_leader() -> None:
     follower = member(1)
     got(follower, TWO, append(1, (1, 1)), 5.0)
-    assert got(follower, THREE, messages.Vote(9, log.Position(5, 1)), 5.1) == ()
-    assert got(follower, THREE, messages.Vote(9, log.Position(5, 1), pre=True), 5.1) == ()
+    assert got(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1) == ()
+    assert got(follower, THREE, messages.VoteRequest(9, log.Position(5, 1), pre=True), 5.1) == ()
     assert follower.term == 1
-    assert sent(got(follower, THREE, messages.Vote(9, log.Position(5, 1)), 5.1 + core.ELECTION_S)) != []
+    assert (
+        sent(got(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1 + core.ELECTION_S)) != []
+    )
 
 
 def test_pre_vote_changes_neither_term_nor_vote() -> None:
     voter = member(1)
-    outputs = got(voter, TWO, messages.Vote(2, log.Position(1, 1), pre=True))
-    assert sent(outputs) == [(TWO, messages.Voted(2, granted=True, pre=True))]
+    outputs = got(voter, TWO, messages.VoteRequest(2, log.Position(1, 1), pre=True))
+    assert sent(outputs) == [(TWO, messages.VoteResponse(2, granted=True, pre=True))]
     assert not any(isinstance(o, messages.Persist) for o in outputs)
     assert voter.term == 1
 
 
 def test_response_from_another_term_is_not_an_acknowledgement() -> None:
     chief = leader(1)
-    outputs = got(chief, TWO, messages.Appended(chief.term - 1, success=True, index=2, round=9))
+    outputs = got(chief, TWO, messages.AppendResponse(chief.term - 1, success=True, index=2, round=9))
     assert outputs == ()
-    outputs = got(chief, TWO, messages.Appended(chief.term, success=True, index=2, round=0))
+    outputs = got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=2, round=0))
     assert any(isinstance(o, messages.Commit) for o in outputs)
 
 
 def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
     chief = leader(1, 1, members=(ONE, TWO, THREE, FOUR, FIVE))
     for other in (TWO, THREE, FOUR):
-        outputs = got(chief, other, messages.Appended(chief.term, success=True, index=2, round=0))
+        outputs = got(chief, other, messages.AppendResponse(chief.term, success=True, index=2, round=0))
         assert not any(isinstance(o, messages.Commit) for o in outputs)
-    got(chief, TWO, messages.Appended(chief.term, success=True, index=3, round=0))
-    outputs = got(chief, THREE, messages.Appended(chief.term, success=True, index=3, round=0))
+    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=3, round=0))
+    outputs = got(chief, THREE, messages.AppendResponse(chief.term, success=True, index=3, round=0))
     (commit,) = (o for o in outputs if isinstance(o, messages.Commit))
     assert [e.index for e in commit.entries] == [1, 2, 3]
 
 
 def test_leader_counts_its_own_entry_only_after_it_is_durable() -> None:
     chief = leader()
-    got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
+    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
     outputs = chief.handle(messages.Propose(((1, b"x"),)), 9.1)
     assert [type(o) for o in outputs][:2] == [messages.Persist, messages.Accepted]
     lone = leader(members=(ONE, TWO, THREE, FOUR, FIVE))
     for other in (TWO, THREE):
-        got(lone, other, messages.Appended(lone.term, success=True, index=1, round=0))
+        got(lone, other, messages.AppendResponse(lone.term, success=True, index=1, round=0))
     lone.handle(messages.Propose(((1, b"x"),)), 9.1)
     for other in (TWO, THREE):
-        outputs = got(lone, other, messages.Appended(lone.term, success=True, index=2, round=0))
+        outputs = got(lone, other, messages.AppendResponse(lone.term, success=True, index=2, round=0))
     assert not any(isinstance(o, messages.Commit) for o in outputs)
     assert any(isinstance(o, messages.Commit) for o in lone.handle(messages.Persisted(lone.log.last), 9.1))
 
 
 def test_a_read_waits_for_a_quorum_that_responded_after_the_request() -> None:
     chief = leader()
-    got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
+    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
     outputs = chief.handle(messages.Read(7), 9.1)
-    (beat, _other) = (m for _to, m in sent(outputs) if isinstance(m, messages.Append))
-    assert not any(isinstance(o, messages.Readable) for o in outputs)
-    outputs = got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=beat.round - 1))
-    assert not any(isinstance(o, messages.Readable) for o in outputs)
-    outputs = got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=beat.round))
-    assert messages.Readable(7, 1) in outputs
+    (beat, _other) = (m for _to, m in sent(outputs) if isinstance(m, messages.AppendEntries))
+    assert not any(isinstance(o, messages.ReadReady) for o in outputs)
+    outputs = got(
+        chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=beat.round - 1)
+    )
+    assert not any(isinstance(o, messages.ReadReady) for o in outputs)
+    outputs = got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=beat.round))
+    assert messages.ReadReady(7, 1) in outputs
 
 
 def test_leader_serves_no_read_before_it_commits_an_entry_of_its_term() -> None:
     chief = leader(1)
     chief.handle(messages.Read(7), 9.1)
-    outputs = got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=5))
-    assert not any(isinstance(o, messages.Readable) for o in outputs)
+    outputs = got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=5))
+    assert not any(isinstance(o, messages.ReadReady) for o in outputs)
 
 
 def test_leader_without_a_quorum_steps_down_and_rejects_pending_reads() -> None:
     chief = leader()
-    got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
+    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
     chief.handle(messages.Read(7), 9.1)
     outputs = chief.handle(messages.Tick(), 9.1 + core.QUORUM_S)
     assert messages.Declined(7) in outputs
@@ -211,17 +215,19 @@ def test_leader_without_a_quorum_steps_down_and_rejects_pending_reads() -> None:
 
 def test_a_slow_follower_has_a_bounded_amount_in_flight() -> None:
     chief = leader()
-    got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
+    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
     big = bytes(leadership.APPEND_BYTES)
     outputs = chief.handle(messages.Propose(tuple((at, big) for at in range(100))), 9.1)
-    count = sum(len(m.entries) for to, m in sent(outputs) if to == TWO and isinstance(m, messages.Append))
+    count = sum(
+        len(m.entries) for to, m in sent(outputs) if to == TWO and isinstance(m, messages.AppendEntries)
+    )
     assert 0 < count <= leadership.MAX_IN_FLIGHT
 
 
 def test_resigning_leader_transfers_leadership_to_the_most_up_to_date_member() -> None:
     chief = leader(1)
-    got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
-    got(chief, THREE, messages.Appended(chief.term, success=True, index=2, round=0))
+    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
+    got(chief, THREE, messages.AppendResponse(chief.term, success=True, index=2, round=0))
     assert sent(chief.handle(messages.Resign(), 9.2)) == [(THREE, messages.Succeed(chief.term))]
     assert chief.lead is not None, "it goes on until another has won"
     assert member(1).handle(messages.Resign(), 9.2) == ()
@@ -233,12 +239,12 @@ def test_a_transferee_campaigns_immediately_and_gets_votes_despite_a_live_leader
     successor = member(1)
     got(successor, TWO, append(1, (1, 1)), 5.0)
     outputs = got(successor, TWO, messages.Succeed(1), 5.1)
-    ask = messages.Vote(2, log.Position(1, 1), bidden=True)
+    ask = messages.VoteRequest(2, log.Position(1, 1), bidden=True)
     assert sent(outputs) == [(TWO, ask), (THREE, ask)]
     voter = member(1)
     got(voter, TWO, append(1, (1, 1)), 5.0)
     assert sent(got(voter, ONE, ask, 5.1)) == []  # a member ignores its own messages
-    assert sent(got(voter, THREE, ask, 5.1)) == [(THREE, messages.Voted(2, granted=True))]
+    assert sent(got(voter, THREE, ask, 5.1)) == [(THREE, messages.VoteResponse(2, granted=True))]
     assert got(successor, TWO, messages.Succeed(1), 5.2) == (), "the word of a term that is over"
 
 
@@ -248,8 +254,8 @@ def test_single_member_elects_itself_and_commits_its_durable_entries() -> None:
     assert [type(o) for o in outputs] == [messages.Persist, messages.LeaderChanged, messages.Persist]
     assert lone.handle(messages.Read(1), 0.0) == ()
     outputs = lone.handle(messages.Persisted(log.Position(1, 1)), 0.0)
-    assert [type(o) for o in outputs] == [messages.Commit, messages.Readable]
-    assert lone.handle(messages.Read(2), 0.0) == (messages.Readable(2, 1),)
+    assert [type(o) for o in outputs] == [messages.Commit, messages.ReadReady]
+    assert lone.handle(messages.Read(2), 0.0) == (messages.ReadReady(2, 1),)
 
 
 def test_every_input_and_message_has_a_handler() -> None:
@@ -260,7 +266,9 @@ def test_every_input_and_message_has_a_handler() -> None:
 def answered(machine: core.Core, other: str, now: float, *, full: bool = False) -> None:
     """Make a follower acknowledge the whole log and report whether its disk is full."""
     assert machine.lead is not None
-    answer = messages.Appended(machine.term, success=True, index=machine.log.last.index, round=0, full=full)
+    answer = messages.AppendResponse(
+        machine.term, success=True, index=machine.log.last.index, round=0, full=full
+    )
     got(machine, other, answer, now)
 
 
@@ -272,12 +280,12 @@ def test_a_leader_with_a_full_disk_transfers_to_an_up_to_date_member_with_free_s
     first = leader(1)
     answered(first, THREE, 9.1)
     answered(first, TWO, 9.1, full=True)
-    assert handed_to(first.handle(messages.Space(full=True), 9.1)) == [], (
+    assert handed_to(first.handle(messages.DiskSpaceChanged(full=True), 9.1)) == [], (
         "one member with room is no majority"
     )
     answered(first, TWO, 9.3)
     assert handed_to(first.handle(messages.Tick(), 9.4)) == [THREE]
-    assert handed_to(first.handle(messages.Space(full=False), 9.5)) == []
+    assert handed_to(first.handle(messages.DiskSpaceChanged(full=False), 9.5)) == []
 
 
 def test_leadership_is_not_transferred_to_a_member_that_lacks_entries_or_disk_space() -> None:
@@ -285,7 +293,7 @@ def test_leadership_is_not_transferred_to_a_member_that_lacks_entries_or_disk_sp
     for other, full in ((TWO, False), (THREE, False), (FOUR, True), (FIVE, False)):
         answered(first, other, 9.1, full=full)
     first.handle(messages.Propose(((1, b"x"),)), 9.1)
-    assert handed_to(first.handle(messages.Space(full=True), 9.1)) == []
+    assert handed_to(first.handle(messages.DiskSpaceChanged(full=True), 9.1)) == []
     answered(first, TWO, 9.1)
     answered(first, FOUR, 9.1, full=True)
     assert handed_to(first.handle(messages.Tick(), 9.2)) == [TWO]
@@ -294,7 +302,7 @@ def test_leadership_is_not_transferred_to_a_member_that_lacks_entries_or_disk_sp
 
 def test_member_with_a_full_disk_delays_its_campaign() -> None:
     follower = member(1)
-    follower.handle(messages.Space(full=True), 0.1)
+    follower.handle(messages.DiskSpaceChanged(full=True), 0.1)
     got(follower, TWO, append(1, (1, 1)), 5.0)
     assert follower.deadline > 5.0 + 2 * core.ELECTION_S, "the others stand within two time-outs"
     assert sent(follower.handle(messages.Tick(), follower.deadline)), "without them it leads all the same"
@@ -304,12 +312,12 @@ def test_proposals_are_rejected_while_no_majority_has_disk_space() -> None:
     first = leader(1)
     for other in (TWO, THREE):
         answered(first, other, 9.1)
-    assert not first.without_room(9.1)
+    assert not first.is_quorum_disk_full(9.1)
     answered(first, TWO, 9.1, full=True)
-    assert not first.without_room(9.1), "this member and the third have room"
+    assert not first.is_quorum_disk_full(9.1), "this member and the third have room"
     answered(first, THREE, 9.1, full=True)
-    assert first.without_room(9.1)
+    assert first.is_quorum_disk_full(9.1)
     answered(first, THREE, 9.1)
-    assert not first.without_room(9.1)
-    first.handle(messages.Space(full=True), 9.1)
-    assert first.without_room(9.1)
+    assert not first.is_quorum_disk_full(9.1)
+    first.handle(messages.DiskSpaceChanged(full=True), 9.1)
+    assert first.is_quorum_disk_full(9.1)

@@ -62,14 +62,14 @@ def test_partly_reserved_disk_space_is_released(
     monkeypatch.setattr(os, "posix_fallocate", half)
     with pytest.raises(OSError, match="full"):
         file.reserve(1 << 20)
-    assert file.reserved == (tmp_path / "f").stat().st_size == 8192
+    assert file.reserved_bytes == (tmp_path / "f").stat().st_size == 8192
     file.close()
 
 
 def test_log_retained_for_slow_followers_is_limited_in_entries_and_bytes() -> None:
     held = log.Log(log.Position(10, 1), [log.Entry(at, 1, log.COMMAND, bytes(100)) for at in range(11, 31)])
-    assert held.before(30, 5, 1_000_000) == 25
-    assert held.before(30, 1000, 350) == 27
-    assert held.before(30, 1000, 1_000_000) == 10
-    assert held.before(30, 1000, 50) == 30
-    assert held.before(20, 1000, 250) == 18
+    assert held.compaction_index(30, 5, 1_000_000) == 25
+    assert held.compaction_index(30, 1000, 350) == 27
+    assert held.compaction_index(30, 1000, 1_000_000) == 10
+    assert held.compaction_index(30, 1000, 50) == 30
+    assert held.compaction_index(20, 1000, 250) == 18

@@ -43,20 +43,20 @@ class Following:
 
     def __init__(self) -> None:
         self.disk = store_disk.FakeFiles()
-        recovery.begin(self.disk, journal.Identity(CLUSTER, "m", MEMBERS), store_disk.SeededRandom(1))
-        opened = recovery.resume(cast("files.Files", self.disk), CLUSTER, store_disk.SeededRandom(2))
+        recovery.create_member(self.disk, journal.Identity(CLUSTER, "m", MEMBERS), store_disk.SeededRandom(1))
+        opened = recovery.open_member(cast("files.Files", self.disk), CLUSTER, store_disk.SeededRandom(2))
         self.stops: list[BaseException] = []
         self.clock = store_writer.RealClock()
         self.member = member.Member(opened, self.clock, store_disk.SeededRandom(3), self.stops.append)
         self.links = Links()
-        self.route = forwarding.Forwarding(self.member, store_disk.SeededRandom(4))
+        self.route = forwarding.Forwarder(self.member, store_disk.SeededRandom(4))
         self.route.attach(cast("transport.Transport", self.links))
 
     def receive(self, frame: messages.Frame) -> None:
-        self.route.received("a", frame)
+        self.route.on_frame("a", frame)
 
     def heartbeat(self) -> None:
-        self.receive(messages.Append(1, log.NOTHING, (), 0, 0))
+        self.receive(messages.AppendEntries(1, log.NOTHING, (), 0, 0))
 
     async def led(self) -> None:
         async with asyncio.timeout(50):
@@ -97,9 +97,9 @@ def a_snapshot(index: int) -> bytes:
 async def test_response_lost_with_its_connection_leaves_no_caller_waiting() -> None:
     following = Following()
     await following.led()
-    waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
+    waiting = asyncio.ensure_future(following.route.execute(commands.encode(PUT)))
     await following.next_sent(messages.Forward)
-    following.route.understands("a", None)
+    following.route.record_level("a", None)
     await following.expect_unknown_outcome(waiting)
     await following.close()
 
@@ -107,10 +107,10 @@ async def test_response_lost_with_its_connection_leaves_no_caller_waiting() -> N
 async def test_a_response_that_is_lost_while_disconnected_leaves_nobody_waiting() -> None:
     following = Following()
     await following.led()
-    waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
+    waiting = asyncio.ensure_future(following.route.execute(commands.encode(PUT)))
     await following.next_sent(messages.Forward)
-    following.route.understands("b", 1)
-    following.route.understands("a", 1)
+    following.route.record_level("b", 1)
+    following.route.record_level("a", 1)
     await following.expect_unknown_outcome(waiting)
     await following.close()
 
@@ -118,14 +118,14 @@ async def test_a_response_that_is_lost_while_disconnected_leaves_nobody_waiting(
 async def test_a_proposal_that_a_snapshot_covers_gets_an_unknown_outcome() -> None:
     following = Following()
     await following.led()
-    waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
+    waiting = asyncio.ensure_future(following.route.execute(commands.encode(PUT)))
     request = await following.next_sent(messages.Forward)
     assert isinstance(request, messages.Forward)
-    following.receive(messages.Forwarded(request.ticket, log.Position(5, 1)))
-    following.receive(messages.Install(1, log.Position(9, 1), 0, a_snapshot(9), last=True))
+    following.receive(messages.ForwardResponse(request.ticket, log.Position(5, 1)))
+    following.receive(messages.InstallSnapshot(1, log.Position(9, 1), 0, a_snapshot(9), last=True))
     await following.expect_unknown_outcome(waiting)
     async with asyncio.timeout(50):
-        while following.member.applied < 9:  # noqa: ASYNC110 as below
+        while following.member.applied_index < 9:  # noqa: ASYNC110 as below
             await asyncio.sleep(0.005)
     await following.close()
 
@@ -135,29 +135,29 @@ async def test_snapshot_that_does_not_fit_on_the_disk_stops_no_member_and_is_res
     await following.led()
     data, end = a_snapshot(9), log.Position(9, 1)
     half = len(data) // 2
-    following.receive(messages.Install(1, end, 0, data[:half], last=False))
-    assert await following.next_sent(messages.Installed) == messages.Installed(1, end, half)
+    following.receive(messages.InstallSnapshot(1, end, 0, data[:half], last=False))
+    assert await following.next_sent(messages.InstallResponse) == messages.InstallResponse(1, end, half)
     following.links.sent.clear()
     following.disk.full = True
-    following.receive(messages.Install(1, end, half, data[half:], last=True))
+    following.receive(messages.InstallSnapshot(1, end, half, data[half:], last=True))
     async with asyncio.timeout(50):
         while any(name.startswith("incoming") for name in following.disk.names()):  # noqa: ASYNC110 as below
             await asyncio.sleep(0.005)
     following.disk.full = False
-    following.receive(messages.Install(1, end, half, data[half:], last=True))
-    assert await following.next_sent(messages.Installed) == messages.Installed(1, end, 0)
-    following.receive(messages.Install(1, end, 0, data, last=True))
+    following.receive(messages.InstallSnapshot(1, end, half, data[half:], last=True))
+    assert await following.next_sent(messages.InstallResponse) == messages.InstallResponse(1, end, 0)
+    following.receive(messages.InstallSnapshot(1, end, 0, data, last=True))
     async with asyncio.timeout(50):
-        while following.member.applied < 9:  # noqa: ASYNC110 a member tells nobody
+        while following.member.applied_index < 9:  # noqa: ASYNC110 a member tells nobody
             await asyncio.sleep(0.005)
-    answers = [frame for _to, frame in following.links.sent if isinstance(frame, messages.Installed)]
+    answers = [frame for _to, frame in following.links.sent if isinstance(frame, messages.InstallResponse)]
     assert len(answers) == 1, "a leader that is told of no room sends it all again at once"
     assert following.stops == []
     await following.close()
 
 
 def test_a_large_entry_that_is_repeated_in_flight_does_not_close_a_slow_connection() -> None:
-    outgoing = transport.Outgoing()
+    outgoing = transport.SendQueue()
     outgoing.open()
     entry = bytes(limits.STORE_TXN_BYTES)
     for _ in range(5):
@@ -196,17 +196,17 @@ class Route:
 
 async def test_a_pending_request_is_not_settled_by_one_of_an_older_session() -> None:
     route = Route()
-    through = client_calls.GroupCalls(cast("forwarding.Forwarding", route), store_writer.RealClock())
-    first = asyncio.ensure_future(through.carry(PUT))
+    through = client_calls.GroupCalls(cast("forwarding.Forwarder", route), store_writer.RealClock())
+    first = asyncio.ensure_future(through.execute(PUT))
     while not route.request_ids:  # noqa: ASYNC110 no time passes
         await asyncio.sleep(0)
     route.forgotten.add(1)
-    others = [asyncio.ensure_future(through.carry(PUT)) for _ in range(2)]
+    others = [asyncio.ensure_future(through.execute(PUT)) for _ in range(2)]
     while len([one for one in route.request_ids if one.session == 2]) < 2:  # noqa: ASYNC110 no time passes
         await asyncio.sleep(0)
     route.answered.add(1)
     await first
-    others.append(asyncio.ensure_future(through.carry(PUT)))
+    others.append(asyncio.ensure_future(through.execute(PUT)))
     while route.request_ids[-1].number < 3:  # noqa: ASYNC110 no time passes
         await asyncio.sleep(0)
     assert route.request_ids[-1] == commands.RequestId(2, 3, 1), (
@@ -224,6 +224,6 @@ async def test_a_seal_with_an_unknown_outcome_is_resolved_to_its_revision() -> N
                 raise pending.OutcomeUnknownError
             return mvcc.Rejected("sealed")
 
-    through = client_calls.GroupCalls(cast("forwarding.Forwarding", Doubting()), store_writer.RealClock())
-    result = await through.carry(commands.Seal(("x",)))
+    through = client_calls.GroupCalls(cast("forwarding.Forwarder", Doubting()), store_writer.RealClock())
+    result = await through.execute(commands.Seal(("x",)))
     assert isinstance(result, mvcc.Applied)

@@ -25,8 +25,8 @@ def command(index: int) -> log.Entry:
     return entry(index, commands.encode(commands.Txn(success=(commands.put(key, b"v" * index * 40),))))
 
 
-def begun(disk: store_disk.FakeFiles) -> tuple[journal.Journal, journal.Recovered]:
-    recovery.begin(disk, IDENTITY, store_disk.SeededRandom(1))
+def begun(disk: store_disk.FakeFiles) -> tuple[journal.Journal, journal.JournalContent]:
+    recovery.create_member(disk, IDENTITY, store_disk.SeededRandom(1))
     return journal.open_journal(disk, store_disk.SeededRandom(2))
 
 
@@ -46,7 +46,7 @@ def flip(disk: store_disk.FakeFiles, name: str, at: int) -> None:
     disk.change(name, rot)
 
 
-def found(disk: store_disk.FakeFiles) -> journal.Recovered:
+def found(disk: store_disk.FakeFiles) -> journal.JournalContent:
     return journal.open_journal(disk, store_disk.SeededRandom(3))[1]
 
 
@@ -112,7 +112,7 @@ def test_a_full_disk_refuses_before_anything_is_written_and_recovers() -> None:
     writer = written(disk, 1)
     disk.full = True
     big = 4 * journal.RESERVE_BYTES
-    assert not writer.room(big)
+    assert not writer.has_space(big)
     with pytest.raises(errors.NoSpaceError):
         writer.reserve(big)
     writer.append(2, "m1", None, [])  # there is still space for a vote
@@ -126,7 +126,7 @@ def test_a_full_disk_refuses_before_anything_is_written_and_recovers() -> None:
 
 def test_a_torn_tail_on_a_full_disk_leaves_room_for_term_and_vote(tmp_path: pathlib.Path) -> None:
     disk = files.DiskFiles(tmp_path)
-    recovery.begin(disk, IDENTITY, store_disk.SeededRandom(1))
+    recovery.create_member(disk, IDENTITY, store_disk.SeededRandom(1))
     writer, _found = journal.open_journal(disk, store_disk.SeededRandom(2))
     writer.append(1, "m1", None, [entry(1)])
     writer.sync()
@@ -138,7 +138,7 @@ def test_a_torn_tail_on_a_full_disk_leaves_room_for_term_and_vote(tmp_path: path
 
     writer, recovered = journal.open_journal(disk, store_disk.SeededRandom(3))
     assert [one.index for one in recovered.held.entries] == [1]
-    assert writer.room(0)
+    assert writer.has_space(0)
     assert (tmp_path / name).read_bytes() == whole
     writer.close()
     disk.close()
@@ -185,9 +185,9 @@ def test_a_snapshot_without_its_journal_is_rejected_even_in_create_mode() -> Non
     disk = store_disk.FakeFiles()
     snapshot.write(disk, *_snapshot(5))
     with pytest.raises(errors.DamagedError, match="its journal is missing"):
-        recovery.resume(disk, CLUSTER, store_disk.SeededRandom(1))
+        recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(1))
     with pytest.raises(errors.DamagedError, match="its journal is missing"):
-        recovery.begin(disk, IDENTITY, store_disk.SeededRandom(1))
+        recovery.create_member(disk, IDENTITY, store_disk.SeededRandom(1))
 
 
 def test_a_journal_that_ends_before_its_snapshot_is_refused() -> None:
@@ -195,26 +195,26 @@ def test_a_journal_that_ends_before_its_snapshot_is_refused() -> None:
     written(disk, 3)
     snapshot.write(disk, *_snapshot(5))
     with pytest.raises(errors.DamagedError, match="do not line up"):
-        recovery.resume(disk, CLUSTER, store_disk.SeededRandom(1))
+        recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(1))
 
 
 def test_a_store_of_another_cluster_is_refused() -> None:
     disk = store_disk.FakeFiles()
     written(disk, 1)
     with pytest.raises(errors.IdentityError):
-        recovery.resume(disk, names.ClusterId("c2"), store_disk.SeededRandom(1))
+        recovery.open_member(disk, names.ClusterId("c2"), store_disk.SeededRandom(1))
 
 
 def test_empty_directory_is_not_opened_as_a_member() -> None:
     with pytest.raises(errors.NotFoundError):
-        recovery.resume(store_disk.FakeFiles(), CLUSTER, store_disk.SeededRandom(1))
+        recovery.open_member(store_disk.FakeFiles(), CLUSTER, store_disk.SeededRandom(1))
 
 
 def test_every_flipped_byte_of_a_snapshot_is_found() -> None:
     disk = store_disk.FakeFiles()
     header, pieces = _snapshot(3)
     snapshot.write(disk, header, pieces)
-    name = snapshot.newest(disk)
+    name = snapshot.newest_name(disk)
     assert name is not None
     whole = disk.read(name)
     for at in range(len(whole)):
@@ -252,8 +252,8 @@ class Life:
 
     def run(self) -> None:
         if not journal.exists(self.disk):
-            recovery.begin(self.disk, IDENTITY, store_disk.SeededRandom(1))
-        opened = recovery.resume(self.disk, CLUSTER, store_disk.SeededRandom(2))
+            recovery.create_member(self.disk, IDENTITY, store_disk.SeededRandom(1))
+        opened = recovery.open_member(self.disk, CLUSTER, store_disk.SeededRandom(2))
         state, index = opened.state, opened.held.last.index
         for e in opened.held.between(opened.held.prev.index + 1, index):
             state, _result = mvcc.apply(state, commands.decode(e.data))
@@ -305,7 +305,7 @@ def _check_life(disk: store_disk.FakeFiles, promised: int) -> None:
         assert promised == 0
         Life(disk).run()
         return
-    opened = recovery.resume(disk, CLUSTER, store_disk.SeededRandom(4))
+    opened = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(4))
     last = opened.held.last.index
     assert last >= promised
     state = opened.state
@@ -339,7 +339,7 @@ def test_snapshot_that_kept_later_entries_is_replayed_after_their_file_was_remov
     disk = store_disk.FakeFiles()
     writer = written(disk, 39)
     writer.roll()
-    writer.replace(log.Position(33, 1), log.Position(39, 1))
+    writer.record_snapshot(log.Position(33, 1), log.Position(39, 1))
     writer.append(1, "m1", None, [entry(40), entry(41)])
     writer.sync()
     assert [e.index for e in found(disk).held.entries] == list(range(34, 42))
@@ -366,7 +366,7 @@ def test_truncation_is_replayed_after_the_files_with_the_truncated_entries_were_
 def test_truncation_below_the_snapshot_is_reported_as_damage() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 9)
-    writer.replace(log.Position(7, 1), log.Position(9, 1))
+    writer.record_snapshot(log.Position(7, 1), log.Position(9, 1))
     writer.append(2, "m1", log.Position(6, 1), [entry(7, term=2)])
     writer.sync()
     with pytest.raises(errors.DamagedError, match="does not follow from the records before it"):
@@ -376,7 +376,7 @@ def test_truncation_below_the_snapshot_is_reported_as_damage() -> None:
 def test_snapshot_that_kept_no_entries_resets_the_log() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 5)
-    writer.replace(log.Position(9, 1), log.Position(9, 1))
+    writer.record_snapshot(log.Position(9, 1), log.Position(9, 1))
     writer.append(1, "m1", None, [entry(10)])
     writer.sync()
     recovered = found(disk)

@@ -16,14 +16,14 @@ def test_released_level_is_proposed_once_when_all_members_support_it(
 ) -> None:
     monkeypatch.setattr(commands, "LEVEL", 3)
     of_three = feature_levels.Levels(("m2", "m3"), 0.0)
-    assert of_three.due(1, 0.0) is None
-    of_three.understands("m2", 3, 0.0)
-    assert of_three.due(1, 0.0) is None, "one is away"
-    of_three.understands("m3", 2, 0.0)
-    assert of_three.due(1, 0.0) == commands.RaiseLevel(2)
-    assert of_three.due(2, 2 * DAY) is None
-    of_three.understands("m3", None, 0.0)
-    assert of_three.due(1, 0.0) is None, "it may come back as another"
+    assert of_three.due_upgrade(1, 0.0) is None
+    of_three.record_level("m2", 3, 0.0)
+    assert of_three.due_upgrade(1, 0.0) is None, "one is away"
+    of_three.record_level("m3", 2, 0.0)
+    assert of_three.due_upgrade(1, 0.0) == commands.RaiseLevel(2)
+    assert of_three.due_upgrade(2, 2 * DAY) is None
+    of_three.record_level("m3", None, 0.0)
+    assert of_three.due_upgrade(1, 0.0) is None, "it may come back as another"
 
 
 def test_newer_level_is_proposed_only_after_a_day_without_an_older_version(
@@ -31,18 +31,20 @@ def test_newer_level_is_proposed_only_after_a_day_without_an_older_version(
 ) -> None:
     monkeypatch.setattr(commands, "LEVEL", 3)
     alone = feature_levels.Levels((), 5.0)
-    assert alone.due(1, 5.0) == commands.RaiseLevel(2)
-    assert alone.due(2, 4.0 + DAY) is None
-    assert alone.due(2, 5.0 + DAY) == commands.RaiseLevel(3)
+    assert alone.due_upgrade(1, 5.0) == commands.RaiseLevel(2)
+    assert alone.due_upgrade(2, 4.0 + DAY) is None
+    assert alone.due_upgrade(2, 5.0 + DAY) == commands.RaiseLevel(3)
 
     pair = feature_levels.Levels(("m2",), 0.0)
-    pair.understands("m2", 3, 10.0)
-    pair.understands("m2", None, 20.0)
-    pair.understands("m2", 3, 30.0)
-    assert (pair.common, pair.rises_at(2)) == (3, 10.0 + DAY), "a link that ended begins nothing anew"
-    pair.understands("m2", 2, 40.0)
-    pair.understands("m2", 3, 50.0)
-    assert pair.rises_at(2) == 50.0 + DAY, "the older program was back"
+    pair.record_level("m2", 3, 10.0)
+    pair.record_level("m2", None, 20.0)
+    pair.record_level("m2", 3, 30.0)
+    assert (pair.common_level, pair.next_upgrade_at(2)) == (3, 10.0 + DAY), (
+        "a link that ended begins nothing anew"
+    )
+    pair.record_level("m2", 2, 40.0)
+    pair.record_level("m2", 3, 50.0)
+    assert pair.next_upgrade_at(2) == 50.0 + DAY, "the older program was back"
 
 
 def test_version_below_the_groups_feature_level_stops(monkeypatch: pytest.MonkeyPatch) -> None:

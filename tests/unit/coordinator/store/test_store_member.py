@@ -25,8 +25,8 @@ class Running:
 
     def __init__(self, disk: store_disk.FakeFiles) -> None:
         if not journal.exists(disk):
-            recovery.begin(disk, journal.Identity(CLUSTER, "m", ("m",)), store_disk.SeededRandom(1))
-        opened = recovery.resume(disk, CLUSTER, store_disk.SeededRandom(2))
+            recovery.create_member(disk, journal.Identity(CLUSTER, "m", ("m",)), store_disk.SeededRandom(1))
+        opened = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(2))
         self.stops: list[BaseException] = []
         self.member = member.Member(
             opened, store_writer.RealClock(), store_disk.SeededRandom(3), self.stops.append
@@ -98,7 +98,7 @@ async def test_journal_file_keeps_growing_if_a_full_disk_prevents_rotation() -> 
     assert running.stops == []
     await running.member.close()
     disk.full = False
-    last = recovery.resume(disk, CLUSTER, store_disk.SeededRandom(4)).held.entries[-1]
+    last = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(4)).held.entries[-1]
     assert last.data == put(2)
 
 
@@ -142,14 +142,14 @@ async def test_the_feature_level_rises_on_request_and_a_copy_for_older_versions_
     while running.member.state.level < commands.LEVEL:
         await running.commit(7)
     with pytest.raises(errors.RefusedError, match="the highest that this version supports"):
-        await running.member.levels.now()
+        await running.member.levels.prepare_upgrade()
     await running.member.close()
     released = commands.LEVEL
     monkeypatch.setattr(commands, "LEVEL", released + 1)
     running = Running(disk)
     await running.commit(8)
     assert running.member.state.level == released, "the first day can be taken back"
-    raising = await running.member.levels.now()
+    raising = await running.member.levels.prepare_upgrade()
     await (await running.member.propose(commands.encode(raising))).result
     assert running.member.state.level == released + 1
     await running.commit(9)
@@ -180,7 +180,7 @@ async def test_a_store_is_opened_by_one_process_of_its_cluster_and_made_only_on_
     with pytest.raises(errors.NotFoundError):
         await open_store(tmp_path / "s")
     store = await open_store(tmp_path / "s", create=True)
-    assert store.empty
+    assert store.is_empty
     with pytest.raises(errors.InUseError):
         await open_store(tmp_path / "s")
     await store.commit(commands.Txn(success=(commands.put(b"/k", b""),)))
@@ -189,7 +189,7 @@ async def test_a_store_is_opened_by_one_process_of_its_cluster_and_made_only_on_
     with pytest.raises(errors.IdentityError):
         await open_store(tmp_path / "s", cluster="c2")
     async with await open_store(tmp_path / "s", create=True) as again:
-        assert not again.empty
+        assert not again.is_empty
 
 
 async def test_snapshot_is_complete_and_an_export_cannot_be_opened_by_accident(

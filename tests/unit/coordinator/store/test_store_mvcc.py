@@ -109,7 +109,7 @@ def test_values_compare_as_bytes_and_an_absent_key_has_none() -> None:
 def test_failed_compare_runs_the_failure_branch() -> None:
     machine = Machine()
     command = commands.Txn(
-        (commands.absent(b"a"),), (commands.put(b"a", b"first"),), (commands.put(b"b", b"second"),)
+        (commands.compare_absent(b"a"),), (commands.put(b"a", b"first"),), (commands.put(b"b", b"second"),)
     )
     machine.apply(command)
     result = machine.apply(command)
@@ -210,20 +210,20 @@ def test_lease_timer_waits_a_full_ttl_after_each_renewal() -> None:
 
     def apply(command: commands.Command, now: float) -> mvcc.Result:
         result = machine.apply(command)
-        clock.applied(command, result, machine.state, now)
+        clock.on_applied(command, result, machine.state, now)
         return result
 
     assert clock.deadline is None
     apply(commands.LeaseGrant(5), 10.0)
     lease = machine.state.counter
-    assert clock.due(14.9) == ()
+    assert clock.due_expiries(14.9) == ()
     apply(commands.LeaseKeepalive(lease), 14.0)
-    assert clock.due(18.9) == ()
-    assert clock.due(19.0) == (commands.LeaseExpire(lease, 1),)
-    assert clock.due(19.1) == ()
-    assert clock.due(19.0 + leases.RETRY_S) == (commands.LeaseExpire(lease, 1),)
+    assert clock.due_expiries(18.9) == ()
+    assert clock.due_expiries(19.0) == (commands.LeaseExpire(lease, 1),)
+    assert clock.due_expiries(19.1) == ()
+    assert clock.due_expiries(19.0 + leases.RETRY_S) == (commands.LeaseExpire(lease, 1),)
     fresh = leases.LeaseClock(machine.state, 100.0)
-    assert fresh.due(104.9) == ()
+    assert fresh.due_expiries(104.9) == ()
     apply(commands.LeaseExpire(lease, 1), 20.0)
     assert clock.deadline is None
 
@@ -234,11 +234,12 @@ def test_lease_timer_reports_expiries_in_order_and_forgets_removed_leases() -> N
     clock = leases.LeaseClock(machine.state, 0.0)
     for second in range(1000):
         renewal = commands.LeaseKeepalive(held[second % 10])
-        clock.applied(renewal, machine.apply(renewal), machine.state, float(second))
+        clock.on_applied(renewal, machine.apply(renewal), machine.state, float(second))
     assert clock.deadline == 15.0
     assert len(clock._order) <= 2 * len(held) + leases.SPARE
     reported = [
-        {held.index(one.lease) for one in clock.due(float(second))} for second in (14, 15, 16, 990, 2000)
+        {held.index(one.lease) for one in clock.due_expiries(float(second))}
+        for second in (14, 15, 16, 990, 2000)
     ]
     assert reported == [set(), {10}, {10, 11}, set(range(10, 20)), set(range(20))]
 

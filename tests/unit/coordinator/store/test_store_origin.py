@@ -38,23 +38,23 @@ class Leading:
         self.handed.append(other)
 
 
-async def served(route: forwarding.Forwarding, sender: str, count: int) -> None:
+async def served(route: forwarding.Forwarder, sender: str, count: int) -> None:
     for ticket in range(count):
-        route.received(sender, messages.Forward(ticket, PUT))
+        route.on_frame(sender, messages.Forward(ticket, PUT))
     async with asyncio.timeout(50):
         await asyncio.gather(*route._tasks)
 
 
 @pytest.fixture
-def leading(monkeypatch: pytest.MonkeyPatch) -> tuple[Leading, forwarding.Forwarding]:
+def leading(monkeypatch: pytest.MonkeyPatch) -> tuple[Leading, forwarding.Forwarder]:
     monkeypatch.setattr(forwarding, "LEAD_COMMANDS", ENOUGH)
     monkeypatch.setattr(forwarding, "LEAD_S", 0.0)
     one = Leading()
-    return one, forwarding.Forwarding(cast("member.Member", one), store_disk.SeededRandom(1))
+    return one, forwarding.Forwarder(cast("member.Member", one), store_disk.SeededRandom(1))
 
 
 async def test_leadership_moves_to_a_member_only_if_it_sent_all_recent_commands(
-    leading: tuple[Leading, forwarding.Forwarding],
+    leading: tuple[Leading, forwarding.Forwarder],
 ) -> None:
     one, route = leading
     await served(route, "a", ENOUGH - 1)
@@ -66,12 +66,12 @@ async def test_leadership_moves_to_a_member_only_if_it_sent_all_recent_commands(
 
 
 async def test_command_count_is_reset_by_a_leader_change(
-    leading: tuple[Leading, forwarding.Forwarding],
+    leading: tuple[Leading, forwarding.Forwarder],
 ) -> None:
     one, route = leading
     await served(route, "a", ENOUGH)
     assert one.handed == ["a"]
-    route.led_anew()  # `a` becomes the leader, but cannot keep leadership, so this member leads again
+    route.on_leader_changed()  # `a` becomes the leader, but cannot keep leadership, so this member leads again
     await served(route, "a", ENOUGH - 1)
     assert one.handed == ["a"]
     await served(route, "a", 1)

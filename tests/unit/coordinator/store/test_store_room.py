@@ -20,59 +20,59 @@ def begun(disk: store_disk.FakeFiles) -> journal.Journal:
 
 def appended(*sizes: int, term: int = 1, kind: int = log.COMMAND) -> messages.Received:
     entries = tuple(log.Entry(at, term, kind, bytes(size)) for at, size in enumerate(sizes, 1))
-    return messages.Received("m2", messages.Append(term, log.NOTHING, entries, 0, 0))
+    return messages.Received("m2", messages.AppendEntries(term, log.NOTHING, entries, 0, 0))
 
 
 def fill(disk: store_disk.FakeFiles, writer: journal.Journal, free_bytes: int) -> None:
     """Fill the reserved space until only the given amount is left before the safety margin."""
     disk.full = True
-    used = writer._appender.reserved - writer._appender.offset - journal.MARGIN_BYTES - free_bytes
+    used = writer._appender.reserved_bytes - writer._appender.offset - journal.MARGIN_BYTES - free_bytes
     writer._appender.write([bytes(used)])
 
 
 def test_a_member_reports_a_full_disk_while_it_still_accepts_entries_in_flight() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
-    held = room.Room(writer, alone=False)
-    assert not held.asks(1000, 0.0)
+    held = room.DiskSpace(writer, alone=False)
+    assert not held.needs_reservation(1000, 0.0)
     fill(disk, writer, room.AHEAD_BYTES - 1)
-    assert held.asks(0, 0.0)
-    held.ask(0, 0.0)
+    assert held.needs_reservation(0, 0.0)
+    held.reserve(0, 0.0)
     assert (held.full, held.alarms) == (True, ("NOSPACE: the store's disk is full",))
     sent = appended(1000)
-    assert held.fitting([sent], 1064, 1) == [sent]
-    assert not held.asks(1000, 0.5)
-    assert held.asks(0, held.at), "it looks again by itself"
+    assert held.filter_inputs([sent], 1064, 1) == [sent]
+    assert not held.needs_reservation(1000, 0.5)
+    assert held.needs_reservation(0, held.at), "it looks again by itself"
     disk.full = False
-    held.ask(0, held.at)
+    held.reserve(0, held.at)
     assert (held.full, held.alarms) == (False, ())
 
 
 def test_member_accepts_as_many_entries_as_fit_on_its_disk() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
-    held = room.Room(writer, alone=False)
+    held = room.DiskSpace(writer, alone=False)
     fill(disk, writer, 1000)
-    held.ask(3000, 0.0)
-    (taken,) = held.fitting([appended(500, 200, 500, 10)], 1466, 1)
+    held.reserve(3000, 0.0)
+    (taken,) = held.filter_inputs([appended(500, 200, 500, 10)], 1466, 1)
     assert taken == appended(500, 200)
     opening = appended(0, kind=log.NOOP)
     fill(disk, writer, 0)
-    assert held.fitting([appended(500), opening], 564, 1) == [opening], "it has room like a vote"
+    assert held.filter_inputs([appended(500), opening], 564, 1) == [opening], "it has room like a vote"
 
 
 def test_member_without_a_safety_margin_skips_elections_and_keeps_running() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
-    held = room.Room(writer, alone=False)
+    held = room.DiskSpace(writer, alone=False)
     fill(disk, writer, room.VITAL_BYTES - 1 - journal.MARGIN_BYTES)
-    held.ask(0, 0.0)
-    vote = messages.Received("m2", messages.Vote(7, log.NOTHING))
+    held.reserve(0, 0.0)
+    vote = messages.Received("m2", messages.VoteRequest(7, log.NOTHING))
     beats = [appended(term=term) for term in (6, 7)]
-    assert held.fitting([vote, *beats, messages.Tick()], 0, 6) == [beats[0], messages.Tick()]
+    assert held.filter_inputs([vote, *beats, messages.Tick()], 0, 6) == [beats[0], messages.Tick()]
     disk.full = False
-    held.ask(0, 1.0)
-    assert held.fitting([vote, *beats], 0, 6) == [vote, *beats]
+    held.reserve(0, 1.0)
+    assert held.filter_inputs([vote, *beats], 0, 6) == [vote, *beats]
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.EROFS, errno.ENOMEM, errno.EDQUOT])
@@ -125,5 +125,5 @@ def test_failed_directory_sync_for_a_new_journal_file_is_not_treated_as_a_full_d
 
 
 def test_leases_are_kept_while_the_disks_of_too_many_members_are_full() -> None:
-    assert room._keeps(commands.encode(commands.LeaseKeepalive(7)))
-    assert not room._keeps(commands.encode(commands.Txn(success=(commands.put(b"k", b"v"),))))
+    assert room._is_lease_upkeep(commands.encode(commands.LeaseKeepalive(7)))
+    assert not room._is_lease_upkeep(commands.encode(commands.Txn(success=(commands.put(b"k", b"v"),))))

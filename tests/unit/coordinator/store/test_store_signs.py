@@ -52,12 +52,12 @@ class Lineage:
     revision = 7
 
     def __init__(self) -> None:
-        self.seen: tuple[port.Point, ...] = ()
+        self.seen: tuple[port.CommitPoint, ...] = ()
 
-    def point(self) -> port.Point:
-        return port.Point("group", 7, 3)
+    def point(self) -> port.CommitPoint:
+        return port.CommitPoint("group", 7, 3)
 
-    async def lost(self, seen: tuple[port.Point, ...] = ()) -> tuple[str, ...]:
+    async def lost(self, seen: tuple[port.CommitPoint, ...] = ()) -> tuple[str, ...]:
         self.seen = tuple(seen)
         return ("servers have seen a newer store than this",) if any(one.index > 7 for one in seen) else ()
 

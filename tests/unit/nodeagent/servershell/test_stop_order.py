@@ -59,7 +59,7 @@ def draining(workers, role):
     item = next(item for name, item in workers.nodes.items() if name.startswith(role))
     roles = (messages.RoleAck(role, messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING),)
     state = (names.NO_VERSION, "", messages.Level.ACCEPTED, messages.Outcome.OK, names.Epoch(1, 1))
-    item.linked(1, messages.AckState(*state, roles=roles, speaks=messages.PROTOCOL))
+    item.on_connected(1, messages.AckState(*state, roles=roles, speaks=messages.PROTOCOL))
     return item
 
 
@@ -72,7 +72,7 @@ def test_a_draining_process_is_not_killed_and_keeps_what_it_depends_on_until_it_
         item.link = 1
     while (now := min(workers.deadlines)) < 1000:
         assert (workers.check_responsive(now), signalled(workers, now)) == ([], [])
-    proxy.unlinked()
+    proxy.on_disconnected()
     assert workers.check_responsive(now) == []
     assert [output.name for output in workers.check_responsive(now + limits.NODE_STOP_TIMEOUT_S)] == [
         proxy.name

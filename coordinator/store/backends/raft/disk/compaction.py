@@ -23,18 +23,18 @@ T = TypeVar("T")
 class Compactor:
     """Manages the snapshots and the journal in one member's directory."""
 
-    def __init__(self, opened: recovery.Opened, disk: disk_thread.Worker) -> None:
+    def __init__(self, opened: recovery.OpenedMember, disk: disk_thread.Worker) -> None:
         self._opened = opened
         self._disk = disk
-        self._incoming = transfer.Incoming(opened.directory)
-        self._outgoing = transfer.Outgoing(opened.directory)
+        self._incoming = transfer.SnapshotReceiver(opened.directory)
+        self._outgoing = transfer.SnapshotSender(opened.directory)
         self._moving = asyncio.Lock()
 
     @property
-    def busy(self) -> bool:
+    def is_busy(self) -> bool:
         return self._moving.locked()
 
-    async def take(self, header: snapshot.Header, state: mvcc.State) -> None:
+    async def take_snapshot(self, header: snapshot.Header, state: mvcc.State) -> None:
         """Write a snapshot and remove the journal files that it covers. Raises `OSError` on failure."""
 
         def write() -> None:
@@ -44,29 +44,31 @@ class Compactor:
             await asyncio.to_thread(write)
             await self._disk.run(lambda: self._remove_covered_files(header.end.index))
 
-    async def keep_before(self, level: int, header: snapshot.Header, state: mvcc.State) -> None:
+    async def save_for_downgrade(self, level: int, header: snapshot.Header, state: mvcc.State) -> None:
         """Save a snapshot of the state from before the upgrade to feature level `level`. Older versions of Tiercast
         can read this snapshot, so it allows a downgrade. Raises `OSError` on failure.
         """
         async with self._moving:
-            await asyncio.to_thread(snapshot.keep, self._opened.directory, level, header, state)
+            await asyncio.to_thread(snapshot.save_for_downgrade, self._opened.directory, level, header, state)
 
-    async def undisturbed(self, act: Callable[[], T]) -> T:
+    async def run_exclusive(self, act: Callable[[], T]) -> T:
         """Run `act` in a thread, and prevent snapshot operations from changing the member's files until `act`
         returns.
         """
         async with self._moving:
             return await asyncio.to_thread(act)
 
-    async def piece(self, wanted: messages.SendPiece) -> messages.Install | None:
+    async def read_chunk(self, wanted: messages.SendChunk) -> messages.InstallSnapshot | None:
         """Return the snapshot chunk to send, or None if there is no snapshot."""
-        return await self._disk.run(lambda: self._outgoing.piece(wanted))
+        return await self._disk.run(lambda: self._outgoing.read_chunk(wanted))
 
-    async def keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded | None:
+    async def save_chunk(
+        self, term: int, piece: messages.InstallSnapshot
+    ) -> messages.InstallResponse | snapshot.LoadedSnapshot | None:
         """Save a received chunk of a snapshot. Return the transfer's progress or, after the last chunk, the loaded
         snapshot. Return None if the disk is full.
         """
-        return await self._disk.run(lambda: self._incoming.keep(term, piece))
+        return await self._disk.run(lambda: self._incoming.save_chunk(term, piece))
 
     async def install(self, end: log.Position, last: log.Position) -> None:
         """Install the snapshot from the leader, and remove the files that the snapshot replaces.

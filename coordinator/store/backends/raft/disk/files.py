@@ -39,7 +39,7 @@ class Appender(Protocol):
     def offset(self) -> int: ...
 
     @property
-    def reserved(self) -> int:
+    def reserved_bytes(self) -> int:
         """Return the file size for which disk space is reserved."""
         ...
 
@@ -57,11 +57,11 @@ class Appender(Protocol):
         """
         ...
 
-    def cut(self, offset: int) -> None:
+    def truncate(self, offset: int) -> None:
         """Truncate the file at `offset`."""
         ...
 
-    def clear(self, offset: int) -> None:
+    def zero_from(self, offset: int) -> None:
         """Overwrite the file with zeros from `offset` on, and continue writing at `offset`. The disk space stays
         reserved. Raises `OSError` on failure.
         """
@@ -100,7 +100,7 @@ class Files(Protocol):
     def sync_directory(self) -> None: ...
 
 
-def forget(directory: Files, name: str) -> None:
+def remove_if_exists(directory: Files, name: str) -> None:
     """Remove a file if it exists."""
     if name in directory.names():
         directory.remove(name)
@@ -112,7 +112,7 @@ class DiskAppender:
     def __init__(self, path: Path, offset: int) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self.offset = offset
-        self.reserved = os.fstat(self._fd).st_size
+        self.reserved_bytes = os.fstat(self._fd).st_size
 
     def write(self, parts: Sequence[bytes]) -> None:
         waiting = _coalesce(parts)
@@ -120,29 +120,29 @@ class DiskAppender:
             written = os.pwritev(self._fd, waiting[:IOV_MAX], self.offset)
             self.offset += written
             waiting = _remaining(waiting, written)
-        self.reserved = max(self.reserved, self.offset)
+        self.reserved_bytes = max(self.reserved_bytes, self.offset)
 
     def sync(self) -> None:
         os.fdatasync(self._fd)
 
     def reserve(self, size_bytes: int) -> None:
-        if size_bytes <= self.reserved:
+        if size_bytes <= self.reserved_bytes:
             return
         try:
-            os.posix_fallocate(self._fd, self.reserved, size_bytes - self.reserved)
+            os.posix_fallocate(self._fd, self.reserved_bytes, size_bytes - self.reserved_bytes)
         except OSError:
-            os.ftruncate(self._fd, self.reserved)  # releases the part that may have been reserved
+            os.ftruncate(self._fd, self.reserved_bytes)  # releases the part that may have been reserved
             raise
-        self.reserved = size_bytes
+        self.reserved_bytes = size_bytes
 
-    def cut(self, offset: int) -> None:
+    def truncate(self, offset: int) -> None:
         os.ftruncate(self._fd, offset)
-        self.offset = self.reserved = offset
+        self.offset = self.reserved_bytes = offset
 
-    def clear(self, offset: int) -> None:
+    def zero_from(self, offset: int) -> None:
         zeros, at = bytes(CLEAR_BYTES), offset
-        while at < self.reserved:
-            at += os.pwrite(self._fd, zeros[: self.reserved - at], at)
+        while at < self.reserved_bytes:
+            at += os.pwrite(self._fd, zeros[: self.reserved_bytes - at], at)
         self.offset = offset
 
     def close(self) -> None:

@@ -57,7 +57,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     prev: log.Position
 
 
-class Recovered(msgspec.Struct, frozen=True):
+class JournalContent(msgspec.Struct, frozen=True):
     """The content of a journal."""
 
     identity: Identity
@@ -81,7 +81,7 @@ def exists(directory: files.Files) -> bool:
     return bool(_segments(directory))
 
 
-def identity(directory: files.Files) -> Identity | None:
+def read_identity(directory: files.Files) -> Identity | None:
     """Return the journal's owner from the header of its first file, or None if there is no journal. Raises
     `DamagedError` if the header is corrupt.
     """
@@ -94,7 +94,7 @@ def identity(directory: files.Files) -> Identity | None:
     finally:
         opened.close()
     if data is None or data.record.kind != records.HEADER:
-        raise _damaged(segments[0], 0, "the file header is invalid")
+        raise _damage_error(segments[0], 0, "the file header is invalid")
     reader = _Reader()
     reader._take_header(segments[0], data.record.payload)  # noqa: SLF001 the only reader of headers
     assert reader.header is not None
@@ -121,18 +121,18 @@ class Journal:
         """Return the size of the current file."""
         return self._appender.offset
 
-    def room(self, size_bytes: int) -> bool:
+    def has_space(self, size_bytes: int) -> bool:
         """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. The safety margin,
         which is kept for terms and votes, does not count as available.
         """
         file = self._file or self._appender
-        return file.offset + size_bytes + MARGIN_BYTES <= file.reserved
+        return file.offset + size_bytes + MARGIN_BYTES <= file.reserved_bytes
 
-    def spare(self, size_bytes: int) -> bool:
-        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. Unlike `room`, this
+    def has_space_with_margin(self, size_bytes: int) -> bool:
+        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. Unlike `has_space`, this
         method counts the safety margin for terms and votes as available.
         """
-        return self._appender.offset + size_bytes <= self._appender.reserved
+        return self._appender.offset + size_bytes <= self._appender.reserved_bytes
 
     def reserve(self, size_bytes: int) -> None:
         """Reserve disk space for another `size_bytes` bytes. Raises `NoSpaceError` if the disk is full, in which
@@ -140,9 +140,9 @@ class Journal:
         """
         needed = self._appender.offset + size_bytes + MARGIN_BYTES
         ahead = min(max(RESERVE_BYTES, self._appender.offset), RESERVE_MOST_BYTES)
-        if ahead > RESERVE_BYTES and self._refused(needed + ahead) is None:
+        if ahead > RESERVE_BYTES and self._try_reserve(needed + ahead) is None:
             return
-        cause = self._refused(needed + RESERVE_BYTES)
+        cause = self._try_reserve(needed + RESERVE_BYTES)
         if cause is None:
             return
         if cause.errno in files.FULL:
@@ -154,7 +154,7 @@ class Journal:
             hint="repair the disk, then restart the server",
         )
 
-    def _refused(self, size_bytes: int) -> OSError | None:
+    def _try_reserve(self, size_bytes: int) -> OSError | None:
         """Try to reserve disk space for a journal file of `size_bytes` bytes. Return None on success, or the error
         if space is unavailable. Errors that may indicate damaged data are raised.
         """
@@ -185,12 +185,12 @@ class Journal:
             self._last = cut
         for entry in entries:
             record = records.Record(records.ENTRY, entry.index, entry.term, bytes((entry.kind,)))
-            parts += records.framed(record, self._header.salt, self._base, entry.data)
+            parts += records.encode_parts(record, self._header.salt, self._base, entry.data)
         self._appender.write(parts)
         if entries:
             self._last = entries[-1].position
 
-    def note(self, committed: int) -> None:
+    def write_commit_index(self, committed: int) -> None:
         """Write the commit index to the journal. The record is durable only after `sync`.
 
         Older versions of Tiercast have no record type for the commit index. The record is therefore encoded as a
@@ -219,9 +219,9 @@ class Journal:
             vote=self._vote,
             prev=self._last,
         )
-        self._begin(header)
+        self._start_segment(header)
 
-    def replace(self, prev: log.Position, last: log.Position) -> None:
+    def record_snapshot(self, prev: log.Position, last: log.Position) -> None:
         """Durably record that a snapshot has replaced log entries.
 
         The snapshot covers the log up to the position `prev`. If the log keeps any newer entries, `last` is the
@@ -252,7 +252,7 @@ class Journal:
     def _encode(self, kind: int, index: int, term: int, payload: bytes) -> bytes:
         return records.encode(records.Record(kind, index, term, payload), self._header.salt, self._base)
 
-    def _begin(self, header: Header) -> None:
+    def _start_segment(self, header: Header) -> None:
         name = _name(header.seq)
         try:
             appender = self._create_file(name + UNFINISHED, header)
@@ -260,7 +260,7 @@ class Journal:
         except OSError as error:
             if error.errno in files.SCARCE and self._file is not None:
                 with contextlib.suppress(OSError):  # a leftover file is overwritten later
-                    files.forget(self._files, name + UNFINISHED)
+                    files.remove_if_exists(self._files, name + UNFINISHED)
                 return
             raise
         try:
@@ -279,8 +279,8 @@ class Journal:
     def _create_file(self, name: str, header: Header) -> files.Appender:
         appender = self._files.open(name, 0)
         try:
-            if appender.reserved:
-                appender.cut(0)
+            if appender.reserved_bytes:
+                appender.truncate(0)
             appender.reserve(RESERVE_BYTES + MARGIN_BYTES)
             appender.write(
                 [records.encode(records.Record(records.HEADER, 0, 0, _ENCODER.encode(header)), 0, 0)]
@@ -308,11 +308,11 @@ class Journal:
         because terms and votes must still be written when the disk is full.
         """
         try:
-            self._appender.clear(end)
+            self._appender.zero_from(end)
         except OSError as problem:
             if problem.errno not in files.FULL:
                 raise
-            self._appender.cut(end)
+            self._appender.truncate(end)
 
 
 def create(
@@ -323,11 +323,11 @@ def create(
     """
     header = Header(FORMAT, identity, 1, int(random.token(4), 16), prev.term, None, prev)
     journal = Journal(directory, random, header, prev)
-    journal._begin(header)  # noqa: SLF001 the other half of the constructor
+    journal._start_segment(header)  # noqa: SLF001 the other half of the constructor
     return journal
 
 
-def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journal, Recovered]:
+def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journal, JournalContent]:
     """Read the whole journal and open it for appending. Raises `DamagedError` if acknowledged data is corrupt."""
     reader = _read_all(directory)
     header = reader.header
@@ -340,7 +340,7 @@ def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journa
     return journal, reader.recovered()
 
 
-def check(directory: files.Files) -> Recovered:
+def check(directory: files.Files) -> JournalContent:
     """Read and verify the whole journal without changing it. Raises `DamagedError` if acknowledged data is
     corrupt.
     """
@@ -368,46 +368,52 @@ class _Reader:
     def read(self, name: str, data: bytes, *, newest: bool) -> None:
         parsed = records.read(data, 0, 0)
         if parsed is None or parsed.record.kind != records.HEADER:
-            raise _damaged(name, 0, "the file header is invalid")
+            raise _damage_error(name, 0, "the file header is invalid")
         self._take_header(name, parsed.record.payload)
         assert self.header is not None
         salt, offset = self.header.salt, parsed.end
         while (parsed := records.read(data, offset, salt)) is not None:
-            self._take(name, offset, parsed.record)
+            self._replay_record(name, offset, parsed.record)
             offset = parsed.end
             self.records += 1
-        damage = records.damage(data, offset, salt)
+        damage = records.find_damage(data, offset, salt)
         if damage and (damage.promised or not newest):
-            raise _damaged(name, offset, "records that were already acknowledged have an invalid checksum")
+            raise _damage_error(
+                name, offset, "records that were already acknowledged have an invalid checksum"
+            )
         self.end, self.torn = offset, damage is not None
 
-    def recovered(self) -> Recovered:
+    def recovered(self) -> JournalContent:
         assert self.header is not None, "the journal must have at least one file"
-        return Recovered(self.header.identity, self.term, self.vote, self.held, self.records, self.committed)
+        return JournalContent(
+            self.header.identity, self.term, self.vote, self.held, self.records, self.committed
+        )
 
     def _take_header(self, name: str, payload: bytes) -> None:
         format_number.check(name, format_number.of(payload), FORMAT)
         try:
             header = _DECODER.decode(payload)
         except msgspec.MsgspecError as error:
-            raise _damaged(
+            raise _damage_error(
                 name, 0, f"the file header cannot be decoded: {redaction.reason(error)}"
             ) from error
         if header.format != FORMAT:
-            raise _damaged(name, 0, f"the file has the unknown format {header.format} (expected {FORMAT})")
+            raise _damage_error(
+                name, 0, f"the file has the unknown format {header.format} (expected {FORMAT})"
+            )
         before = self.header
         if before is None:
             self.held = log.Log(header.prev)
             self.floor = header.prev.index if header.seq == 1 else 0
         elif (header.seq, header.identity, header.prev) != (before.seq + 1, before.identity, self.held.last):
-            raise _damaged(
+            raise _damage_error(
                 name, 0, "this journal file does not start where the previous one ends; a file may be missing"
             )
         self.header = header
         self.term, self.vote = header.term, header.vote
         self.starts.append((name, header.prev))
 
-    def _take(self, name: str, offset: int, record: records.Record) -> None:
+    def _replay_record(self, name: str, offset: int, record: records.Record) -> None:
         last = self.held.last.index
         match record.kind:
             case records.HARD_STATE:
@@ -415,7 +421,7 @@ class _Reader:
             case records.CUT if record.payload and record.number == last:
                 self.committed = max(self.committed, _INDEXES.decode(record.payload))
             case records.CUT if self.held.prev.index <= record.number <= last:
-                self.held.cut(record.number + 1)
+                self.held.truncate_from(record.number + 1)
             case records.CUT if self.floor <= record.number < self.held.prev.index:
                 # The truncated entries were in files that have been removed. A snapshot covers at least as many entries
                 # as those files had.
@@ -426,7 +432,7 @@ class _Reader:
             case records.REPLACED:
                 self._replace(log.Position(record.number, record.term), _POSITIONS.decode(record.payload))
             case _:
-                raise _damaged(
+                raise _damage_error(
                     name,
                     offset,
                     f"a record does not follow from the records before it (kind {record.kind}, index {record.number})",
@@ -461,7 +467,7 @@ def _name(seq: int) -> str:
     return f"{PREFIX}{seq:012d}"
 
 
-def _damaged(name: str, offset: int, reason: str) -> errors.DamagedError:
+def _damage_error(name: str, offset: int, reason: str) -> errors.DamagedError:
     return errors.DamagedError(
         f"{name} is damaged at byte {offset}: {reason}",
         hint="move the store's directory aside and restore it from a backup, or run `tiercast store recover`",

@@ -37,7 +37,7 @@ class Record(NamedTuple):
     payload: bytes
 
 
-class Found(NamedTuple):
+class DecodedRecord(NamedTuple):
     """A valid record, and the offset at which it ends."""
 
     record: Record
@@ -55,10 +55,10 @@ class Damage(NamedTuple):
 
 def encode(record: Record, salt: int, base: int) -> bytes:
     """Encode a record as bytes."""
-    return framed(record, salt, base, b"")[0]
+    return encode_parts(record, salt, base, b"")[0]
 
 
-def framed(record: Record, salt: int, base: int, more: bytes) -> tuple[bytes, bytes]:
+def encode_parts(record: Record, salt: int, base: int, more: bytes) -> tuple[bytes, bytes]:
     """Encode a record without copying its large payload. The payload consists of `record.payload` followed by
     `more`. Return two buffers to be written in order: the start of the encoded record, and `more` itself.
     """
@@ -68,13 +68,13 @@ def framed(record: Record, salt: int, base: int, more: bytes) -> tuple[bytes, by
     return b"".join((_LEAD.pack(MAGIC, crc), checked)), more
 
 
-def read(data: bytes, offset: int, salt: int) -> Found | None:
+def read(data: bytes, offset: int, salt: int) -> DecodedRecord | None:
     """Return the record at `offset`, or None if there is no valid record there."""
     result = _read(data, offset, salt)
     return result[0] if result else None
 
 
-def damage(data: bytes, offset: int, salt: int) -> Damage | None:
+def find_damage(data: bytes, offset: int, salt: int) -> Damage | None:
     """Determine whether the invalid record at `offset` is an incomplete last write or damage to acknowledged data.
     Return None if the rest of the file is empty or contains only zeros.
     """
@@ -89,7 +89,7 @@ def damage(data: bytes, offset: int, salt: int) -> Damage | None:
     return Damage(offset, promised=False)
 
 
-def _read(data: bytes, offset: int, salt: int) -> tuple[Found, int] | None:
+def _read(data: bytes, offset: int, salt: int) -> tuple[DecodedRecord, int] | None:
     """Decode the record at `offset`, or return None if there is no valid record there. The result also includes the
     record's `base` field, which says how much of the file was already synced when the record was written.
     """
@@ -103,4 +103,4 @@ def _read(data: bytes, offset: int, salt: int) -> tuple[Found, int] | None:
         return None
     if zlib.crc32(memoryview(data)[offset + _LEAD.size : end], salt) != crc:
         return None
-    return Found(Record(kind, number, term, data[body:end]), end), base
+    return DecodedRecord(Record(kind, number, term, data[body:end]), end), base

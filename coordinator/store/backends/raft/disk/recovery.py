@@ -15,7 +15,7 @@ from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, snapshot, transfer
 
 
-class Opened(msgspec.Struct, frozen=True):
+class OpenedMember(msgspec.Struct, frozen=True):
     """A Raft member's identity, log and state as loaded from its directory, together with its open journal."""
 
     directory: files.Files
@@ -29,7 +29,7 @@ class Opened(msgspec.Struct, frozen=True):
     """The last commit index that the journal recorded."""
 
 
-def begin(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
+def create_member(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
     """Create a member in an empty directory. Raises `InUseError` if the directory already contains a store, and
     `DamagedError` if existing files are corrupt.
     """
@@ -39,8 +39,11 @@ def begin(directory: files.Files, identity: journal.Identity, random: effects.Ra
     journal.create(directory, identity, random).close()
 
 
-def begin_from(
-    directory: files.Files, identity: journal.Identity, random: effects.Random, loaded: snapshot.Loaded
+def create_from_snapshot(
+    directory: files.Files,
+    identity: journal.Identity,
+    random: effects.Random,
+    loaded: snapshot.LoadedSnapshot,
 ) -> None:
     """Create a member of a new Raft group from a snapshot. The snapshot may come from a group that was sealed
     (permanently closed).
@@ -61,7 +64,7 @@ def begin_from(
     journal.create(directory, identity, random, end).close()
 
 
-def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Random) -> Opened:
+def open_member(directory: files.Files, cluster: names.ClusterId, random: effects.Random) -> OpenedMember:
     """Load an existing member from its snapshot and journal. Raises `NotFoundError` if there is no store,
     `DamagedError` if it is corrupt, `IdentityError` if it belongs to another cluster, and `NoSpaceError` if the
     disk is full.
@@ -78,18 +81,18 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
             f"the store belongs to another cluster: {recovered.identity.cluster} (expected {cluster})",
             hint="use the directory that belongs to this cluster",
         )
-    loaded = load(directory)
+    loaded = load_snapshot(directory)
     if recovered.held.prev.index > (loaded.header.end.index if loaded else 0) and transfer.finish(
         directory, recovered.held.prev
     ):
-        loaded = load(directory)
-    transfer.drop(directory)
+        loaded = load_snapshot(directory)
+    transfer.remove_partial(directory)
     end = loaded.header.end if loaded else log.NOTHING
-    raft_log = join(recovered, end)
-    raft_log.recall(loaded.header.terms if loaded else ())
+    raft_log = log_after_snapshot(recovered, end)
+    raft_log.restore_term_starts(loaded.header.terms if loaded else ())
     snapshot.drop_before(directory, end.index)
     state = loaded.state if loaded else mvcc.State()
-    return Opened(
+    return OpenedMember(
         directory,
         writer,
         recovered.identity,
@@ -101,15 +104,15 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
     )
 
 
-def load(directory: files.Files) -> snapshot.Loaded | None:
+def load_snapshot(directory: files.Files) -> snapshot.LoadedSnapshot | None:
     """Load the newest snapshot, or return None if there is none. Raises `DamagedError` if the snapshot is
     corrupt.
     """
-    name = snapshot.newest(directory)
+    name = snapshot.newest_name(directory)
     return snapshot.decode(name, directory.read(name)) if name else None
 
 
-def join(recovered: journal.Recovered, end: log.Position) -> log.Log:
+def log_after_snapshot(recovered: journal.JournalContent, end: log.Position) -> log.Log:
     """Return the part of the journal's log that follows the snapshot ending at `end`. Raises `DamagedError` if the
     journal does not continue from that snapshot.
     """
@@ -130,7 +133,7 @@ def lock(path: Path) -> files.DiskFiles:
 
 
 def _refuse_strays(directory: files.Files) -> None:
-    if snapshot.newest(directory) is not None:
+    if snapshot.newest_name(directory) is not None:
         raise errors.DamagedError(
             "the store has a snapshot, but its journal is missing",
             hint="the snapshot alone may lack acknowledged changes; restore the journal, or run "

@@ -36,10 +36,10 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     """The last entry that the snapshot covers."""
     members: tuple[str, ...]
     terms: tuple[log.Position, ...] = ()
-    """The first entry of each recent term up to `end` (see `log.Log.terms`). Older versions leave it empty."""
+    """The first entry of each recent term up to `end` (see `log.Log.term_starts`). Older versions leave it empty."""
 
 
-class Loaded(msgspec.Struct, frozen=True):
+class LoadedSnapshot(msgspec.Struct, frozen=True):
     header: Header
     state: mvcc.State
     chunks: int
@@ -61,21 +61,21 @@ def encode(header: Header, state: mvcc.State) -> Iterator[bytes]:
     yield records.encode(records.Record(records.END, count, header.end.term, digest.digest()), 0, 0)
 
 
-def end_of(name: str, start: bytes) -> log.Position:
+def last_position(name: str, start: bytes) -> log.Position:
     """Return the position of a snapshot's last entry, given the first `HEADER_BYTES` of the file. Raises
     `DamagedError` if the header is corrupt.
     """
     return _header(name, start)[0].end
 
 
-def decode(name: str, data: bytes) -> Loaded:
+def decode(name: str, data: bytes) -> LoadedSnapshot:
     """Decode a snapshot file. Raises `DamagedError` if a checksum or the digest is wrong."""
     header, offset = _header(name, data)
     chunks = list(_chunks(name, data, offset))
-    return Loaded(header, image.decode(chunks), len(chunks))
+    return LoadedSnapshot(header, image.decode(chunks), len(chunks))
 
 
-def keep(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
+def save_for_downgrade(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
     """Save a snapshot that allows a later downgrade. `state` is the store's state before the upgrade to feature
     level `level`. The snapshot is never loaded automatically. Raises `OSError` on failure.
     """
@@ -91,20 +91,20 @@ def write(directory: files.Files, header: Header, pieces: Iterable[bytes], name:
     """Write a snapshot durably. The file is called `name` or, by default, is named after its last entry. Older
     snapshots stay until `drop_before` is called.
     """
-    name = name or name_of(header.end.index)
+    name = name or file_name(header.end.index)
     try:
         _write_file(directory.open(name + UNFINISHED, 0), pieces)
         directory.rename(name + UNFINISHED, name)
     except OSError:
         # On a full disk, the journal needs the space.
-        files.forget(directory, name + UNFINISHED)
+        files.remove_if_exists(directory, name + UNFINISHED)
         raise
     directory.sync_directory()
 
 
 def _write_file(file: files.Appender, pieces: Iterable[bytes]) -> None:
     try:
-        file.cut(0)
+        file.truncate(0)
         synced = 0
         for piece in pieces:
             file.write([piece])
@@ -116,7 +116,7 @@ def _write_file(file: files.Appender, pieces: Iterable[bytes]) -> None:
         file.close()
 
 
-def newest(directory: files.Files) -> str | None:
+def newest_name(directory: files.Files) -> str | None:
     """Return the file name of the newest complete snapshot, or None."""
     return max(_names(directory), default=None)
 
@@ -126,7 +126,7 @@ def drop_before(directory: files.Files, index: int) -> None:
     left.
     """
     for name in directory.names():
-        if name.startswith(PREFIX) and (name.endswith(UNFINISHED) or name < name_of(index)):
+        if name.startswith(PREFIX) and (name.endswith(UNFINISHED) or name < file_name(index)):
             directory.remove(name)
     directory.sync_directory()
 
@@ -135,14 +135,14 @@ def _header(name: str, data: bytes) -> tuple[Header, int]:
     """Decode the header of a snapshot file. Return the header and the offset at which it ends."""
     parsed = records.read(data, 0, 0)
     if parsed is None or parsed.record.kind != records.HEADER:
-        raise _damaged(name, "the file header is invalid")
+        raise _damage_error(name, "the file header is invalid")
     format_number.check(name, format_number.of(parsed.record.payload), FORMAT)
     try:
         header = _DECODER.decode(parsed.record.payload)
     except msgspec.MsgspecError as error:
-        raise _damaged(name, f"the file header cannot be decoded: {redaction.reason(error)}") from error
+        raise _damage_error(name, f"the file header cannot be decoded: {redaction.reason(error)}") from error
     if header.format != FORMAT:
-        raise _damaged(name, f"the file has the unknown format {header.format} (expected {FORMAT})")
+        raise _damage_error(name, f"the file has the unknown format {header.format} (expected {FORMAT})")
     return header, parsed.end
 
 
@@ -153,26 +153,26 @@ def _chunks(name: str, data: bytes, offset: int) -> Iterator[bytes]:
         record, offset = parsed
         if record.kind == records.END:
             if (record.number, record.payload) != (count, digest.digest()) or offset != len(data):
-                raise _damaged(name, "the content of the snapshot does not match the digest at its end")
+                raise _damage_error(name, "the content of the snapshot does not match the digest at its end")
             return
         count += 1
         if record.kind != records.CHUNK or record.number != count:
-            raise _damaged(name, "a chunk of the snapshot is missing or out of order")
+            raise _damage_error(name, "a chunk of the snapshot is missing or out of order")
         digest.update(record.payload)
         yield record.payload
-    raise _damaged(name, f"the file is truncated or unreadable from byte {offset}")
+    raise _damage_error(name, f"the file is truncated or unreadable from byte {offset}")
 
 
 def _names(directory: files.Files) -> list[str]:
     return [n for n in directory.names() if n.startswith(PREFIX) and not n.endswith(UNFINISHED)]
 
 
-def name_of(index: int) -> str:
+def file_name(index: int) -> str:
     """Return the file name of the snapshot whose last entry is `index`."""
     return f"{PREFIX}{index:020d}"
 
 
-def _damaged(name: str, reason: str) -> errors.DamagedError:
+def _damage_error(name: str, reason: str) -> errors.DamagedError:
     return errors.DamagedError(
         f"{name} is damaged: {reason}",
         hint="move the store's directory aside and restore it from a backup, or run `tiercast store recover`",

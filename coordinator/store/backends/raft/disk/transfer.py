@@ -20,12 +20,12 @@ PIECE_BYTES: Final = 256 * 1024
 PREFIX: Final = "incoming-"
 
 
-class _Open(NamedTuple):
+class _OpenTransfer(NamedTuple):
     end: log.Position
     reader: files.Reader
 
 
-class Outgoing:
+class SnapshotSender:
     """Reads the snapshot chunks that the leader sends to other members. If a newer snapshot is taken during a
     transfer, the transfer continues with the older snapshot.
     """
@@ -33,20 +33,20 @@ class Outgoing:
     def __init__(self, directory: files.Files, piece_bytes: int = PIECE_BYTES) -> None:
         self._files = directory
         self._piece_bytes = piece_bytes
-        self._open: dict[str, _Open] = {}
+        self._open: dict[str, _OpenTransfer] = {}
 
-    def piece(self, wanted: messages.SendPiece) -> messages.Install | None:
+    def read_chunk(self, wanted: messages.SendChunk) -> messages.InstallSnapshot | None:
         """Return the requested snapshot chunk. If the requested snapshot is not being transferred, return the first
         chunk of the newest snapshot. Return None if there is no snapshot or no free file descriptor.
         """
         try:
-            return self._piece(wanted)
+            return self._read_chunk(wanted)
         except OSError as error:
             if error.errno not in files.SCARCE:
                 raise
             return None
 
-    def _piece(self, wanted: messages.SendPiece) -> messages.Install | None:
+    def _read_chunk(self, wanted: messages.SendChunk) -> messages.InstallSnapshot | None:
         transfer = self._open.get(wanted.to)
         offset = wanted.offset
         if transfer is None or transfer.end != wanted.end:
@@ -55,27 +55,27 @@ class Outgoing:
             return None
         data = transfer.reader.read(offset, self._piece_bytes + 1)
         last = len(data) <= self._piece_bytes
-        return messages.Install(wanted.term, transfer.end, offset, data[: self._piece_bytes], last)
+        return messages.InstallSnapshot(wanted.term, transfer.end, offset, data[: self._piece_bytes], last)
 
     def close(self) -> None:
         for transfer in self._open.values():
             transfer.reader.close()
         self._open.clear()
 
-    def _begin(self, to: str) -> _Open | None:
-        name = snapshot.newest(self._files)
+    def _begin(self, to: str) -> _OpenTransfer | None:
+        name = snapshot.newest_name(self._files)
         if name is None:
             return None
         before = self._open.pop(to, None)
         if before is not None:
             before.reader.close()
         reader = self._files.reader(name)
-        transfer = _Open(snapshot.end_of(name, reader.read(0, snapshot.HEADER_BYTES)), reader)
+        transfer = _OpenTransfer(snapshot.last_position(name, reader.read(0, snapshot.HEADER_BYTES)), reader)
         self._open[to] = transfer
         return transfer
 
 
-class Incoming:
+class SnapshotReceiver:
     """Collects the chunks of a snapshot from the leader in a file. Only one snapshot is received at a time."""
 
     def __init__(self, directory: files.Files) -> None:
@@ -83,7 +83,9 @@ class Incoming:
         self._end: log.Position | None = None
         self._file: files.Appender | None = None
 
-    def keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded | None:
+    def save_chunk(
+        self, term: int, piece: messages.InstallSnapshot
+    ) -> messages.InstallResponse | snapshot.LoadedSnapshot | None:
         """Save a snapshot chunk from the leader. Return the transfer's progress or, after the last chunk, the
         loaded snapshot.
 
@@ -91,19 +93,21 @@ class Incoming:
         before it retries. If this member responded instead, the leader would resend the chunk in a tight loop.
         """
         try:
-            return self._keep(term, piece)
+            return self._save_chunk(term, piece)
         except OSError as error:
             if error.errno not in files.SCARCE:
                 raise
             self.close()
             with contextlib.suppress(OSError):  # a leftover file is overwritten, or removed at the next start
-                drop(self._files)
+                remove_partial(self._files)
             return None
 
-    def _keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded:
+    def _save_chunk(
+        self, term: int, piece: messages.InstallSnapshot
+    ) -> messages.InstallResponse | snapshot.LoadedSnapshot:
         if self._file is None or self._end != piece.end:
             if piece.offset:
-                return messages.Installed(term, piece.end, 0)
+                return messages.InstallResponse(term, piece.end, 0)
             self._begin(piece.end)
         file = self._file
         assert file is not None, "the file for the incoming snapshot must be open"
@@ -111,7 +115,7 @@ class Incoming:
             file.write([piece.data])
             if piece.last:
                 return self._finish(term, piece.end, file)
-        return messages.Installed(term, piece.end, file.offset)
+        return messages.InstallResponse(term, piece.end, file.offset)
 
     def close(self) -> None:
         if self._file is not None:
@@ -121,19 +125,19 @@ class Incoming:
     def _begin(self, end: log.Position) -> None:
         self.close()
         self._file = self._files.open(_name(end), 0)
-        self._file.cut(0)
+        self._file.truncate(0)
         self._end = end
 
     def _finish(
         self, term: int, end: log.Position, file: files.Appender
-    ) -> messages.Installed | snapshot.Loaded:
+    ) -> messages.InstallResponse | snapshot.LoadedSnapshot:
         file.sync()
         self.close()
         try:
             loaded = snapshot.decode(_name(end), self._files.read(_name(end)))
         except errors.DamagedError:
-            return messages.Installed(term, end, 0)
-        return loaded if loaded.header.end == end else messages.Installed(term, end, 0)
+            return messages.InstallResponse(term, end, 0)
+        return loaded if loaded.header.end == end else messages.InstallResponse(term, end, 0)
 
 
 def install(directory: files.Files, writer: journal.Journal, end: log.Position, last: log.Position) -> None:
@@ -143,7 +147,7 @@ def install(directory: files.Files, writer: journal.Journal, end: log.Position, 
     of the newest entry. Otherwise `last` equals `end`.
     """
     directory.sync_directory()
-    writer.replace(end, last)
+    writer.record_snapshot(end, last)
     finish(directory, end)
 
 
@@ -155,12 +159,12 @@ def finish(directory: files.Files, end: log.Position) -> bool:
     if name not in directory.names():
         return False
     snapshot.decode(name, directory.read(name))
-    directory.rename(name, snapshot.name_of(end.index))
+    directory.rename(name, snapshot.file_name(end.index))
     directory.sync_directory()
     return True
 
 
-def drop(directory: files.Files) -> None:
+def remove_partial(directory: files.Files) -> None:
     """Remove the files of any snapshot that was only partly received or installed."""
     for name in directory.names():
         if name.startswith(PREFIX):
