@@ -68,7 +68,7 @@ def main(named: str, pythons: str, architectures: str, version: str) -> None:
         index = build.fill(folder, version, platforms, carried)
         path = archive.write(folder, index, CHECKOUT / "dist")
     name = path.relative_to(CHECKOUT)
-    click.echo(f"built    {name} ({units.written_size(path.stat().st_size)})")
+    click.echo(f"built    {name} ({units.format_size(path.stat().st_size)})")
     click.echo(f"sha256   {hashlib.sha256(path.read_bytes()).hexdigest()}")
     click.echo(f"runs on  {install.served(json.loads(index))}")
     click.echo(f"install  python3 {name}")

@@ -47,7 +47,7 @@ def ship(position: story.Story, first_revision: int) -> None:
                 raise observe.UnseenError(
                     f"the sample application should run version {version} on both servers, but reported {answers}"
                 )
-            received = units.written_size(_received_by_relay(position, f"shop/{version}"))
+            received = units.format_size(_received_by_relay(position, f"shop/{version}"))
             position.show.seen(
                 f"{' and '.join(SERVERS)} run shop/{version}; their site relay fetched it once: {received}"
             )

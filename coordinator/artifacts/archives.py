@@ -139,8 +139,8 @@ class _Members:
             limits.ARCHIVE_RATIO_FROM_BYTES, limits.ARCHIVE_RATIO * self._archive_bytes
         ):
             raise errors.TooLargeError(
-                f"the archive's compression ratio is too high: an archive of {units.written_size(self._archive_bytes)} "
-                f"expands to at least {units.written_size(self._total_bytes)} "
+                f"the archive's compression ratio is too high: an archive of {units.format_size(self._archive_bytes)} "
+                f"expands to at least {units.format_size(self._total_bytes)} "
                 f"(limit {limits.ARCHIVE_RATIO}:1, exceeded at the file {manifest.quote_path(name)})",
                 hint="if you trust the archive, unpack it yourself and upload the folder",
             )

@@ -63,8 +63,8 @@ def encode(manifest: Manifest) -> bytes:
     encoded = msgspec.msgpack.encode(manifest)
     if len(encoded) > limits.ARTIFACT_MANIFEST_BYTES:
         raise errors.TooLargeError(
-            f"the artifact's list of files is too large: {units.written_size(len(encoded))} "
-            f"(limit {units.written_size(limits.ARTIFACT_MANIFEST_BYTES)})",
+            f"the artifact's list of files is too large: {units.format_size(len(encoded))} "
+            f"(limit {units.format_size(limits.ARTIFACT_MANIFEST_BYTES)})",
             hint="split the artifact into several smaller artifacts",
         )
     return encoded
@@ -110,8 +110,8 @@ def check_size(entries: int, total_bytes: int) -> None:
         )
     if total_bytes > limits.ARTIFACT_BYTES:
         raise errors.TooLargeError(
-            f"the artifact is too large: at least {units.written_size(total_bytes)} "
-            f"(limit {units.written_size(limits.ARTIFACT_BYTES)})",
+            f"the artifact is too large: at least {units.format_size(total_bytes)} "
+            f"(limit {units.format_size(limits.ARTIFACT_BYTES)})",
             hint=hint,
         )
 

@@ -182,8 +182,8 @@ def check_space(folder: pathlib.Path, needed_bytes: int) -> None:
     needed_bytes += min(RESERVE_BYTES, usage.total // RESERVE_SHARE)
     if usage.free < needed_bytes:
         raise errors.NoSpaceError(
-            f"not enough free disk space: {units.written_size(usage.free)} free, "
-            f"{units.written_size(needed_bytes)} needed"
+            f"not enough free disk space: {units.format_size(usage.free)} free, "
+            f"{units.format_size(needed_bytes)} needed"
         )
 
 

@@ -49,7 +49,7 @@ class Bar:
 
     def draw(self, done: int, total: int) -> None:
         filled = "#" * (_BAR_COLUMNS * done // total)
-        sizes = f"{units.written_size(done)} of {units.written_size(total)}"
+        sizes = f"{units.format_size(done)} of {units.format_size(total)}"
         rate = self._rate.text(done, total, self._console.clock.monotonic())
         self._console.progress(
             f"{self._activity} [{filled:-<{_BAR_COLUMNS}}] {100 * done // total:3}%  {sizes}{rate and f', {rate}'}"

@@ -98,7 +98,7 @@ def _require_terminal(console: session.Session) -> None:
 
 def _read_hidden(console: session.Session, question: str) -> str:
     if console.stdin is sys.stdin.buffer:
-        return decoding.composed(getpass.getpass(question, stream=sys.stderr))
+        return decoding.normalize_nfc(getpass.getpass(question, stream=sys.stderr))
     console.ask(question)
     return _line(console)
 

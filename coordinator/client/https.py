@@ -351,7 +351,7 @@ def parse_address(server: str) -> tuple[str, int]:
     endpoint = endpoints.parse(hosts, limits.PORT_WS)
     if scheme != "https" or endpoint is None or rest.strip("/"):
         raise errors.UsageError(
-            f"{endpoints.shown(server)} is not a valid address of a system",
+            f"{endpoints.redact_url(server)} is not a valid address of a system",
             hint="write the address in the form https://host:8443",
         )
     return endpoint.host.lower(), endpoint.port

@@ -20,9 +20,9 @@ import msgspec
 from coordinator import limits
 from coordinator.support import rate_limit
 
-OF_SOURCE = rate_limit.Pace(limits.TRIES_OF_SOURCE, limits.TRY_OF_SOURCE_S)
-OF_ACCOUNT_HERE = rate_limit.Pace(limits.TRIES_AT_ACCOUNT, limits.TRY_AT_ACCOUNT_S)
-OF_ACCOUNT = rate_limit.Pace(limits.TRIES_AT_ACCOUNT_ALL, limits.TRY_AT_ACCOUNT_ALL_S)
+OF_SOURCE = rate_limit.RateLimit(limits.TRIES_OF_SOURCE, limits.TRY_OF_SOURCE_S)
+OF_ACCOUNT_HERE = rate_limit.RateLimit(limits.TRIES_AT_ACCOUNT, limits.TRY_AT_ACCOUNT_S)
+OF_ACCOUNT = rate_limit.RateLimit(limits.TRIES_AT_ACCOUNT_ALL, limits.TRY_AT_ACCOUNT_ALL_S)
 """The rate limit for one account across all source addresses. This limit is higher than the limit per address
 (`OF_ACCOUNT_HERE`), so that one or two addresses cannot lock the account.
 """
@@ -106,7 +106,7 @@ class LoginLimiter:
         for key in kept.entered:
             self._entered[key] = None
 
-    def _buckets(self, account: str, source_key: str) -> tuple[tuple[_Key, rate_limit.Pace], ...]:
+    def _buckets(self, account: str, source_key: str) -> tuple[tuple[_Key, rate_limit.RateLimit], ...]:
         own = ((("source", source_key), OF_SOURCE), (("here", account, source_key), OF_ACCOUNT_HERE))
         return own if (account, source_key) in self._entered else (*own, (("account", account), OF_ACCOUNT))
 

@@ -30,7 +30,7 @@ from coordinator.support import rate_limit, redaction
 from coordinator.trust import authority, connection_limit, tls
 
 ROOM = 16  # enough to set up a site at once; each costs a handshake and a request to MIC
-PACE = rate_limit.Pace(
+PACE = rate_limit.RateLimit(
     20, 2.0
 )  # per source, which may be a rack behind one address; far too slow to guess 256 bits
 SOURCES = 1024  # remembered sources; the least recent one is removed first
@@ -74,7 +74,7 @@ class JoinEndpoint:
         The request must arrive by `until`, which is a time on the event loop's clock.
         """
         source = str(connected.getpeername()[0]) if connected.family != socket.AF_UNIX else ""
-        if not self._sources.admits(connection_limit.of_one(source), PACE, self._clock.monotonic()):
+        if not self._sources.try_acquire(connection_limit.of_one(source), PACE, self._clock.monotonic()):
             self._log_rejection(source)
             return
         ticket = self._quiet.enter(

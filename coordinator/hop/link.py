@@ -35,7 +35,7 @@ from coordinator.trust import peers
 asyncio.sslproto.SSLProtocol.max_size = 32 * 1024
 
 CLOSE_S = 2.0  # how long written data may still be sent; then a peer that does not read is disconnected
-PACE = rate_limit.Pace(limits.FRAMES_AT_ONCE, 1 / limits.FRAMES_PER_S)
+PACE = rate_limit.RateLimit(limits.FRAMES_AT_ONCE, 1 / limits.FRAMES_PER_S)
 REST_S = 0.25  # often enough for heartbeats
 WRITE_HIGH_BYTES = (
     64 * 1024
@@ -495,7 +495,7 @@ class Link(asyncio.Protocol):
         connections are unaffected.
         """
         self._frames.spent += self._taken
-        self._frames.regain(self._loop.time())
+        self._frames.refill(self._loop.time())
         self._taken, self._free = 0, int(limits.FRAMES_AT_ONCE - 1 - self._frames.spent)
         if self._frames.wait_s > 0 and self._paced and self.open:
             self._resting = True

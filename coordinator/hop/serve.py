@@ -325,7 +325,7 @@ def _bind_unix_socket(path: str) -> socket.socket:
 
 def _listen(listener: socket.socket) -> None:
     listener.setblocking(False)
-    listener.listen(limits.LINKS)  # if the backlog overflowed, `tcp.waited_s` would miss seconds of waiting
+    listener.listen(limits.LINKS)  # if the backlog overflowed, `tcp.idle_s` would miss seconds of waiting
 
 
 def _remove_stale_socket(path: str) -> None:

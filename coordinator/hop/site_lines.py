@@ -51,7 +51,7 @@ class SiteBudgets:
         self,
         site: str,
         direction: Direction,
-        piece: pacing.Piece,
+        piece: pacing.PendingChunk,
         bytes_per_s: float | None,
         keep_alive: Callable[[], Awaitable[None]] | None = None,
     ) -> None:

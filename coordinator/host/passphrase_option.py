@@ -48,7 +48,7 @@ def read(
                 hint="pass the passphrase in a file with --passphrase-file",
             )
         typed: str = click.prompt("passphrase", hide_input=True, confirmation_prompt=new, err=True)
-        variants: tuple[str, ...] = (decoding.composed(typed), typed)
+        variants: tuple[str, ...] = (decoding.normalize_nfc(typed), typed)
     elif file == STDIN:
         variants = _first_line(stdin, secret_input.PIPED, warn, new=new)
     else:

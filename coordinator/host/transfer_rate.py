@@ -33,4 +33,4 @@ class Rate:
             if done < total
             else ""
         )
-        return f"{units.written_size(round(bytes_per_s))}/s{left}"
+        return f"{units.format_size(round(bytes_per_s))}/s{left}"

@@ -164,7 +164,7 @@ MACHINE = Operation("machine", _Empty, machine_facts.Facts, _PARENT, 5, binary=T
 EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT, 5, action="run commands or send files")
 EXEC_START = Operation("exec-start", exec_orders.Start, _Empty, _PARENT, 5, signed="exec-start")
 EXEC_OPEN = Operation("exec-open", exec_orders.Open, _Empty, _PARENT, 5, signed="exec-open")
-EXEC_READ = Operation("exec-read", exec_orders.Read, exec_messages.Piece, _PARENT, 5, signed="exec-read", binary=True)
+EXEC_READ = Operation("exec-read", exec_orders.Read, exec_messages.OutputChunk, _PARENT, 5, signed="exec-read", binary=True)
 EXEC_INPUT = Operation("exec-input", exec_orders.Input, int, _PARENT, 5, signed="exec-input")
 EXEC_RUN = Operation("exec-run", exec_orders.Start, _Empty, _PARENT, 6, signed="exec-run",
                      action="run a command with -i, --raw or --as")
@@ -173,7 +173,7 @@ EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PAREN
                              action="hide an uploaded file from other users")
 EXEC_CONNECT = Operation("exec-connect", exec_orders.Connect, _Empty, _PARENT, 6, signed="exec-connect",
                          action="forward ports")
-EXEC_WRITE = Operation("exec-write", exec_orders.Write, exec_messages.Written, _PARENT, 6, signed="exec-write",
+EXEC_WRITE = Operation("exec-write", exec_orders.Write, exec_messages.InputStatus, _PARENT, 6, signed="exec-write",
                        binary=True)
 
 # From the coordinator to a site relay

@@ -35,7 +35,7 @@ class Backlog(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def summary(self) -> str:
         """The backlog as in `3 entries (1.5 KiB)`."""
-        return f"{wording.count(self.entries, 'entry', 'entries')} ({units.written_size(self.size_bytes)})"
+        return f"{wording.count(self.entries, 'entry', 'entries')} ({units.format_size(self.size_bytes)})"
 
 
 def total(parts: Sequence[Backlog]) -> Backlog:
@@ -52,7 +52,7 @@ def total(parts: Sequence[Backlog]) -> Backlog:
     )
 
 
-def families(
+def metric_families(
     backlogs: Sequence[tuple[Mapping[str, str], Backlog]],
     prefix: str = "",
     kind: str = "backlog",
@@ -65,6 +65,6 @@ def families(
         ("age_seconds", "age_s", f"Age of the oldest of the outbox entries that {state}"),
     ):
         if backlogs:
-            yield measurements.labelled(
+            yield measurements.labelled_values(
                 f"{prefix}outbox_{kind}_{unit}", text, [(key, getattr(one, field)) for key, one in backlogs]
             )

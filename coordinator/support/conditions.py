@@ -45,12 +45,12 @@ _BY_STATE = {
 }
 
 
-def of_state(state: str) -> Condition:
+def from_state(state: str) -> Condition:
     """Return the facts that a state implies. A coordinator before 0.5.0 reports only the state."""
     return _BY_STATE.get(state, Condition(UNKNOWN, UNKNOWN, UNKNOWN))
 
 
-def of_site(servers: Collection[Condition]) -> Condition:
+def combine_for_site(servers: Collection[Condition]) -> Condition:
     """Combine the conditions of a site's servers. Servers that are not installed have no effect on the result."""
     installed = {one for one in servers if one.presence != NOT_INSTALLED}
     if not installed:

@@ -71,10 +71,10 @@ def secret(data: bytes) -> str:
     """Decode a password, passphrase or token, remove the line ending and normalise it to NFC. Raises
     `NotTextError` if the bytes are not valid text.
     """
-    return composed(document(data).rstrip("\n"))
+    return normalize_nfc(document(data).rstrip("\n"))
 
 
-def composed(text: str) -> str:
+def normalize_nfc(text: str) -> str:
     """Return the text in composed form (NFC), in which `é` is one character however it was entered."""
     return unicodedata.normalize("NFC", text)
 

@@ -28,7 +28,7 @@ class Worker:
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
-    def begin(self, act: Callable[[], T]) -> "asyncio.Future[T]":
+    def submit(self, act: Callable[[], T]) -> "asyncio.Future[T]":
         """Start `act` in the thread and return a future for its result."""
         done: asyncio.Future[T] = self._loop.create_future()
         self._acts.put((done, act))
@@ -36,7 +36,7 @@ class Worker:
 
     async def run(self, act: Callable[[], T]) -> T:
         """Run `act` in the thread and wait for its result. If the waiting task is cancelled, `act` keeps running."""
-        return await self.begin(act)
+        return await self.submit(act)
 
     async def close(self) -> None:
         """Wait until all queued operations are done, and then stop the thread."""

@@ -47,7 +47,7 @@ def split_url(text: str) -> tuple[str, str, str]:
     return (match[1].lower(), match[2], match[3]) if match else ("", "", "")
 
 
-def shown(url: str, length: int = 80) -> str:
+def redact_url(url: str, length: int = 80) -> str:
     """Return the start of a URL for use in a message, with any user name and password removed."""
     return repr(_USER.sub("//...@", url)[:length])
 

@@ -58,14 +58,14 @@ class Outcome(msgspec.Struct, frozen=True):
     dropped_bytes: int = 0
     """How much output was discarded, because it exceeded the limit."""
     digest: str = ""
-    """The SHA-256 digest of a file's first `Piece.size` bytes, which the server reads again after the transfer."""
+    """The SHA-256 digest of a file's first `OutputChunk.size` bytes, which the server reads again after the transfer."""
     stopped_processes: int = 0
     """How many processes the command had left running when it exited."""
     input_bytes: int = 0
     """How much of its standard input the command has read."""
 
 
-class Piece(msgspec.Struct, frozen=True):
+class OutputChunk(msgspec.Struct, frozen=True):
     """The requested part of a command's output or of a file."""
 
     data: bytes
@@ -76,7 +76,7 @@ class Piece(msgspec.Struct, frozen=True):
     """Whether the data of a connection ends at `size`, although the connection still takes input."""
 
 
-class Written(msgspec.Struct, frozen=True):
+class InputStatus(msgspec.Struct, frozen=True):
     """How much input a session has accepted."""
 
     offset: int

@@ -21,7 +21,7 @@ class _Array(msgspec.Struct, array_like=True):
     first: msgspec.Raw = msgspec.Raw(b"")
 
 
-def of(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = "format") -> int:
+def read(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = "format") -> int:
     """Return the format version of `data`, or `FIRST` if it has none. `codec` is `msgspec.msgpack` or
     `msgspec.json`.
     """

@@ -45,6 +45,6 @@ class Group(msgspec.Struct, frozen=True):
         return f"{self.label}{self.reason and f' ({self.reason})'}{active}; voters: {self.voter_names}"
 
 
-def rank(group: Group) -> tuple[int, str]:
+def sort_key(group: Group) -> tuple[int, str]:
     """Return a sort key that puts the groups with the worst state first."""
     return WORST_FIRST.index(group.state), group.group

@@ -52,7 +52,7 @@ class Run(msgspec.Struct, frozen=True):
     """The values that the request has set. Long values are shortened."""
 
 
-def shortened(parameters: Mapping[str, str]) -> dict[str, str]:
+def shorten_parameters(parameters: Mapping[str, str]) -> dict[str, str]:
     """Return the parameters of a run as its record keeps them."""
     return {
         name: value if len(value) <= VALUE_CHARACTERS else f"{value[: VALUE_CHARACTERS - 3]}..."
@@ -123,5 +123,5 @@ class Result(msgspec.Struct, frozen=True):
     """The last part of the output of a finished run."""
 
     @property
-    def finished(self) -> bool:
+    def is_finished(self) -> bool:
         return self.run is not None and self.run.result != RUNNING

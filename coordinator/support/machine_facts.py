@@ -54,7 +54,7 @@ class Disk(msgspec.Struct, frozen=True):
         """The state of the file system, as in `1.5 GiB of 20.0 GiB free on /srv`."""
         if self.is_low and not self._lacks_space:
             return f"{self.free_inodes_percent}% of the inodes free on {self.mount}"
-        return f"{units.written_size(self.free_bytes)} of {units.written_size(self.size_bytes)} free on {self.mount}"
+        return f"{units.format_size(self.free_bytes)} of {units.format_size(self.size_bytes)} free on {self.mount}"
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -110,9 +110,9 @@ class Reading(Facts, frozen=True):
     """The uncertainty of `clock_offset_s`, which is half of the round trip."""
 
 
-def families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[measurements.Family]:
+def metric_families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[measurements.Family]:
     """Yield the metrics of machines. Each machine is given with the labels that identify it."""
-    labelled = measurements.labelled
+    labelled = measurements.labelled_values
     yield labelled(
         "machine_info",
         "The machine's operating system",
@@ -128,7 +128,9 @@ def families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[me
     ):
         if values := [(labels, getattr(one, field)) for labels, one in machines if hasattr(one, field)]:
             yield labelled(name, text, values)
-    yield from backlog.families([(labels, one.outbox) for labels, one in machines if one.outbox is not None])
+    yield from backlog.metric_families(
+        [(labels, one.outbox) for labels, one in machines if one.outbox is not None]
+    )
     loads = [
         ({**labels, "minutes": minutes}, load)
         for labels, one in machines

@@ -44,7 +44,7 @@ class Masker:
             return text
         return self.mask(text.encode(errors="replace")).decode(errors="replace")
 
-    def split(self, data: bytes) -> tuple[bytes, bytes]:
+    def mask_chunk(self, data: bytes) -> tuple[bytes, bytes]:
         """Mask one chunk of a stream. Return the bytes to write, and a tail that may be the start of a secret
         value.
 
@@ -61,7 +61,7 @@ class Masker:
 
 
 @functools.cache
-def of(log_path: str) -> Masker:
+def for_log(log_path: str) -> Masker:
     """Return the `Masker` for a role's output. The path of the role's log file identifies the role. Each process
     has one `Masker` per log file.
     """

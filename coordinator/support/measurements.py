@@ -37,7 +37,7 @@ class Family(msgspec.Struct, frozen=True):
     samples: tuple[Sample, ...]
 
     @property
-    def usable(self) -> bool:
+    def is_valid(self) -> bool:
         """Return whether the metric's name and label names are valid for Prometheus, and the name starts with
         `tiercast_`. Check this for every metric that is received from another process.
         """
@@ -48,15 +48,15 @@ class Family(msgspec.Struct, frozen=True):
 
 def value(name: str, text: str, number: float) -> Family:
     """Create a metric without labels."""
-    return labelled(name, text, [({}, number)])
+    return labelled_values(name, text, [({}, number)])
 
 
 def values(name: str, text: str, label: str, numbers: Mapping[str, float]) -> Family:
     """Create a metric with one label."""
-    return labelled(name, text, [({label: word}, number) for word, number in numbers.items()])
+    return labelled_values(name, text, [({label: word}, number) for word, number in numbers.items()])
 
 
-def labelled(name: str, text: str, numbers: Iterable[tuple[Mapping[str, str], float]]) -> Family:
+def labelled_values(name: str, text: str, numbers: Iterable[tuple[Mapping[str, str], float]]) -> Family:
     """Create a metric with several labels. The metric is a counter if its name ends in `_total`."""
     samples = tuple(Sample(float(number), labels) for labels, number in numbers)
     return Family(PREFIX + name, "counter" if name.endswith("_total") else "gauge", text, samples)

@@ -10,12 +10,12 @@ def split(text: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(entry.strip() for entry in text.split(","))) if text else ()
 
 
-def admits(text: str, name: str) -> bool:
+def matches(text: str, name: str) -> bool:
     """Return whether a filter lets a name pass. An empty filter lets every name pass."""
     return text in {"", name} or name in split(text)
 
 
-def joined(selector: str, values: Iterable[str]) -> str:
+def join_values(selector: str, values: Iterable[str]) -> str:
     """Combine the values that a user gave for a selector into one list.
 
     Raises `UsageError` if a value or an entry is empty. An unset shell variable produces an empty value, which must
@@ -24,7 +24,7 @@ def joined(selector: str, values: Iterable[str]) -> str:
     entries: dict[str, None] = {}
     for value in values:
         if not value.strip():
-            raise empty(selector)
+            raise empty_selector_error(selector)
         if "" in split(value):
             raise errors.UsageError(
                 f"{selector} has an empty entry: {value[:64]!r}",
@@ -34,7 +34,7 @@ def joined(selector: str, values: Iterable[str]) -> str:
     return ",".join(entries)
 
 
-def empty(selector: str) -> errors.UsageError:
+def empty_selector_error(selector: str) -> errors.UsageError:
     """Return the error for a selector that was given with an empty value."""
     return errors.UsageError(
         f"{selector} must not be empty",

@@ -14,7 +14,7 @@ _DESCRIPTORS = pathlib.Path("/proc/self/fd")
 
 
 @contextlib.contextmanager
-def created(target: pathlib.Path) -> Iterator[BinaryIO]:
+def create(target: pathlib.Path) -> Iterator[BinaryIO]:
     """Create a file with mode 0600. The file is synced on success and deleted on error, so a partial file is
     never mistaken for a complete one.
 
@@ -35,15 +35,15 @@ def created(target: pathlib.Path) -> Iterator[BinaryIO]:
 
 
 @contextlib.contextmanager
-def published(target: pathlib.Path, suffix: str) -> Iterator[BinaryIO]:
-    """Create a file that gets the name `target` only when it is complete and durable. Raises the errors of `created`.
+def create_atomically(target: pathlib.Path, suffix: str) -> Iterator[BinaryIO]:
+    """Create a file that gets the name `target` only when it is complete and durable. Raises the errors of `create`.
 
     Until then the file has no name, so even a killed process leaves nothing behind. If the file system has no such
     files, the file has a visible name that ends in `suffix` and `PARTIAL`.
     """
     directory = os.open(target.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        if (number := _unnamed(directory)) is not None:
+        if (number := _open_unnamed(directory)) is not None:
             with os.fdopen(number, "wb") as file:
                 yield file
                 file.flush()
@@ -51,7 +51,7 @@ def published(target: pathlib.Path, suffix: str) -> Iterator[BinaryIO]:
                 os.link(_DESCRIPTORS / str(number), target.name, dst_dir_fd=directory)
         else:
             partial = target.with_name(f"{target.name[:100]}.{suffix}{PARTIAL}")
-            with created(partial) as file:
+            with create(partial) as file:
                 yield file
             if os.path.lexists(target):
                 partial.unlink()
@@ -63,7 +63,7 @@ def published(target: pathlib.Path, suffix: str) -> Iterator[BinaryIO]:
         os.close(directory)
 
 
-def _unnamed(directory: int) -> int | None:
+def _open_unnamed(directory: int) -> int | None:
     if hasattr(os, "O_TMPFILE") and _DESCRIPTORS.is_dir():
         with contextlib.suppress(OSError):  # any other cause also stops the named file
             return os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600, dir_fd=directory)

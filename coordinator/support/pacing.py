@@ -43,7 +43,7 @@ class Traffic(enum.Enum):
     OUTBOX = enum.auto()
 
 
-class Piece(msgspec.Struct, frozen=True, eq=False):
+class PendingChunk(msgspec.Struct, frozen=True, eq=False):
     """A part of a transfer that waits for a budget."""
 
     traffic: Traffic
@@ -62,19 +62,19 @@ class Budget:
 
     def __init__(self) -> None:
         self._free_at = self._granted_at = -math.inf
-        self._waiting: dict[Piece, float] = {}
+        self._waiting: dict[PendingChunk, float] = {}
         """The time at which each piece began to wait, in that order."""
         self._served_bytes = dict.fromkeys(Traffic, 0.0)
         """The weighted bytes of each kind. No kind falls behind the one that was served last."""
         self._prepaid_bytes = 0
 
-    def join(self, piece: Piece, now: float) -> None:
+    def join(self, piece: PendingChunk, now: float) -> None:
         self._waiting[piece] = now
 
-    def leave(self, piece: Piece) -> None:
+    def leave(self, piece: PendingChunk) -> None:
         self._waiting.pop(piece, None)
 
-    def request(self, piece: Piece, bytes_per_s: float, now: float) -> float:
+    def request(self, piece: PendingChunk, bytes_per_s: float, now: float) -> float:
         """Grant a waiting piece and return 0, or return the seconds after which to ask again. The result is infinite if
         another piece must leave first.
         """

@@ -11,7 +11,7 @@ from typing import NamedTuple
 KEPT = 4096  # the least recently used bucket is removed first; by then it is full again, or nearly
 
 
-class Pace(NamedTuple):
+class RateLimit(NamedTuple):
     """A rate limit. Up to `burst` requests are admitted immediately, and after that one request every `every_s`
     seconds.
     """
@@ -25,12 +25,12 @@ class Bucket:
 
     __slots__ = ("_pace", "_updated", "spent")
 
-    def __init__(self, pace: Pace, now: float, spent: float = 0.0) -> None:
+    def __init__(self, pace: RateLimit, now: float, spent: float = 0.0) -> None:
         self._pace = pace
         self._updated = now
         self.spent = spent
 
-    def regain(self, now: float) -> None:
+    def refill(self, now: float) -> None:
         """Refill the bucket for the time that has passed."""
         self.spent = max(0.0, self.spent - (now - self._updated) / self._pace.every_s)
         self._updated = now
@@ -57,21 +57,21 @@ class Buckets:
         """Iterate over the keys, starting with the least recently charged one."""
         return iter(self._held)
 
-    def peek(self, key: Hashable, pace: Pace, now: float) -> Bucket:
+    def peek(self, key: Hashable, pace: RateLimit, now: float) -> Bucket:
         """Return a key's bucket, refilled up to the time `now`. For an unknown key, return a full bucket without
         storing it.
         """
         bucket = self._held.get(key) or Bucket(pace, now)
-        bucket.regain(now)
+        bucket.refill(now)
         return bucket
 
-    def spend(self, key: Hashable, pace: Pace, cost: float, now: float) -> None:
+    def spend(self, key: Hashable, pace: RateLimit, cost: float, now: float) -> None:
         """Take `cost` tokens from the key's bucket, or give tokens back if `cost` is negative. A bucket can be
         overdrawn by at most `burst` tokens.
         """
         self._charge(key, self.peek(key, pace, now), pace, cost)
 
-    def _charge(self, key: Hashable, bucket: Bucket, pace: Pace, cost: float) -> None:
+    def _charge(self, key: Hashable, bucket: Bucket, pace: RateLimit, cost: float) -> None:
         bucket.spent = min(2 * pace.burst, max(0.0, bucket.spent + cost))
         self._held[key] = bucket
         self._held.move_to_end(key)
@@ -81,7 +81,7 @@ class Buckets:
     def forget(self, key: Hashable) -> None:
         self._held.pop(key, None)
 
-    def admits(self, key: Hashable, pace: Pace, now: float) -> bool:
+    def try_acquire(self, key: Hashable, pace: RateLimit, now: float) -> bool:
         """Return whether one more request is admitted. If so, charge the bucket for the request."""
         bucket = self.peek(key, pace, now)
         admitted = bucket.spent + 1.0 <= pace.burst

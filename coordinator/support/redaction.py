@@ -38,14 +38,14 @@ _SECRET_SETTING = re.compile(
 )
 
 
-def names_secret(name: str) -> bool:
+def is_secret_name(name: str) -> bool:
     """Return whether a variable with this name usually holds a secret, such as `DB_PASSWORD` but not
     `PASSWORD_FILE`. Several names may be given, one per line.
     """
     return _SECRET_NAME.search(name) is not None
 
 
-def masked(line: str) -> str:
+def mask_line(line: str) -> str:
     """Hide the secrets in one line of a document. If a setting has a name such as `DB_PASSWORD`, its value is
     replaced with asterisks, and so is the secret part of a token. All other characters keep their positions.
     """

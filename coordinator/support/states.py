@@ -27,7 +27,7 @@ def label(state: str) -> str:
     return "offline" if state in OFFLINE else state
 
 
-def counted(counts: Mapping[str, int]) -> str:
+def format_counts(counts: Mapping[str, int]) -> str:
     """Format the number of servers or roles in each state, as in `12 ready, 1 offline`."""
     by_label: dict[str, int] = {}
     for state, number in counts.items():

@@ -30,7 +30,7 @@ def memfd_create(name: str) -> int:
     """Create an anonymous file in memory, and return a descriptor that child programs do not inherit."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _MFD_CLOEXEC)
-    return _checked(_LIBC.memfd_create(name.encode(), _MFD_CLOEXEC))
+    return _check_result(_LIBC.memfd_create(name.encode(), _MFD_CLOEXEC))
 
 
 def fix_allocation_thresholds(mapped_bytes: int) -> None:
@@ -50,17 +50,17 @@ def release_free_memory() -> None:
 
 def change_owner(descriptor: int, user: int, group: int) -> None:
     """Like `os.fchown`, but also for a descriptor that was opened with O_PATH, which may be that of a link."""
-    _checked(_LIBC.fchownat(descriptor, b"", user, group, _AT_EMPTY_PATH))
+    _check_result(_LIBC.fchownat(descriptor, b"", user, group, _AT_EMPTY_PATH))
 
 
 def inotify_init() -> int:
     """Return a non-blocking inotify(7) descriptor that child programs do not inherit."""
-    return _checked(_LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
+    return _check_result(_LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
 
 
 def inotify_add_watch(descriptor: int, path: bytes, mask: int) -> int:
     """Watch `path` for the events in `mask`, and return the number of the watch. A repeated call has no effect."""
-    return _checked(_LIBC.inotify_add_watch(descriptor, path, mask))
+    return _check_result(_LIBC.inotify_add_watch(descriptor, path, mask))
 
 
 def pidfd_open(pid: int) -> int:
@@ -80,19 +80,19 @@ def syncfs(path: os.PathLike[str]) -> None:
     """Write the whole file system that contains `path` to disk. For many files, this is much faster than `fsync`."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        _checked(_LIBC.syncfs(descriptor))
+        _check_result(_LIBC.syncfs(descriptor))
     finally:
         os.close(descriptor)
 
 
 def signal_on_parent_exit(number: int) -> None:
     """Make the kernel send this process a signal when its parent exits."""
-    _checked(_LIBC.prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0))
+    _check_result(_LIBC.prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0))
 
 
 def enter_new_network() -> None:
     """Move this thread, and the processes that it starts from now on, to a new network namespace."""
-    _checked(_LIBC.unshare(_CLONE_NEWNET))
+    _check_result(_LIBC.unshare(_CLONE_NEWNET))
 
 
 def mounts_propagate(directory: str) -> bool:
@@ -118,7 +118,7 @@ def mount_read_only(directory: str) -> None:
     while point != "/" and _mount_id(parent := os.path.dirname(point)) == _mount_id(path):  # noqa: PTH120 as above
         point = parent
     propagates, original = mounts_propagate(path), os.open(point, os.O_PATH)
-    _checked(_LIBC.unshare(_CLONE_NEWNS))
+    _check_result(_LIBC.unshare(_CLONE_NEWNS))
     # The mount that contains the directory must not pass the read-only mount on to the machine's own namespace.
     _mount(None, point, _MS_PRIVATE if propagates else _MS_SLAVE)
     _mount(path, path, _MS_BIND)
@@ -140,20 +140,20 @@ def _mount_id(path: str) -> int:
 
 def _join_peer_group(member: int, mount: int) -> None:
     number, *descriptors, flags = map(ctypes.c_long, (_MOVE_MOUNT, member, mount, _JOIN_PEER_GROUP))
-    _checked(_LIBC.syscall(number, descriptors[0], b"", descriptors[1], b"", flags))
+    _check_result(_LIBC.syscall(number, descriptors[0], b"", descriptors[1], b"", flags))
 
 
 def _mount(source: str | None, target: str, flags: int) -> None:
-    _checked(
+    _check_result(
         _LIBC.mount(source and os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None)
     )
 
 
 def _call(*arguments: int) -> int:
-    return _checked(_LIBC.syscall(*map(ctypes.c_long, arguments)))
+    return _check_result(_LIBC.syscall(*map(ctypes.c_long, arguments)))
 
 
-def _checked(result: int) -> int:
+def _check_result(result: int) -> int:
     if result < 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))

@@ -3,7 +3,7 @@
 `connect` notices within a second when a network outage ends. The kernel alone would be slower: it retransmits a
 lost SYN after 1 s, and then only after 3 s and 7 s. `connect` covers these gaps with a second connection attempt.
 
-`Accepting` replaces asyncio's `sock_accept`. That function loses a connection if the connection arrives while the
+`Acceptor` replaces asyncio's `sock_accept`. That function loses a connection if the connection arrives while the
 call is being cancelled.
 """
 
@@ -31,12 +31,12 @@ async def connect(host: str, port: int, local_address: str | None = None) -> soc
     addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     try:
         async with asyncio.timeout(FIRST_S):
-            return await _first(addresses, local_address)
+            return await _connect_first(addresses, local_address)
     except TimeoutError:
-        return await _first(addresses, local_address)
+        return await _connect_first(addresses, local_address)
 
 
-async def _first(addresses: Sequence[tuple[Any, ...]], local_address: str | None) -> socket.socket:
+async def _connect_first(addresses: Sequence[tuple[Any, ...]], local_address: str | None) -> socket.socket:
     """Connect to the first of these addresses that responds."""
     problem: OSError = OSError("the host name does not resolve to an address")
     for family, kind, protocol, _name, address in addresses:
@@ -57,7 +57,7 @@ async def _first(addresses: Sequence[tuple[Any, ...]], local_address: str | None
     raise problem
 
 
-async def peeked(connected: socket.socket, size: int) -> bytes:
+async def peek(connected: socket.socket, size: int) -> bytes:
     """Wait until `size` bytes have arrived (SO_RCVLOWAT) or the connection ends. Return the received bytes without
     consuming them.
     """
@@ -88,7 +88,7 @@ def has_unsent(connected: socket.socket) -> bool:
         return False
 
 
-def waited_s(connected: socket.socket) -> float:
+def idle_s(connected: socket.socket) -> float:
     """Return the seconds since the kernel last received data on a connection, including any time before the
     connection was accepted. Raises `OSError` on failure.
     """
@@ -106,7 +106,7 @@ def _statistics(connected: socket.socket, fields: struct.Struct) -> tuple[int, .
     return fields.unpack(tcp_info.ljust(fields.size, b"\0"))
 
 
-class Accepting:
+class Acceptor:
     """Accepts connections on a listening socket and passes each one to a callback. Create it inside the running
     event loop.
     """
@@ -120,7 +120,7 @@ class Accepting:
         self._take = take
         self._loop = asyncio.get_running_loop()
         self._pause: asyncio.TimerHandle | None = None
-        self._loop.add_reader(listener, self._ready)
+        self._loop.add_reader(listener, self._on_readable)
 
     def close(self) -> None:
         """Stop accepting connections. The listening socket stays open, and a second call has no effect."""
@@ -129,7 +129,7 @@ class Accepting:
         if self._listener.fileno() >= 0:
             self._loop.remove_reader(self._listener)
 
-    def _ready(self) -> None:
+    def _on_readable(self) -> None:
         self._pause = None
         try:
             connected, address = self._listener.accept()
@@ -137,13 +137,13 @@ class Accepting:
             return
         except OSError:
             self._loop.remove_reader(self._listener)
-            self._pause = self._loop.call_later(RETRY_S, self._again)
+            self._pause = self._loop.call_later(RETRY_S, self._resume)
             return
         connected.setblocking(False)
         self._take(connected, str(address[0]))
 
-    def _again(self) -> None:
-        self._loop.add_reader(self._listener, self._ready)
+    def _resume(self) -> None:
+        self._loop.add_reader(self._listener, self._on_readable)
 
 
 async def race(

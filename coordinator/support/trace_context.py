@@ -39,15 +39,15 @@ def read(header: str) -> Context | None:
     return Context(match[2], match[3], match[4])
 
 
-def span(*names: str) -> str:
+def span_id(*names: str) -> str:
     """Derive a span id from a name. The same name always gives the same id."""
     return hashlib.sha256("\0".join(names).encode()).hexdigest()[:16]
 
 
-def of_rollout(header: str, rollout: str) -> str:
+def rollout_header(header: str, rollout: str) -> str:
     """Return the `traceparent` header for a rollout's own span. `header` is the `traceparent` of the request that
     started the rollout, and the new span is in the same trace. Return an empty string if `header` is empty or
     malformed.
     """
     cause = read(header)
-    return "" if cause is None else str(msgspec.structs.replace(cause, span=span(rollout)))
+    return "" if cause is None else str(msgspec.structs.replace(cause, span=span_id(rollout)))

@@ -54,13 +54,13 @@ def bytes_per_s(text: str) -> float:
     return float(match[1]) * _BITS_PER_UNIT[match[2].upper()] / 8
 
 
-def written_size(size: int) -> str:
+def format_size(size: int) -> str:
     """Format a number of bytes: `512 B`, `1.5 KiB`, `20.0 MiB`, `8.0 GiB`."""
     unit = next((unit for unit in reversed(_BYTES_PER_UNIT) if size >= _BYTES_PER_UNIT[unit]), "")
     return f"{size / _BYTES_PER_UNIT[unit]:.1f} {unit}iB" if unit else f"{size} B"
 
 
-def newer_spellings(params: Mapping[str, Any], paths: Iterable[str], protocol: int) -> tuple[str, ...]:
+def unsupported_spellings(params: Mapping[str, Any], paths: Iterable[str], protocol: int) -> tuple[str, ...]:
     """Return the durations and sizes in `params` that a server with this protocol version cannot parse. Each is
     formatted like `stop.timeout=1m30s`.
 

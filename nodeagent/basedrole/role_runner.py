@@ -224,7 +224,7 @@ class Lane:
         )
         context = self._around.contexts(wanted, hooks)
         if secret_references.of_params(wanted.params):
-            self._masker = masking.of(context.log_path)
+            self._masker = masking.for_log(context.log_path)
         try:
             await instance.start(params, context)
         except BaseException:

@@ -209,7 +209,7 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
             f"cannot run {role}: {reason}",
             hint=f"run `tiercast server status{server.option}` to see the state of the job",
         )
-    while (result := folder.result(request.id)) is not None and not result.finished:
+    while (result := folder.result(request.id)) is not None and not result.is_finished:
         time.sleep(POLL_S)
     if result is None or result.run is None:
         raise errors.UnknownOutcomeError(
@@ -218,8 +218,8 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
     run = result.run
     if run.output_bytes > job_messages.OUTPUT_BYTES:
         shown_size, total_size = (
-            units.written_size(job_messages.OUTPUT_BYTES),
-            units.written_size(run.output_bytes),
+            units.format_size(job_messages.OUTPUT_BYTES),
+            units.format_size(run.output_bytes),
         )
         click.echo(f"[output truncated to the last {shown_size} of {total_size}]", err=True)
     click.echo(_printable(result.output), nl=False)

@@ -37,7 +37,7 @@ def found(command: Sequence[str], environment: Mapping[str, str], directory: str
     if bare or _is_odd(command):
         yield from of_command(("command",), command, directory)
     if environment and (
-        redaction.names_secret("\n".join(environment)) or not "".join(environment.values()).isascii()
+        redaction.is_secret_name("\n".join(environment)) or not "".join(environment.values()).isascii()
     ):
         yield from of_environment(environment)
 
@@ -77,7 +77,7 @@ def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
     """
     for name, value in environment.items():
         yield from _check_quotes(("environment", name), value)
-        if value and value[0] not in "/{" and "{secret" not in value and redaction.names_secret(name):
+        if value and value[0] not in "/{" and "{secret" not in value and redaction.is_secret_name(name):
             message = f"{name} looks like a secret, and every server can read the document"
             yield role.Doubt(
                 ("environment", name),

@@ -540,4 +540,4 @@ def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
     """Return the durations and sizes that a server with this protocol version does not accept."""
     is_too_long = protocol < features.LONG_STOP.since and long_stops.timeout_s("process", params)
     too_long = (f"stop.timeout={params['stop']['timeout']}",) if is_too_long else ()
-    return tuple(dict.fromkeys((*units.newer_spellings(params, _WITH_UNITS, protocol), *too_long)))
+    return tuple(dict.fromkeys((*units.unsupported_spellings(params, _WITH_UNITS, protocol), *too_long)))

@@ -390,7 +390,10 @@ class ServerShell:
         now = self.machine.status(self._env.ground.clock.monotonic())
         machine_ = await anyio.to_thread.run_sync(own_metrics.measure, self._layout, now.nodes)
         facts = await self._machine_facts(None)
-        return (*own_metrics.families(now, histories, machine_), *machine_facts.families([({}, facts)]))
+        return (
+            *own_metrics.families(now, histories, machine_),
+            *machine_facts.metric_families([({}, facts)]),
+        )
 
     async def _machine_facts(self, _request: None) -> machine_facts.Facts:
         workers = {

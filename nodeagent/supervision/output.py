@@ -39,7 +39,7 @@ class _Log:
         self.lock = threading.Lock()
         self.writer = log_writer.Writer(path, limits.LOG_ROTATE_BYTES)
         self.pipes: set[int] = set()
-        self._masker = masking.of(str(path))
+        self._masker = masking.for_log(str(path))
         self._withheld: dict[int, bytes] = {}
         """For each pipe, the last bytes of output, which are withheld because they may be the beginning of a
         secret.
@@ -55,7 +55,7 @@ class _Log:
             return None
         text = self._withheld.pop(pipe, b"")
         if data:
-            text, self._withheld[pipe] = self._masker.split(text + data)
+            text, self._withheld[pipe] = self._masker.mask_chunk(text + data)
         if text:
             try:
                 self.writer.write(text, _now_ms())

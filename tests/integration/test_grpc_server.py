@@ -104,6 +104,6 @@ async def test_a_handshake_that_has_waited_in_an_overloaded_coordinator_is_not_r
     tmp_path, monkeypatch
 ):
     monkeypatch.setattr(handshake_queue, "OVERLOAD", 1)
-    monkeypatch.setattr(tcp, "waited_s", lambda _connected: 5.0)
+    monkeypatch.setattr(tcp, "idle_s", lambda _connected: 5.0)
     async with hostile_peers.serving(tmp_path) as served:
         assert await served.by_grpc() == 0

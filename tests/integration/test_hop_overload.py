@@ -85,6 +85,6 @@ def test_the_kernel_reports_how_long_data_has_waited_before_the_accept():
             child.sendall(b"x")
             time.sleep(WAITED_S)
             with listener.accept()[0] as accepted:
-                waited_s = tcp.waited_s(accepted)
+                waited_s = tcp.idle_s(accepted)
         tick_s = 0.05
         assert WAITED_S - tick_s <= waited_s <= time.monotonic() - began + tick_s

@@ -25,7 +25,7 @@ def submit(folder, number, **parameters):
 
 
 async def result_of(folder, number):
-    await conditions.eventually(lambda: folder.result(f"{number:016x}").finished)
+    await conditions.eventually(lambda: folder.result(f"{number:016x}").is_finished)
     return folder.result(f"{number:016x}")
 
 

@@ -88,8 +88,8 @@ class _Switch:
     async def serve_other(
         self, connected: socket.socket, client_connection: connections.ClientConnection
     ) -> bool:
-        size = client_hello.record_bytes(await tcp.peeked(connected, client_hello.RECORD_HEAD_BYTES))
-        if not size or b"h2" not in client_hello.protocols(await tcp.peeked(connected, size)):
+        size = client_hello.record_bytes(await tcp.peek(connected, client_hello.RECORD_HEAD_BYTES))
+        if not size or b"h2" not in client_hello.protocols(await tcp.peek(connected, size)):
             return False
         await self._server.serve(connected, self.context("h2"), client_connection)
         return True

@@ -255,7 +255,7 @@ class _Acceptor:
         self._clients = runner.app[CLIENT_CONNECTIONS]
         self._loop = asyncio.get_running_loop()
         self._tasks: dict[asyncio.Task[None], ClientConnection] = {}
-        self._accepts = tcp.Accepting(listener, self._accept)
+        self._accepts = tcp.Acceptor(listener, self._accept)
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
@@ -293,7 +293,7 @@ class _Acceptor:
             if self._switch is not None and await self._switch.serve_other(connected, client):
                 return
             context = self._context if self._switch is None else self._switch.context()
-            if context is not None and (await tcp.peeked(connected, 1)).isalpha():
+            if context is not None and (await tcp.peek(connected, 1)).isalpha():
                 await _reject_plain_http(connected)
                 return
             await self._loop.connect_accepted_socket(

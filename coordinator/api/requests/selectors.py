@@ -36,9 +36,9 @@ def merge_repeated(query: Mapping[str, list[str]], user_agent: str) -> dict[str,
         if user_agent == OWN_CLIENT and values == [""]:
             continue
         if key in LISTS:
-            result[key] = [name_lists.joined(f"the query parameter {key}", values)]
+            result[key] = [name_lists.join_values(f"the query parameter {key}", values)]
         elif key in _SINGLE and not all(value.strip() for value in values):
-            raise name_lists.empty(f"the query parameter {key}")
+            raise name_lists.empty_selector_error(f"the query parameter {key}")
     return result
 
 
@@ -51,4 +51,4 @@ def check_body(route: routes.Route, given: parameters.RequestParts, user_agent: 
     with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         value = msgspec.json.decode(given.body, type=dict[str, object]).get(field)
         if isinstance(value, str) and value:
-            name_lists.joined(f"the field {field}", [value])
+            name_lists.join_values(f"the field {field}", [value])

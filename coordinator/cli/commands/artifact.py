@@ -193,7 +193,7 @@ def get(name: str, folder: pathlib.Path) -> int:
         summary = _get(console, client, name, folder)
     except OSError as error:
         raise _file_error("write", folder, error) from error
-    size = units.written_size(summary.size_bytes)
+    size = units.format_size(summary.size_bytes)
     console.say(f"wrote {name} to {folder}: {wording.count(summary.files, 'file')}, {size}")
     return exits.Exit.OK
 

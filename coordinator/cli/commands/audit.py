@@ -181,7 +181,7 @@ def _export_writer(console: session.Session, output: pathlib.Path) -> Iterator[C
         yield lambda data: console.raw(data.decode())
         return
     try:
-        with new_file.created(output) as file:
+        with new_file.create(output) as file:
             yield file.write
     except FileExistsError as problem:
         raise errors.InUseError(f"{output} already exists", hint="choose another file name") from problem

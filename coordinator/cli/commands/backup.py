@@ -62,7 +62,7 @@ def create(path: str, passphrase_file: str | None) -> int:
         console.message(f"wrote the archive to standard output: {_contents(manifest)}")
     else:
         console.say(
-            f"wrote {path} ({units.written_size(pathlib.Path(path).stat().st_size)}): {_contents(manifest)}"
+            f"wrote {path} ({units.format_size(pathlib.Path(path).stat().st_size)}): {_contents(manifest)}"
         )
     _warn_of_missing(console, download.missing)
     try:
@@ -88,7 +88,7 @@ def _new_archive(console: session.Session, path: str) -> Iterator[BinaryIO]:
             yield console.binary
             console.binary.flush()
         else:
-            with new_file.published(pathlib.Path(path), console.random.token(4)) as output:
+            with new_file.create_atomically(pathlib.Path(path), console.random.token(4)) as output:
                 yield output
     except FileExistsError:
         raise taken from None

@@ -51,7 +51,7 @@ def create(site: str, path: pathlib.Path | None) -> int:
     path = path or pathlib.Path(f"{site}-{view.version}.bundle")
     try:
         with (
-            new_file.created(path) as output,
+            new_file.create(path) as output,
             tempfile.TemporaryDirectory(dir=path.absolute().parent) as scratch,
         ):
             parts = {bundle_file.SIGNED: pathlib.Path(scratch, bundle_file.SIGNED)}
@@ -68,7 +68,7 @@ def create(site: str, path: pathlib.Path | None) -> int:
         raise errors.UsageError(f"cannot write {path}: {redaction.reason(error)}") from error
     for warning in view.warnings:
         console.message(f"warning: {warning}")
-    size = units.written_size(path.stat().st_size)
+    size = units.format_size(path.stat().st_size)
     console.say(
         f"wrote {path} ({size}): revision {view.version.revision} for {wording.listing(view.servers)}"
     )

@@ -189,7 +189,7 @@ def _write(output: pathlib.Path, text: bytes) -> None:
     cannot be written.
     """
     try:
-        with new_file.created(output) as file:
+        with new_file.create(output) as file:
             file.write(text)
     except FileExistsError as problem:
         raise errors.InUseError(

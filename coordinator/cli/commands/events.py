@@ -182,7 +182,7 @@ def line(console: session.Session, event: views.Event) -> str:
         case "server" | "job":
             return f"{moment}  {past_events.format_transition(console, event)}"
         case "site":
-            counts = states.counted(event.counts)
+            counts = states.format_counts(event.counts)
             return f"{moment}  site {clean(event.site)}: {clean(counts)}"
         case _:
             return f"{moment}  {clean(event.kind)} {clean(event.id)}"

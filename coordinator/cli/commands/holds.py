@@ -176,7 +176,9 @@ def _describe_end(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> 
 def _print_holds(console: session.Session, form: str, kind: str, site: str = "") -> int:
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/holds"))
     matching = [
-        one for one in answer.as_(holds.Holds).holds if one.kind == kind and name_lists.admits(site, one.site)
+        one
+        for one in answer.as_(holds.Holds).holds
+        if one.kind == kind and name_lists.matches(site, one.site)
     ]
     empty_list.explain(console, console.client(), selection.Selector(site=site))
     structured = printing.format_structured(form, msgspec.json.encode({"holds": matching}))

@@ -208,7 +208,7 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
 
 def format_counts(counts: Mapping[str, int]) -> str:
     """Format the number of items in each state, as in `12 ready, 1 failed`."""
-    return states.counted(counts) or "none"
+    return states.format_counts(counts) or "none"
 
 
 def _print(

@@ -12,7 +12,7 @@ _ORDER = (artifacts.RUNNING, artifacts.OFFLINE, artifacts.FELL_BACK)
 
 
 def headline(artifact: artifacts.Artifact) -> str:
-    files, size = wording.count(artifact.files, "file"), units.written_size(artifact.size_bytes)
+    files, size = wording.count(artifact.files, "file"), units.format_size(artifact.size_bytes)
     return f"{artifact.name}, {files}, {size}, digest {printing.short_digest(artifact.digest)}"
 
 
@@ -23,7 +23,7 @@ def listing(stored: Sequence[artifacts.Artifact]) -> list[str]:
                 one.name,
                 printing.short_digest(one.digest),
                 f"{one.files:,}",
-                units.written_size(one.size_bytes),
+                units.format_size(one.size_bytes),
             ),
             *(str(one.roles), printing.format_time(one.created), one.author),
         )

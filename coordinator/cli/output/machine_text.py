@@ -31,7 +31,7 @@ def cells(server: base.ServerView) -> tuple[str, ...]:
 
 
 def _share(free_bytes: int, total_bytes: int) -> str:
-    return f"{units.written_size(free_bytes)} ({100 * free_bytes // total_bytes}%)" if total_bytes else "-"
+    return f"{units.format_size(free_bytes)} ({100 * free_bytes // total_bytes}%)" if total_bytes else "-"
 
 
 def describe(machine: machine_facts.Reading) -> Iterator[str]:
@@ -39,7 +39,7 @@ def describe(machine: machine_facts.Reading) -> Iterator[str]:
     is_current = machine.age_s < FRESH_S
     yield "Machine" if is_current else f"Machine, as measured {durations.format_duration(machine.age_s)} ago"
     loads = " ".join(f"{load:.2f}" for load in machine.load)
-    available, total = map(units.written_size, (machine.memory_available_bytes, machine.memory_bytes))
+    available, total = map(units.format_size, (machine.memory_available_bytes, machine.memory_bytes))
     facts = [
         ("os", f"{machine.os}, kernel {machine.kernel}"),
         ("uptime", durations.format_duration(machine.uptime_s)),
@@ -50,7 +50,7 @@ def describe(machine: machine_facts.Reading) -> Iterator[str]:
         *(
             (
                 "program",
-                f"{role}: {use.cpu_s:.1f} s of CPU time, {units.written_size(use.memory_bytes)} of memory",
+                f"{role}: {use.cpu_s:.1f} s of CPU time, {units.format_size(use.memory_bytes)} of memory",
             )
             for role, use in sorted(machine.programs.items())
         ),

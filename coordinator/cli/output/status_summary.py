@@ -97,7 +97,7 @@ def _site_row(site: base.SiteView) -> tuple[str, ...]:
         site.site,
         *condition_text.cells(site),
         f"{condition_text.ready_count(site)} of {sum(site.counts.values())}",
-        "; ".join(filter(None, (states.counted(+others), site.download))),
+        "; ".join(filter(None, (states.format_counts(+others), site.download))),
     )
 
 

@@ -102,6 +102,6 @@ def _total_note(changes: Sequence[diff.Change]) -> str:
 
 def _value(change: diff.Change) -> Value:
     old, new = text_changes.inline(change.old), text_changes.inline(change.new)
-    if old is None or new is None or redaction.names_secret(change.path.rpartition(".")[2]):
+    if old is None or new is None or redaction.is_secret_name(change.path.rpartition(".")[2]):
         return Value(change.path)
     return Value(change.path, old, new)

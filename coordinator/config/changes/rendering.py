@@ -57,7 +57,7 @@ def excerpt(finding: findings.Finding, text: str) -> tuple[str, int]:
     line = lines[finding.line - 1].rstrip("\r")
     start = max(0, finding.column - 1 - LINE_CHARACTERS // 2) if len(line) > LINE_CHARACTERS else 0
     before = min(start, LINE_CHARACTERS)  # a secret's name may precede the visible part
-    visible_text = redaction.masked(line[start - before : start + LINE_CHARACTERS])[before:]
+    visible_text = redaction.mask_line(line[start - before : start + LINE_CHARACTERS])[before:]
     return visible_text.replace("\t", " "), finding.column - start
 
 
@@ -353,7 +353,7 @@ def _change(change: diff.Change) -> str:
     """Format a changed value as `path old -> new`. If the value looks like a secret, or is a long text that gets
     its own line diff, return only the path.
     """
-    if redaction.names_secret(change.path.rpartition(".")[2]):
+    if redaction.is_secret_name(change.path.rpartition(".")[2]):
         return change.path
     old, new = text_changes.inline(change.old), text_changes.inline(change.new)
     return (

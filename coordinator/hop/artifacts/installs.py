@@ -65,7 +65,7 @@ class Service:
         try:
             source = str(connected.getpeername()[0])
             group, now = connection_limit.of_one(source), self._cache.uplink.clock.monotonic()
-            if not self._sources.admits(group, enrollment.PACE, now):
+            if not self._sources.try_acquire(group, enrollment.PACE, now):
                 return
             place = self._quiet.enter(group, lambda: connection_limit.hang_up(connected))
             try:
@@ -118,7 +118,7 @@ class Service:
         for start in range(0, len(frame), size_bytes):
             data = frame[start : start + size_bytes]
             if self._lines is not None:
-                piece = pacing.Piece(pacing.Traffic.ARTIFACTS, len(data))
+                piece = pacing.PendingChunk(pacing.Traffic.ARTIFACTS, len(data))
                 await self._lines().wait(permit.site, site_lines.Direction.TO_SITE, piece, limit)
             if self._pace is not None:
                 await self._pace(len(data))

@@ -201,7 +201,7 @@ class Service:
             while isinstance(request := await _request(stream), messages.Read):
                 await self._await_turn(stream, turn, rank)
                 data = await chunks.read(request)
-                await self._pace(stream, client, pacing.Piece(traffic, len(data)))
+                await self._pace(stream, client, pacing.PendingChunk(traffic, len(data)))
                 await download.send(stream, messages.Data(data))
                 self._turns.record_sent(turn, len(data) if terms.uses_uplink else 0)
                 if request.offset + request.length >= offer.size:
@@ -239,7 +239,9 @@ class Service:
                 store.touch(artifacts.folder(want.digest))
                 return base
 
-    async def _pace(self, stream: streams.Stream, client: objects.Admission, piece: pacing.Piece) -> None:
+    async def _pace(
+        self, stream: streams.Stream, client: objects.Admission, piece: pacing.PendingChunk
+    ) -> None:
         """Wait until the limits of the client's site and of the uplink allow a piece to be sent."""
         terms, keep_alive = self._policy.terms(client), functools.partial(download.send, stream, _QUEUED)
         await self.lines().wait(

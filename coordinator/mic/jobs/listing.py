@@ -128,17 +128,17 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
         )
         for job, status in reported.items()
     ]
-    yield measurements.labelled(
+    yield measurements.labelled_values(
         "job_last_success_timestamp_seconds",
         "When a scheduled job last succeeded; 0 if it never has",
         [(labels, status.last_success) for labels, status in known],
     )
-    yield measurements.labelled(
+    yield measurements.labelled_values(
         "job_next_run_timestamp_seconds",
         "When a scheduled job is due next, as its server last reported",
         [(labels, status.next_run) for labels, status in known if status.next_run],
     )
-    yield measurements.labelled(
+    yield measurements.labelled_values(
         "job_failed",
         "Whether the last run of a scheduled job did not succeed",
         [(labels, status.has_failed) for labels, status in known],

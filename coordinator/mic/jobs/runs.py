@@ -123,7 +123,7 @@ async def _record(
     waiting = f", waiting up to {when_back_s:.0f} s for offline servers" if when_back_s else ""
     detail = f"run {run} of {wording.count(len(selected), 'job')}{waiting}: {wording.listing((job.role for job in selected), 12)}"
     if request.parameters:
-        values = job_messages.shortened(request.parameters)
+        values = job_messages.shorten_parameters(request.parameters)
         detail += f", with {', '.join(f'{name}={value!r}' for name, value in values.items())}"
     async with ctx.write_lock:
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))

@@ -85,7 +85,7 @@ class Keyspace:
         self.usage = quota.Usage(store)
         self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
-        self.pace = rate_limit.Pace(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
+        self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
         self._leadership = held
         self._clock = clock
         self._turn = turn

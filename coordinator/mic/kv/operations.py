@@ -42,7 +42,7 @@ class Access:
         self.rights = key_access.Rights(caller.person, ctx.master_domain)
         self.holder = caller.name
         self._token, self._clock = caller.person.token, ctx.clock
-        if not ctx.kv.rates.admits(caller.person.token, ctx.kv.pace, ctx.clock.monotonic()):
+        if not ctx.kv.rates.try_acquire(caller.person.token, ctx.kv.pace, ctx.clock.monotonic()):
             raise errors.BusyError(
                 f"too many requests with this token (limit {limits.KV_REQUESTS_PER_S:.0f} per second)",
                 hint="combine several operations in one transaction",

@@ -30,7 +30,7 @@ from coordinator.trust import certificates
 COUNTED = 200  # servers queried for one response; the next response continues with the others
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default
 
-_value, _values, _labelled = measurements.value, measurements.values, measurements.labelled
+_value, _values, _labelled = measurements.value, measurements.values, measurements.labelled_values
 _LEVELS = {problems.CRITICAL: 2, problems.WARNING: 1}
 _ROLE_STATES = ("ready", "starting", "degraded", "failed", "unknown")
 ROLE_STATES_BY_WORD = {
@@ -84,11 +84,13 @@ async def metrics(
 async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[measurements.Family, ...]:
     server = role_lookup.server(ctx, name)
     families = [
-        family for family in await ctx.servers.call(operations.METRICS, server, None) if family.usable
+        family for family in await ctx.servers.call(operations.METRICS, server, None) if family.is_valid
     ]
     if reading := machines.last_known(ctx, server):  # only the coordinator can compare the clocks
         families += (
-            one for one in machine_facts.families([({}, reading)]) if one.name.endswith("_offset_seconds")
+            one
+            for one in machine_facts.metric_families([({}, reading)])
+            if one.name.endswith("_offset_seconds")
         )
     return tuple(families)
 

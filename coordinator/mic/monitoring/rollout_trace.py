@@ -154,7 +154,7 @@ async def _build_trace(
         total_ms=sum(step.took_ms for step in critical),
         critical=critical,
         sites=tuple(sites),
-        traceparent=trace_context.of_rollout(begun.cause, entry.id),
+        traceparent=trace_context.rollout_header(begun.cause, entry.id),
         caused_by=begun.cause,
     )
 

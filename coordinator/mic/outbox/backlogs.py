@@ -103,7 +103,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     for server, item in ctx.master.convergence.targets.items():
         if (known := of_server(ctx, server)) is not None:
             sites.setdefault(item.site, []).append(known)
-    return backlog.families(
+    return backlog.metric_families(
         [({"site": site}, backlog.total(parts)) for site, parts in sites.items()], "site_"
     )
 

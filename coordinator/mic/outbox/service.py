@@ -76,7 +76,7 @@ class Service:
                 self._scopes.discard(scope)
 
     async def _pace(self, site: names.SiteName, size_bytes: int) -> None:
-        await site_budget.receive(self._ctx, site, pacing.Piece(pacing.Traffic.OUTBOX, size_bytes))
+        await site_budget.receive(self._ctx, site, pacing.PendingChunk(pacing.Traffic.OUTBOX, size_bytes))
 
 
 class _Session:

@@ -47,7 +47,9 @@ def _without_secrets(params: expansion.Params) -> expansion.Params:
     """Return a role's parameters with sensitive values, such as `DB_PASSWORD`, hidden in the same way as in a plan,
     so that the values do not appear on a shared screen.
     """
-    visible = {name: "[hidden]" if redaction.names_secret(name) else value for name, value in params.items()}
+    visible = {
+        name: "[hidden]" if redaction.is_secret_name(name) else value for name, value in params.items()
+    }
     return {
         name: _without_secrets(value) if isinstance(value, dict) else value for name, value in visible.items()
     }

@@ -100,7 +100,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     is_half_closed: bool = False
     """Whether the data of a connection ends at `size`."""
     has_reported_half_close: bool = False
-    written: exec_messages.Written = exec_messages.Written(0, pace.LARGEST_BYTES)
+    written: exec_messages.InputStatus = exec_messages.InputStatus(0, pace.LARGEST_BYTES)
     """The server's latest report about the input."""
     opened: anyio.Event = msgspec.field(default_factory=anyio.Event)
     """Set when the session has begun on the server, or has ended."""

@@ -73,9 +73,9 @@ async def send(
     return (await ctx.servers.call_each(operation, {0: (session.server_id, request)}))[0]
 
 
-def budget_piece(size_bytes: int) -> pacing.Piece:
+def budget_piece(size_bytes: int) -> pacing.PendingChunk:
     """Describe a piece of a session's data for the site's budget."""
-    return pacing.Piece(pacing.Traffic.SESSIONS, size_bytes, is_metered=True)
+    return pacing.PendingChunk(pacing.Traffic.SESSIONS, size_bytes, is_metered=True)
 
 
 def may_wait(session: sessions.Session) -> bool:
@@ -155,7 +155,7 @@ async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Ou
 
 async def _next_piece(
     ctx: context.RequestContext, session: sessions.Session
-) -> exec_messages.Piece | server_requests.Failure:
+) -> exec_messages.OutputChunk | server_requests.Failure:
     line = session.line
     if session.stop_reason:
         return await _read(ctx, session, 0, wait_s=WAIT_S, stop=True)
@@ -180,7 +180,7 @@ async def _next_piece(
 
 async def _await_output(
     ctx: context.RequestContext, session: sessions.Session
-) -> exec_messages.Piece | server_requests.Failure:
+) -> exec_messages.OutputChunk | server_requests.Failure:
     """Fetch a small piece as soon as the server has one, without waiting for the site's budget."""
     line = session.line
     await anyio.sleep_until(min(line.pace.free_at, anyio.current_time() + TURN_S))
@@ -203,7 +203,7 @@ async def _read(
     session: sessions.Session,
     max_bytes: int,
     **fields: Any,  # noqa: ANN401 of the order
-) -> exec_messages.Piece | server_requests.Failure:
+) -> exec_messages.OutputChunk | server_requests.Failure:
     order = functools.partial(
         exec_orders.Read, ticket=session.ticket, offset=session.received, max_bytes=max_bytes, **fields
     )

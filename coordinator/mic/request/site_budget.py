@@ -14,13 +14,13 @@ def bytes_per_s(ctx: context.RequestContext, site: names.SiteName) -> float | No
     return None if limit is None or topology.site_by_server(document).get(ctx.deps.server) == site else limit
 
 
-async def send(ctx: context.RequestContext, site: names.SiteName, piece: pacing.Piece) -> None:
+async def send(ctx: context.RequestContext, site: names.SiteName, piece: pacing.PendingChunk) -> None:
     """Wait until a piece may be sent to a site."""
     lines = ctx.component(site_lines.SiteBudgets)
     await lines.wait(site, site_lines.Direction.TO_SITE, piece, bytes_per_s(ctx, site))
 
 
-async def receive(ctx: context.RequestContext, site: names.SiteName, piece: pacing.Piece) -> None:
+async def receive(ctx: context.RequestContext, site: names.SiteName, piece: pacing.PendingChunk) -> None:
     """Wait until a piece may be requested from a site."""
     lines = ctx.component(site_lines.SiteBudgets)
     await lines.wait(site, site_lines.Direction.FROM_SITE, piece, bytes_per_s(ctx, site))

@@ -71,7 +71,9 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
             "application",
             revisions,
         ),
-        measurements.labelled("application_sites", "Number of sites by the state of an application", sites),
+        measurements.labelled_values(
+            "application_sites", "Number of sites by the state of an application", sites
+        ),
     )
 
 

@@ -106,7 +106,7 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
         else:
             txn.save(await engine.overtake_rollout(txn, running, revision, proposal.policy, proposal.staged))
         state = txn.state
-        traceparent = trace_context.of_rollout(proposal.caller.trace, state.rollout)
+        traceparent = trace_context.rollout_header(proposal.caller.trace, state.rollout)
         response = base.Applied(state.version, document.digest, state.rollout, False, traceparent=traceparent)
         return BuiltChange(txn, response)
     if running is not None:
@@ -226,7 +226,7 @@ async def _join(
         warnings=()
         if is_goal
         else (f"{guards.describe(record)} continues, and its result includes this change",),
-        traceparent=trace_context.of_rollout(proposal.caller.trace, txn.state.rollout),
+        traceparent=trace_context.rollout_header(proposal.caller.trace, txn.state.rollout),
         migration=record.id if is_goal else "",
     )
 
@@ -255,7 +255,7 @@ async def abort_migration(
 
 def response_for(caller: context.Caller, record: rollout_record.Record, active_rollout: str) -> base.Applied:
     """Return the response to the request that has started a rollout, without its plan."""
-    traceparent = trace_context.of_rollout(caller.trace, record.rollout) if record.rollout else ""
+    traceparent = trace_context.rollout_header(caller.trace, record.rollout) if record.rollout else ""
     response = functools.partial(
         base.Applied,
         unchanged=False,

@@ -350,7 +350,7 @@ def earlier_response(
     if preparation := idempotency.earlier_preparation(ctx, caller, change.digest):
         return base.Applied(preparation.version, preparation.digest, "", unchanged=False)
     if entry := idempotency.earlier_activation(ctx, caller, change.digest):
-        traceparent = trace_context.of_rollout(caller.trace, entry.id)
+        traceparent = trace_context.rollout_header(caller.trace, entry.id)
         return base.Applied(
             entry.version,
             entry.digest,

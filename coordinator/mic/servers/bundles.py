@@ -101,7 +101,7 @@ def _artifacts(ctx: context.RequestContext, site: names.SiteName) -> dict[str, s
 
 def _check_size(signed: bytes) -> None:
     if len(signed) > SIGNED_BYTES:
-        size, limit = units.written_size(len(signed)), units.written_size(SIGNED_BYTES)
+        size, limit = units.format_size(len(signed)), units.format_size(SIGNED_BYTES)
         raise errors.RefusedError(f"the bundle is too large: {size} without its artifacts (limit {limit})")
 
 

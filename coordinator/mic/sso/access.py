@@ -22,7 +22,7 @@ from coordinator.trust import secret_values
 if TYPE_CHECKING:
     from coordinator.mic.sso import provider as provider_client
 
-_PACE = rate_limit.Pace(limits.SSO_CALLS_BURST, limits.SSO_CALL_S)
+_PACE = rate_limit.RateLimit(limits.SSO_CALLS_BURST, limits.SSO_CALL_S)
 
 
 class _Calls:
@@ -41,7 +41,9 @@ async def provider(
     calls to the provider, or any error of `provider.discover`.
     """
     calls = ctx.component(_Calls)
-    if not calls.by_source.admits(login_limits.source_key_of(caller.source), _PACE, ctx.clock.monotonic()):
+    if not calls.by_source.try_acquire(
+        login_limits.source_key_of(caller.source), _PACE, ctx.clock.monotonic()
+    ):
         raise password_workers.TooManyAttemptsError(
             f"too many single sign-on requests from {caller.source or 'this address'}",
             hint="try again in a minute",

@@ -44,7 +44,8 @@ class FailoverState(msgspec.Struct):
         are included.
         """
         return sorted(
-            (one for one in self.groups.values() if sites is None or one.site in sites), key=group_states.rank
+            (one for one in self.groups.values() if sites is None or one.site in sites),
+            key=group_states.sort_key,
         )
 
     def dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:

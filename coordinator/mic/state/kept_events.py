@@ -166,7 +166,7 @@ class Log:
             counts.setdefault(one.site, Counter())[one.sync] += 1
             self._note(one.name, one.sync)
         for site, by_state in sorted(counts.items()):
-            summary = states.counted(dict(sorted(by_state.items())))
+            summary = states.format_counts(dict(sorted(by_state.items())))
             yield records.Event(now.wall, "site", now.version, site, reason=summary)
 
 

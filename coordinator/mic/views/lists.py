@@ -271,10 +271,10 @@ def _count_roles(
     """
     state, problems = _state(place, None)[0], _reported_problems(place)
     for kind, number in laid.types.items():
-        if not wanted or name_lists.admits(wanted, kind):
+        if not wanted or name_lists.matches(wanted, kind):
             counts[kind][state] += number
     for role, kind, _ in laid.roles if problems else ():
-        if role in problems and name_lists.admits(wanted, kind):
+        if role in problems and name_lists.matches(wanted, kind):
             counts[kind][state] -= 1
             counts[kind][_state(place, problems[role])[0]] += 1
             if not counts[kind][state]:
@@ -291,7 +291,7 @@ def _roles(ctx: context.RequestContext, place: _ServerEntry, wanted: str) -> Ite
     is_scheduled = place.condition.progress == conditions.SCHEDULED
     scheduled = health.scheduled_roles(ctx, place.server, ack) if ack and is_scheduled else None
     for role, kind, node in placement_index.for_server(ctx, place.server).roles:
-        if name_lists.admits(wanted, kind) and (place.only is None or role in place.only):
+        if name_lists.matches(wanted, kind) and (place.only is None or role in place.only):
             state, reason = _state(place, problems.get(role))
             template = documented[role].like or ""
             own = ack and by_application.ack_of(

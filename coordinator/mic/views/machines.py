@@ -133,7 +133,7 @@ def low_disks(ctx: context.RequestContext, sites: Collection[str] | None = None)
 
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the last known metrics of all machines, without asking any server."""
-    return machine_facts.families(
+    return machine_facts.metric_families(
         [
             ({"site": item.site, "server": item.name}, reading)
             for server, item in ctx.master.convergence.targets.items()

@@ -65,7 +65,7 @@ async def _matching(
     if event.kind == "hold":
         return event if _concerns(ctx, request, event) else None
     if event.kind in {"server", "site", "failover", "job"}:
-        matches = name_lists.admits(request.site, event.site) and name_lists.admits(
+        matches = name_lists.matches(request.site, event.site) and name_lists.matches(
             request.server, event.server
         )
         return event if matches else None
@@ -82,10 +82,10 @@ def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: rec
     """Return whether a maintenance or freeze event is relevant to the requested server and site. An event for the
     whole system is always relevant.
     """
-    if event.site and not name_lists.admits(request.site, event.site):
+    if event.site and not name_lists.matches(request.site, event.site):
         return False
     if not request.server or event.server:
-        return name_lists.admits(request.server, event.server)
+        return name_lists.matches(request.server, event.server)
     places = topology.site_by_server(ctx.state.document)
     return event.site in {
         "",

@@ -446,7 +446,7 @@ def _site(
         tuple(server_view(ctx, server) for server in listed),
         download,
         owes,
-        *conditions.of_site(each.values()),
+        *conditions.combine_for_site(each.values()),
         ready=len(ready),
         waiting=sum(observed.facts[server].sync is convergence.Sync.HELD for server in ready),
         not_installed=sum(condition.presence == conditions.NOT_INSTALLED for condition in each.values()),

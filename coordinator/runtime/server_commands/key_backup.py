@@ -101,7 +101,7 @@ def restore_with_variants(layout: settings.Layout, file: bytes, readings: Sequen
 
 
 def _decode_backup(data: bytes) -> Backup:
-    format_number.check("the backup", format_number.of(data), FORMAT)
+    format_number.check("the backup", format_number.read(data), FORMAT)
     try:
         backup = msgspec.msgpack.decode(data, type=Backup)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

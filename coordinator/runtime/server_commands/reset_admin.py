@@ -65,4 +65,4 @@ def _password(name: str, *, from_stdin: bool) -> str:
     password: str = click.prompt(
         f"new password for {name}", hide_input=True, confirmation_prompt="again", err=True
     )
-    return decoding.composed(password)
+    return decoding.normalize_nfc(password)

@@ -78,7 +78,7 @@ def decode(data: bytes) -> HandOver:
     """Decode a handover file. Raises `DamagedError` if the file is invalid, and `NewerError` if a newer version
     wrote it.
     """
-    format_number.check("the file from `tiercast store members`", format_number.of(data), _FORMAT)
+    format_number.check("the file from `tiercast store members`", format_number.read(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

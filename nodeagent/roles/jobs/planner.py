@@ -70,7 +70,7 @@ class Planner:
             trigger, run_id, parameters = (
                 request.trigger,
                 request.id,
-                job_messages.shortened(request.parameters),
+                job_messages.shorten_parameters(request.parameters),
             )
             handled = (*self.record.handled, run_id)[-job_folder.REQUESTS_REMEMBERED :]
             self.record = _replace(self.record, handled=handled)

@@ -312,7 +312,9 @@ class Program:
             encodings = secret_params.encodings(self._secrets[key])
             for kind in (secret_references.IN_URL, secret_references.IN_JSON):
                 if key in placeholders.named(text, kind):
-                    masking.of(self.context.log_path).add(encodings[kind].encode(errors="surrogateescape"))
+                    masking.for_log(self.context.log_path).add(
+                        encodings[kind].encode(errors="surrogateescape")
+                    )
             values |= {(kind, key): value for kind, value in encodings.items()}
         return placeholders.fill_named(text, values)
 

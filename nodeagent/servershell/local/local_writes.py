@@ -207,7 +207,7 @@ def decoded(value: str, encoding: kv.Encoding) -> bytes:
 def _check_sizes(value: bytes, sender_id: str) -> None:
     if len(value) > limits.OUTBOX_ENTRY_BYTES:
         raise errors.TooLargeError(
-            f"the value is too large: {len(value)} bytes (limit {units.written_size(limits.OUTBOX_ENTRY_BYTES)})"
+            f"the value is too large: {len(value)} bytes (limit {units.format_size(limits.OUTBOX_ENTRY_BYTES)})"
         )
     if len(sender_id) > ID_CHARACTERS:
         raise errors.UsageError(f"the ID is too long: {len(sender_id)} characters (limit {ID_CHARACTERS})")

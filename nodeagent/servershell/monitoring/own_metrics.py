@@ -61,7 +61,7 @@ def families(
     """Yield all metrics of the server."""
     value, values = measurements.value, measurements.values
     facts = {"server": now.server, "site": now.site, "state": now.state, "program": now.program}
-    yield measurements.labelled("server_info", "This server", [(facts, 1)])
+    yield measurements.labelled_values("server_info", "This server", [(facts, 1)])
     ready = now.level in {messages.Level.READY.label, messages.Level.RELEASED.label}
     ready = ready and now.outcome == messages.Outcome.OK
     yield value("server_ready", "Whether everything is running as the accepted revision specifies", ready)
@@ -105,7 +105,7 @@ def _of_roles(
     now: server_status.Status, histories: Mapping[str, program_messages.History]
 ) -> Iterator[measurements.Family]:
     roles = [role_status for node in now.nodes for role_status in node.roles]
-    yield measurements.labelled(
+    yield measurements.labelled_values(
         "role_healthy",
         "Whether a role is healthy",
         [
@@ -113,7 +113,7 @@ def _of_roles(
             for role_status in roles
         ],
     )
-    yield measurements.labelled(
+    yield measurements.labelled_values(
         "role_restarts_total",
         "Restarts of a role's program, by the reason for its exit",
         [

@@ -267,7 +267,7 @@ class Spool:
 
 def _full(template: str) -> errors.NoSpaceError:
     return errors.NoSpaceError(
-        f"the outbox {upward_keys.format_key(template)} is full (limit {units.written_size(limits.OUTBOX_BYTES)} of undelivered entries)",
+        f"the outbox {upward_keys.format_key(template)} is full (limit {units.format_size(limits.OUTBOX_BYTES)} of undelivered entries)",
         hint="the entry was not stored; check that the server is online, and that `tiercast kv take` runs at the head office",
     )
 

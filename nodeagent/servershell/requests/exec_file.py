@@ -87,7 +87,7 @@ class File:
         self._ended.set()
         self._scope.cancel()
 
-    async def read(self, offset: int, max_bytes: int, wait_s: float) -> exec_messages.Piece:
+    async def read(self, offset: int, max_bytes: int, wait_s: float) -> exec_messages.OutputChunk:
         """Return a part of the file. At the end of the file, wait up to `wait_s` for the outcome."""
         data = b""
         if offset > self._size:
@@ -99,7 +99,9 @@ class File:
             with anyio.move_on_after(wait_s):
                 await self._ended.wait()
         is_abandoned = self.outcome is not None and self.outcome.state != exec_messages.SUCCEEDED
-        return exec_messages.Piece(data, offset + len(data) if is_abandoned else self._size, self.outcome)
+        return exec_messages.OutputChunk(
+            data, offset + len(data) if is_abandoned else self._size, self.outcome
+        )
 
     async def _part(self, offset: int, max_bytes: int) -> bytes:
         wanted = min(max_bytes, self._size - offset)

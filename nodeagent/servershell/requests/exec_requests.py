@@ -208,14 +208,14 @@ class ExecRequests:
         session = exec_port.Connection(half_close=order.half_close)
         self._begin(order.ticket, session, terms, need, functools.partial(session.run, connected))
 
-    async def write(self, order: exec_orders.Write) -> exec_messages.Written:
+    async def write(self, order: exec_orders.Write) -> exec_messages.InputStatus:
         """Pass input to a session."""
         session = self._session(order.ticket)
         if isinstance(session, exec_file.File):
-            return exec_messages.Written(0, 0, is_closed=True)
+            return exec_messages.InputStatus(0, 0, is_closed=True)
         return await session.write(order)
 
-    async def read(self, order: exec_orders.Read) -> exec_messages.Piece:
+    async def read(self, order: exec_orders.Read) -> exec_messages.OutputChunk:
         """Return a part of a session's data."""
         session = self._session(order.ticket)
         if order.stop or order.close:

@@ -36,7 +36,7 @@ class Stream:
         self._stop_reason = self._stop_reason or reason
         self._scope.cancel()
 
-    async def read(self, offset: int, max_bytes: int, wait_s: float) -> exec_messages.Piece:
+    async def read(self, offset: int, max_bytes: int, wait_s: float) -> exec_messages.OutputChunk:
         """Forget the output before `offset`, and return what follows. Wait up to `wait_s` for output or, if
         `max_bytes` is 0, for the outcome.
         """
@@ -50,9 +50,9 @@ class Stream:
             )
         self._has_update = False
         data = bytes(self._output[:max_bytes]) if offset == self._confirmed else b""
-        return exec_messages.Piece(data, self._size, self.outcome, self._is_half_closed)
+        return exec_messages.OutputChunk(data, self._size, self.outcome, self._is_half_closed)
 
-    async def write(self, order: exec_orders.Write) -> exec_messages.Written:
+    async def write(self, order: exec_orders.Write) -> exec_messages.InputStatus:
         """Accept as much new input as fits into the buffer, and wait up to `wait_s` for further space."""
         if order.offset <= self._accepted and not self._is_closed:
             data = order.data[self._accepted - order.offset :][: BUFFER_BYTES - len(self._input)]
@@ -62,7 +62,7 @@ class Stream:
             self._notify()
         with anyio.move_on_after(order.wait_s):
             await self._until(lambda: self._is_closed or len(self._input) < BUFFER_BYTES)
-        return exec_messages.Written(self._accepted, BUFFER_BYTES - len(self._input), self._is_closed)
+        return exec_messages.InputStatus(self._accepted, BUFFER_BYTES - len(self._input), self._is_closed)
 
     @property
     def _is_closed(self) -> bool:

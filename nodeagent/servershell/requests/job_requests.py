@@ -94,7 +94,7 @@ class JobRequests:
             result = await anyio.to_thread.run_sync(folder.result, request.run)
             if result is None:
                 break
-            if result.finished or not anyio.current_time() < until:
+            if result.is_finished or not anyio.current_time() < until:
                 return result
             await anyio.sleep(pause_s)
             pause_s = min(2 * pause_s, 10 * POLL_S)

@@ -57,11 +57,11 @@ def _section(heading: str, values: Sequence[explanation.Value]) -> Iterator[str]
         yield heading
     for item in values:
         multiline = isinstance(item.value, str) and "\n" in item.value
-        line = redaction.masked(f"  {item.name}: {'|' if multiline else _flow(item.value)}")
+        line = redaction.mask_line(f"  {item.name}: {'|' if multiline else _flow(item.value)}")
         origin = f"{item.file}:{item.line}" if item.file else "default"
         yield text_rendering.escape_invisible(f"{line.ljust(_COMMENT_COLUMN)}  # {origin}")
         for text in item.value.removesuffix("\n").split("\n") if multiline else ():
-            yield f"    {text_rendering.escape_invisible(redaction.masked(text))}"
+            yield f"    {text_rendering.escape_invisible(redaction.mask_line(text))}"
 
 
 def _flow(value: object) -> str:

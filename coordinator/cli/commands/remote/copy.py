@@ -71,7 +71,7 @@ def copy(*, source: str, destination: str, on: str, timeout: float) -> int:
             pathlib.Path(file.name).replace(target)
     except OSError as error:
         raise errors.TiercastError(f"cannot write {target}: {redaction.reason(error)}") from None
-    console.message(f"copied {source} to {target} ({units.written_size(size)})")
+    console.message(f"copied {source} to {target} ({units.format_size(size)})")
     return exits.Exit.OK
 
 
@@ -128,7 +128,7 @@ class Copy:
     def perform(self) -> int:
         """Complete the copy, and return its size."""
         if self._size:
-            self._console.message(f"resuming after {units.written_size(self._size)}")
+            self._console.message(f"resuming after {units.format_size(self._size)}")
         restarts = 0
         while True:
             view = self._attempt()

@@ -40,7 +40,7 @@ class Progress:
         self._last_contact_at = self._console.clock.monotonic()
         if done_bytes < size_bytes:
             rate = self._rate.text(done_bytes, size_bytes, self._last_contact_at)
-            amount = f"{units.written_size(done_bytes)} of {units.written_size(size_bytes)} ({100 * done_bytes // size_bytes}%)"
+            amount = f"{units.format_size(done_bytes)} of {units.format_size(size_bytes)} ({100 * done_bytes // size_bytes}%)"
             self._show(f"{amount}, {rate}" if rate else amount)
 
     def check_timeout(self, server: str, done_bytes: int) -> None:
@@ -50,10 +50,10 @@ class Progress:
         if self._console.clock.monotonic() - self._last_contact_at > self._timeout_s:
             raise errors.UnreachableError(
                 f"{server} has been unreachable for {durations.format_duration(self._timeout_s)}",
-                hint=f"run the command again to resume after {units.written_size(done_bytes)}",
+                hint=f"run the command again to resume after {units.format_size(done_bytes)}",
             )
         self._rate = transfer_rate.Rate()
-        self._show(f"{units.written_size(done_bytes)} copied; waiting for {server}")
+        self._show(f"{units.format_size(done_bytes)} copied; waiting for {server}")
 
     def _show(self, text: str) -> None:
         now = self._console.clock.monotonic()

@@ -81,7 +81,7 @@ class Result(msgspec.Struct):
 
     @property
     def truncation(self) -> str:
-        sizes = map(units.written_size, (self.received_bytes - self._header_bytes, self.output_bytes))
+        sizes = map(units.format_size, (self.received_bytes - self._header_bytes, self.output_bytes))
         return "[output truncated to the first {} of {}]".format(*sizes) if self.is_truncated else ""
 
 

@@ -42,7 +42,7 @@ def upload(
     except OSError as error:
         raise errors.TiercastError(f"cannot read {source}: {redaction.reason(error)}") from None
     console.message(
-        f"copied {source} to {role}:{view.detail} on {view.server} ({units.written_size(size_bytes)})"
+        f"copied {source} to {role}:{view.detail} on {view.server} ({units.format_size(size_bytes)})"
     )
 
 
@@ -116,7 +116,7 @@ class Upload:
         if accepted is None:
             return offset, False
         if accepted.offset > offset + len(data):
-            self._console.message(f"resuming after {units.written_size(accepted.offset)}")
+            self._console.message(f"resuming after {units.format_size(accepted.offset)}")
         if accepted.offset > offset:
             self._done_bytes = accepted.offset
             self._progress.advance(accepted.offset, size_bytes)

@@ -62,7 +62,7 @@ def parse_address(text: str) -> Address:
     hint = "write the address in the form etcd://10.1.0.1:2379,10.1.0.2:2379/tiercast"
     scheme, hosts, path = endpoints.split_url(text)
     if scheme != SCHEME or any(item in text for item in "@?# "):
-        raise errors.UsageError(f"{endpoints.shown(text, 200)} is not a valid etcd address", hint=hint)
+        raise errors.UsageError(f"{endpoints.redact_url(text, 200)} is not a valid etcd address", hint=hint)
     result = tuple(_endpoint(word, hint) for word in hosts.split(","))
     if len(set(result)) != len(result):
         raise errors.UsageError(f"the etcd address lists an endpoint twice: {hosts[:200]!r}", hint=hint)

@@ -327,7 +327,7 @@ def state_from_scan(scan: port.Scan, level: int) -> mvcc.State:
 
 
 def _write_snapshot(target: Path, header: snapshot.Header, state: mvcc.State) -> None:
-    with new_file.created(target) as file:
+    with new_file.create(target) as file:
         file.writelines(snapshot.encode(header, state))
 
 

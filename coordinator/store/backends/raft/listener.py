@@ -45,7 +45,7 @@ class Listener:
         self._pending_connections = connection_limit.PendingConnections(ROOM)
         self._loop = asyncio.get_running_loop()
         self._greeted: dict[asyncio.Task[None], socket.socket] = {}
-        self._accepts = tcp.Accepting(self._listener, self._accept)
+        self._accepts = tcp.Acceptor(self._listener, self._accept)
 
     async def close(self) -> None:
         """Stop accepting connections, and abort the pending handshakes."""

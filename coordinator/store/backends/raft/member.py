@@ -403,7 +403,7 @@ class Member:
                 writer.write_commit_index(committed)
             writer.sync()
 
-        return self._disk.begin(act)
+        return self._disk.submit(act)
 
     def _set_timer(self) -> None:
         due = min(self.core.deadline, self.machine.deadline, self._notes.at, self.room.at)

@@ -369,7 +369,7 @@ def _open(
 
 
 def _export(target: Path, header: snapshot.Header, state: mvcc.State) -> None:
-    with new_file.created(target) as file:
+    with new_file.create(target) as file:
         file.writelines(snapshot.encode(header, state))
 
 

@@ -144,4 +144,7 @@ def test_a_job_whose_last_run_failed_is_described_as_failed(cli):
 
 
 def test_every_state_of_a_disconnected_server_is_counted_as_offline():
-    assert states.counted({"converged": 2, "lost": 1, "pending": 3, "unknown": 1}) == "2 converged, 5 offline"
+    assert (
+        states.format_counts({"converged": 2, "lost": 1, "pending": 3, "unknown": 1})
+        == "2 converged, 5 offline"
+    )

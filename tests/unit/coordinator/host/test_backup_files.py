@@ -49,11 +49,11 @@ def test_a_file_is_published_whole_and_never_replaces_another(tmp_path, monkeypa
     if not has_unnamed_files:
         monkeypatch.delattr(os, "O_TMPFILE")
     target = tmp_path / "hq.tcb"
-    with new_file.published(target, "1") as file:
+    with new_file.create_atomically(target, "1") as file:
         file.write(b"first")
         assert [one.name for one in tmp_path.iterdir()] == ([] if has_unnamed_files else ["hq.tcb.1.partial"])
-    with pytest.raises(FileExistsError), new_file.published(target, "2") as file:
+    with pytest.raises(FileExistsError), new_file.create_atomically(target, "2") as file:
         file.write(b"second")
-    with pytest.raises(KeyboardInterrupt), new_file.published(tmp_path / "other", "3"):
+    with pytest.raises(KeyboardInterrupt), new_file.create_atomically(tmp_path / "other", "3"):
         raise KeyboardInterrupt
     assert {one.name: one.read_bytes() for one in tmp_path.iterdir()} == {"hq.tcb": b"first"}

@@ -150,7 +150,7 @@ def test_a_server_names_its_nodes_roles_and_programs() -> None:
     histories = {"web1": program_messages.History(1_700_000_000.0, {"crash": 4, "change": 1})}
     machine = own_metrics.Machine(1.5, 10**9, {NO_SUCH_PID: 4096})
     found = tuple(own_metrics.families(NOW, histories, machine))
-    assert all(family.usable for family in found)
+    assert all(family.is_valid for family in found)
     shown = values(found)
     assert shown["tiercast_server_revision"] == 7
     assert shown["tiercast_server_ready"] == 0

@@ -29,7 +29,7 @@ async def running(site="north"):
         document = msgspec.to_builtins(builders.document())
         document["sites"][site]["labels"] = {exec_policy.LABEL: "support"}
         assert (await world.apply(mic, msgspec.convert(document, model.Document)))[0] == ""
-        piece = exec_messages.Piece(b"", 0, exec_messages.Outcome("failed", 3))
+        piece = exec_messages.OutputChunk(b"", 0, exec_messages.Outcome("failed", 3))
         tree.answers = {
             operations.EXEC_TICKET.name: ("", b'"ticket"'),
             operations.EXEC_START.name: ("", b""),

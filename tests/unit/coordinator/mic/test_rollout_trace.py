@@ -44,11 +44,11 @@ def test_a_header_is_read_as_the_standard_says(header: str, known: bool) -> None
 
 
 def test_a_rollout_is_a_span_below_its_cause() -> None:
-    own = trace_context.read(trace_context.of_rollout(CAUSE, "r2-aa"))
+    own = trace_context.read(trace_context.rollout_header(CAUSE, "r2-aa"))
     assert own is not None
     assert (own.trace, own.flags) == ("4bf92f3577b34da6a3ce929d0e0e4736", "01")
-    assert own.span == trace_context.span("r2-aa") != "00f067aa0ba902b7"
-    assert trace_context.of_rollout("nonsense", "r2-aa") == ""
+    assert own.span == trace_context.span_id("r2-aa") != "00f067aa0ba902b7"
+    assert trace_context.rollout_header("nonsense", "r2-aa") == ""
 
 
 # --- one tier ---------------------------------------------------------------------------------------------------------
@@ -151,7 +151,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         for server in ids.values():
             tree.connect(server)
         response = await applied(world, served, CAUSE)
-        assert response["traceparent"] == trace_context.of_rollout(CAUSE, response["rollout"])
+        assert response["traceparent"] == trace_context.rollout_header(CAUSE, response["rollout"])
         assert (await applied(world, served, CAUSE))["traceparent"] == response["traceparent"], "said again"
         tree.answers[operations.TRACE.name] = "", msgspec.json.encode(Took(100.0, 900.0, "web1", 800.0))
         world.clock.now += 1.0
@@ -231,7 +231,7 @@ def test_spans_lie_within_the_whole_and_name_their_cause() -> None:
         Step("server", "n1", "all", 85.0),
     )
     site = traces.SiteTrace("north", 2, 2, 40.0, 85.0, "n1", steps[2:])
-    own = trace_context.of_rollout(CAUSE, "r2-aa")
+    own = trace_context.rollout_header(CAUSE, "r2-aa")
     view = traces.TraceView("r2-aa", V2, "converged", 1000.0, 100.0, steps, (site,), own, CAUSE)
     (resource,) = msgspec.json.decode(trace_text.otlp(view))["resourceSpans"]
     spans = resource["scopeSpans"][0]["spans"]

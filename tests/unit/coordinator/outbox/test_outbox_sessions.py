@@ -136,7 +136,7 @@ async def test_a_backlog_waits_at_its_server_without_starving_another_and_resume
             "outbox/n2"
         ]
         entries, *_others = backlogs.metrics(system.at.ctx)
-        assert entries == measurements.labelled(
+        assert entries == measurements.labelled_values(
             "site_outbox_backlog_entries", entries.help, [({"site": "north"}, 90)]
         )
         assert (await system.ask(base.Verb.KV_DELETE, kv.Delete(key="sales/n2/", prefix=True)))[0] == ""
@@ -249,7 +249,7 @@ async def test_an_entry_counts_from_its_arrival_until_it_is_taken(monkeypatch):
         assert (waiting.entries, waiting.size_bytes, waiting.age_s > backlogs.PROBLEM_S) == (3, 3000, True)
         assert [one.id for one in untaken.found_problems(ctx)] == ["outbox/untaken/sales/{server}/"]
         entries, *_others = untaken.metrics(ctx)
-        assert entries == measurements.labelled(
+        assert entries == measurements.labelled_values(
             "site_outbox_untaken_entries", entries.help, [({"site": "north"}, 3)]
         )
         await take(processed=await take(limit=2), limit=0)

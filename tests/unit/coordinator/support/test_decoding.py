@@ -38,7 +38,7 @@ def test_a_secret_of_decomposed_characters_is_the_one_that_a_keyboard_gives() ->
     typed = "Gärtner é"
     apart = unicodedata.normalize("NFD", typed)
     assert apart != typed
-    assert decoding.secret(apart.encode() + b"\r\n\r\n") == typed == decoding.composed(apart)
+    assert decoding.secret(apart.encode() + b"\r\n\r\n") == typed == decoding.normalize_nfc(apart)
 
 
 def test_blanks_of_a_secret_are_its_own() -> None:

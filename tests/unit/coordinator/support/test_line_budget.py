@@ -14,7 +14,7 @@ BYTES_PER_S = 32_000
 def compete(piece_bytes, other_bytes_per_s=0, seconds=200):
     """Return the rate of each kind of traffic, which always has a piece of the given size waiting."""
     budget, now, sent = pacing.Budget(), 0.0, collections.Counter()
-    pieces = [pacing.Piece(traffic, size_bytes) for traffic, size_bytes in piece_bytes.items()]
+    pieces = [pacing.PendingChunk(traffic, size_bytes) for traffic, size_bytes in piece_bytes.items()]
     for piece in pieces:
         budget.join(piece, now)
     while now < seconds:
@@ -48,8 +48,8 @@ def test_transfers_continue_slowly_while_other_traffic_exceeds_the_limit():
 
 
 def test_a_kind_that_was_idle_overtakes_the_pieces_that_wait():
-    budget, shell = pacing.Budget(), pacing.Piece(Traffic.SESSIONS, 2000)
-    first, second = (pacing.Piece(Traffic.ARTIFACTS, 4000) for _ in range(2))
+    budget, shell = pacing.Budget(), pacing.PendingChunk(Traffic.SESSIONS, 2000)
+    first, second = (pacing.PendingChunk(Traffic.ARTIFACTS, 4000) for _ in range(2))
     for piece in (first, second):
         budget.join(piece, 0.0)
     assert budget.request(first, BYTES_PER_S, 0.0) == 0
@@ -60,7 +60,7 @@ def test_a_kind_that_was_idle_overtakes_the_pieces_that_wait():
 
 def test_a_piece_on_a_metered_connection_counts_once():
     budget = pacing.Budget()
-    first, second = (pacing.Piece(Traffic.SESSIONS, BYTES_PER_S, is_metered=True) for _ in range(2))
+    first, second = (pacing.PendingChunk(Traffic.SESSIONS, BYTES_PER_S, is_metered=True) for _ in range(2))
     budget.join(first, 0.0)
     assert budget.request(first, BYTES_PER_S, 0.0) == 0
     budget.charge(BYTES_PER_S, BYTES_PER_S, 0.0)

@@ -30,18 +30,18 @@ def full(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_new_file_is_private_and_replaces_none(tmp_path: pathlib.Path) -> None:
     target = tmp_path / "new"
-    with new_file.created(target) as file:
+    with new_file.create(target) as file:
         file.write(b"whole")
     assert target.read_bytes() == b"whole"
     assert target.stat().st_mode & 0o777 == 0o600
-    with pytest.raises(FileExistsError), new_file.created(target):
+    with pytest.raises(FileExistsError), new_file.create(target):
         pass
     assert target.read_bytes() == b"whole"
 
 
 def test_an_interrupted_file_is_removed(tmp_path: pathlib.Path) -> None:
     def interrupted() -> None:
-        with new_file.created(tmp_path / "new") as file:
+        with new_file.create(tmp_path / "new") as file:
             file.write(b"a part")
             raise KeyboardInterrupt
 

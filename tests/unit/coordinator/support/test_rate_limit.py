@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from coordinator.support import rate_limit
 
-PACE = rate_limit.Pace(20, 0.1)
+PACE = rate_limit.RateLimit(20, 0.1)
 
 
 @given(st.lists(st.floats(0.0, 1.0), max_size=300))
@@ -13,25 +13,25 @@ def test_no_more_than_the_burst_and_what_time_gives_is_let_through(pauses):
     buckets, now, through = rate_limit.Buckets(), 0.0, 0
     for pause in pauses:
         now += pause
-        through += buckets.admits("a", PACE, now)
+        through += buckets.try_acquire("a", PACE, now)
     assert through <= PACE.burst + now / PACE.every_s + 1e-6
 
 
 def test_debt_is_bounded_and_paid_by_waiting():
     buckets = rate_limit.Buckets()
-    assert buckets.admits("a", PACE, 0.0)
+    assert buckets.try_acquire("a", PACE, 0.0)
     buckets.spend("a", PACE, 1e9, 0.0)
-    assert not buckets.admits("a", PACE, 1.9)
-    assert buckets.admits("a", PACE, 2.2)
-    assert buckets.admits("b", PACE, 0.0)
+    assert not buckets.try_acquire("a", PACE, 1.9)
+    assert buckets.try_acquire("a", PACE, 2.2)
+    assert buckets.try_acquire("b", PACE, 0.0)
 
 
 def test_the_key_used_longest_ago_makes_room_and_a_refused_one_is_still_in_use():
-    buckets, once = rate_limit.Buckets(kept=3), rate_limit.Pace(1, 1e9)
+    buckets, once = rate_limit.Buckets(kept=3), rate_limit.RateLimit(1, 1e9)
     for key in ("busy", "b", "c", "busy", "d"):
-        buckets.admits(key, once, 0.0)
+        buckets.try_acquire(key, once, 0.0)
     assert list(buckets) == ["c", "busy", "d"]
-    assert not buckets.admits("busy", once, 0.0)
+    assert not buckets.try_acquire("busy", once, 0.0)
 
 
 def test_peeking_at_a_bucket_stores_nothing():

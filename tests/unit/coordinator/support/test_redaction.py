@@ -163,6 +163,6 @@ def test_no_log_line_holds_a_token_or_a_join_line(monkeypatch: pytest.MonkeyPatc
 
 def test_the_value_of_a_secret_in_a_line_of_a_document_is_masked_and_nothing_moves() -> None:
     line = '{A: "b", DB_PASSWORD: "hunter 2", api_key: x, PASSWORD_FILE: /etc/p, TOKENS: 5}'
-    masked = redaction.masked(line)
+    masked = redaction.mask_line(line)
     assert masked == '{A: "b", DB_PASSWORD: **********, api_key: *, PASSWORD_FILE: /etc/p, TOKENS: 5}'
-    assert redaction.masked('"SECRET": "it') == '"SECRET": ***'
+    assert redaction.mask_line('"SECRET": "it') == '"SECRET": ***'

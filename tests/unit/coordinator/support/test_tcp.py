@@ -58,12 +58,12 @@ async def test_a_refused_connection_is_an_error_at_once() -> None:
 async def test_a_connection_that_arrives_as_the_listener_closes_is_left_to_the_next_one() -> None:
     taken: list[socket.socket] = []
     with socket.create_server(("127.0.0.1", 0)) as server:
-        first = tcp.Accepting(server, lambda made, _address: taken.append(made))
+        first = tcp.Acceptor(server, lambda made, _address: taken.append(made))
         with socket.create_connection(server.getsockname()):
             first.close()
             await anyio.lowlevel.checkpoint()
             assert taken == []
-            second = tcp.Accepting(server, lambda made, _address: taken.append(made))
+            second = tcp.Acceptor(server, lambda made, _address: taken.append(made))
             with anyio.fail_after(10):
                 while not taken:
                     await anyio.lowlevel.checkpoint()
@@ -87,7 +87,7 @@ async def test_accepting_goes_on_once_there_are_descriptors_again(monkeypatch: p
     with Full() as server:
         server.bind(("127.0.0.1", 0))
         server.listen()
-        accepting = tcp.Accepting(server, lambda made, _address: taken.append(made))
+        accepting = tcp.Acceptor(server, lambda made, _address: taken.append(made))
         with socket.create_connection(server.getsockname()), anyio.fail_after(10):
             while not taken:
                 await anyio.lowlevel.checkpoint()
@@ -112,7 +112,7 @@ def test_statistics_that_an_emulator_omits_are_zero():
             return bytes(4)
 
     with Emulated() as connected:
-        assert (tcp.waited_s(connected), tcp.round_trip_s(connected), tcp.transferred_bytes(connected)) == (
+        assert (tcp.idle_s(connected), tcp.round_trip_s(connected), tcp.transferred_bytes(connected)) == (
             0,
             0,
             (0, 0),

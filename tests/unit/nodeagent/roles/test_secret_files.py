@@ -107,7 +107,7 @@ def test_a_value_is_masked_wherever_the_output_is_cut(cuts, size):
     masker.add(value + b"\n")
     written = rest = b""
     for start, end in zip([0, *sorted(cuts)], [*sorted(cuts), None], strict=True):
-        ready, rest = masker.split(rest + stream[start:end])
+        ready, rest = masker.mask_chunk(rest + stream[start:end])
         written += ready
     assert (written + rest).replace(masking.MASK, b"") == b"xy  z"
 

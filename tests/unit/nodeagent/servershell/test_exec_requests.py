@@ -336,7 +336,7 @@ async def test_a_program_that_ends_its_output_first_still_gets_all_input(server,
     ticket = await server.connect(listener.getsockname()[1], half_close=True)
     with listener.accept()[0] as program, program.makefile("rb") as received:
         program.shutdown(socket.SHUT_WR)
-        assert await server.read(ticket) == exec_messages.Piece(b"", 0, None, is_half_closed=True)
+        assert await server.read(ticket) == exec_messages.OutputChunk(b"", 0, None, is_half_closed=True)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(server.write, ticket, DATA)
             assert await anyio.to_thread.run_sync(received.read) == DATA
