@@ -173,7 +173,9 @@ async def _deliver(
         for identity, body, (code, response) in zip(batch, bodies, responses, strict=True):
             assert not code, response
             assert (
-                secret_values.value_of(secret_transfer.Download(*reference).take(identity, response) or b"")
+                secret_values.value_of(
+                    secret_transfer.Download(*reference).handle_response(identity, response) or b""
+                )
                 == value
             )
             frames = (

@@ -1013,10 +1013,33 @@ BY_MODULE: dict[str, str] = {
     "coordinator.support.tcp": "Accepting=Acceptor peeked=peek waited_s=idle_s",
     "coordinator.support.trace_context": "of_rollout=rollout_header span=span_id",
     "coordinator.support.units": "newer_spellings=unsupported_spellings written_size=format_size",
-    "coordinator.trust.certificate_renewal": "Wanted=VerifiedRequest",
-    "coordinator.trust.connection_limit": "Crowd=PendingConnections",
-    "coordinator.trust.secret_transfer": "Wanted=SecretQuery",
-    "coordinator.trust.tls": "door_context=join_server_context stranger_context=join_client_context",
+    "coordinator.trust.authority": "bundle=encode_bundle enrolled=create_identity program_mark=program_hmac unbundle=decode_bundle",
+    "coordinator.trust.certificate_renewal": "Renewed=RenewalResponse Wanted=VerifiedRequest",
+    "coordinator.trust.certificates": (
+        "Span=Validity belonging=verify_identity is_of=is_signed_by named=server_identity "
+        "of_program=issue_program of_server=issue_server of_web=issue_https program=program_identity "
+        "root=create_root succeeded=cross_sign"
+    ),
+    "coordinator.trust.connection_limit": (
+        "Crowd=PendingConnections PendingConnections.enter=register PendingConnections.leave=unregister "
+        "PendingConnections.push_out=evict_one hang_up=shut_down of_one=client_key"
+    ),
+    "coordinator.trust.join_lines": (
+        "Line=JoinToken issued=issue_token pin=ca_fingerprint same=proofs_equal says_leave=is_valid_leave "
+        "secret=derive_secret signed_leave=sign_leave vouched=verify_server"
+    ),
+    "coordinator.trust.passphrases": "former=legacy_variants sealed=encrypt unsealed=decrypt",
+    "coordinator.trust.passwords": "checked=validate hashed=hash_password usable=is_usable_hash",
+    "coordinator.trust.sealing": "opened=decrypt sealed=encrypt",
+    "coordinator.trust.secret_transfer": "Download.take=handle_response Piece=SecretChunk Wanted=SecretQuery read=verify_request",
+    "coordinator.trust.signing": (
+        "Keyring.renewed=verify_update Keyring.trusting=from_trusted_bundle "
+        "Signer.unendorsed=unendorsed_key opened=decode_envelope unverified=decode_unverified"
+    ),
+    "coordinator.trust.tls": (
+        "door_context=join_server_context identified=identity_from_der identified_pem=identity_from_pem "
+        "stranger_context=join_client_context"
+    ),
     "nodeagent.basedrole.events": "DesiredRole.place=restart_key WantedRole=DesiredRole",
     "nodeagent.basedrole.follower": "Follower.intake=verifier wanted_roles=desired_roles",
     "nodeagent.basedrole.host": "LOOK_EVERY_S=HEALTH_POLL_S",

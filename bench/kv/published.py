@@ -90,7 +90,7 @@ class _Tree:
     ) -> None:
         self._world, self._relays, self._http = world, relays, http
         self._authority = authority.Authority.load(disk.DirectoryDisk(world.directory("c1")))
-        self._trust = signing.TrustBody(1, 1, (self._authority.signer().unendorsed(),), ())
+        self._trust = signing.TrustBody(1, 1, (self._authority.signer().unendorsed_key(),), ())
         self._on_value: Callable[[bytes], None] = lambda _value: None
         self._pids = {
             "coordinator": [observe.holder((systems.C1.address, limits.PORT_MIC)).pid],
@@ -100,7 +100,7 @@ class _Tree:
 
     async def _server(self, number: int, verifies: bool, connected: asyncio.Event) -> None:
         relay, name = self._relays[number % len(self._relays)], f"bench{number}"
-        identity = authority.enrolled(self._authority, names.ServerId(name), time.time())
+        identity = authority.create_identity(self._authority, names.ServerId(name), time.time())
         member = objects.Admission(
             1, 1, identity.server_id, key_digest="", name=names.ServerName(name), site=names.SiteName(relay.site),
             state=objects.AdmissionState.PLACED, parents=(),

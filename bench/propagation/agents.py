@@ -40,7 +40,7 @@ class Agent:
     ) -> None:
         me = subscriber.Me(participants.cluster, messages.ChildKind.SHELL, "", participants.agent(number))
         kind = signing.Keyring if mode == roster.FULL else Believing
-        keyring = kind.trusting(participants.seed.trust, participants.cluster)
+        keyring = kind.from_trusted_bundle(participants.seed.trust, participants.cluster)
         content = mirror.Content(mirror.SignedTrust(participants.seed.trust, keyring.body))
         taking = object_verifier.Verifier(
             content, encoding.BodyCache(), participants.cluster, lambda _body: None

@@ -28,7 +28,7 @@ def create_driver(
         plain_driver = plain.PlainDriver(machine, driver.DriverEnv(CLOCK, RANDOM, None), perform, cache)
         plain_driver.server_id = server
         return plain_driver
-    identity = authority.enrolled(participants.authority, server, CLOCK.wall())
+    identity = authority.create_identity(participants.authority, server, CLOCK.wall())
     own = credentials.Credentials(identity, CLOCK)
     return driver.Driver(machine, driver.DriverEnv(CLOCK, RANDOM, own), perform, cache)
 

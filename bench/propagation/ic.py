@@ -30,7 +30,7 @@ async def work(line: program.Line) -> None:
     me = subscriber.Me(
         participants.cluster, messages.ChildKind.IC, roster.relay_role(number), participants.relay(number)
     )
-    keyring = signing.Keyring.trusting(participants.seed.trust, participants.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(participants.seed.trust, participants.cluster)
     disk_cache = ledger.Ledger(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
     content = mirror.from_ledger(
         {mirror.TRUST_KEY: participants.seed.trust, **disk_cache.load().objects}, keyring

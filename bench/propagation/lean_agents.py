@@ -169,7 +169,7 @@ class Agent(asyncio.Protocol):
         newest = offer.objects[-1]  # a target is the last one, behind its record
         if newest == self._offer:
             return  # a parent offers it again where two heartbeats were on their way before it
-        envelope = signing.opened(newest)
+        envelope = signing.decode_envelope(newest)
         if envelope.kind != _TARGET:
             return
         target = objects.decode_target(envelope.payload)
@@ -286,7 +286,9 @@ class _Joining:
 
 
 def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
-    identity = authority.enrolled(participants.authority, participants.agent(number), drivers.CLOCK.wall())
+    identity = authority.create_identity(
+        participants.authority, participants.agent(number), drivers.CLOCK.wall()
+    )
     return credentials.Credentials(identity, drivers.CLOCK).client
 
 

@@ -100,7 +100,7 @@ class Group:
         issuer = authority.create_authority(ours.CLUSTER, wall)
         plan = ours.Plan(
             {name: (self._hosts[name], ours.free_port()) for name in self.names},
-            {name: authority.enrolled(issuer, names.ServerId(name), wall) for name in self.names},
+            {name: authority.create_identity(issuer, names.ServerId(name), wall) for name in self.names},
         )
         (self.base / "plan").write_bytes(msgspec.msgpack.encode(plan))
         for name in self.names:

@@ -68,7 +68,10 @@ class Ours:
         issuer = authority.create_authority(CLUSTER, Clock().wall())
         plan = Plan(
             {name: (HOST, free_port()) for name in members},
-            {name: authority.enrolled(issuer, names.ServerId(name), Clock().wall()) for name in members},
+            {
+                name: authority.create_identity(issuer, names.ServerId(name), Clock().wall())
+                for name in members
+            },
         )
         (self._base / "plan").write_bytes(msgspec.msgpack.encode(plan))
         for name in members:
@@ -112,7 +115,7 @@ async def opened(base: pathlib.Path, name: str) -> raft.RaftStore:
     identity = plan.identities[name]
 
     def identify(certificate: bytes) -> str:
-        return tls.identified(certificate, CLUSTER, 0.0).server_id
+        return tls.identity_from_der(certificate, CLUSTER, 0.0).server_id
 
     server, client = tls.server_context(identity), tls.client_context(identity)
     group = raft.GroupSettings(plan.addresses, lambda: server, lambda: client, identify)

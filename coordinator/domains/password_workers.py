@@ -39,7 +39,7 @@ class PasswordWorkers:
 
     async def hash(self, password: bytes) -> str:
         """Return the hash of a password. Raises `TooManyAttemptsError` if the queue is full."""
-        return await self._run(lambda: passwords.hashed(password, self._cost, self._random))
+        return await self._run(lambda: passwords.hash_password(password, self._cost, self._random))
 
     async def matches(self, password: str, stored: str) -> bool:
         """Return whether a password matches a stored hash. Raises `TooManyAttemptsError` if the queue is full."""

@@ -102,7 +102,9 @@ class BundleForwarder:
             return None
         try:
             cluster = self._receiver.current_intake().keyring.cluster
-            wanted, _signer = secret_transfer.read(cluster, join_messages.decode_relayed(request).body)
+            wanted, _signer = secret_transfer.verify_request(
+                cluster, join_messages.decode_relayed(request).body
+            )
         except errors.TiercastError:
             return None
         return self.bundle.secrets.get(wanted.key)

@@ -74,18 +74,18 @@ class JoinEndpoint:
         The request must arrive by `until`, which is a time on the event loop's clock.
         """
         source = str(connected.getpeername()[0]) if connected.family != socket.AF_UNIX else ""
-        if not self._sources.try_acquire(connection_limit.of_one(source), PACE, self._clock.monotonic()):
+        if not self._sources.try_acquire(connection_limit.client_key(source), PACE, self._clock.monotonic()):
             self._log_rejection(source)
             return
-        ticket = self._quiet.enter(
-            connection_limit.of_one(source), lambda: connection_limit.hang_up(connected)
+        ticket = self._quiet.register(
+            connection_limit.client_key(source), lambda: connection_limit.shut_down(connected)
         )
         try:
             await self._run_exchange(connected, source, (ticket, until))
         except (OSError, EOFError, errors.ProtocolError) as error:
             _LOG.info("closed an unauthenticated connection", source=source, reason=redaction.reason(error))
         finally:
-            self._quiet.leave(ticket)
+            self._quiet.unregister(ticket)
 
     def _log_rejection(self, source: str) -> None:
         """Log that a join request was rejected. Further rejections are not logged until a request is accepted
@@ -113,7 +113,7 @@ class JoinEndpoint:
                 greeting = join_messages.Greeting(join_messages.PROTOCOL, roots, self._clock.wall())
                 writer.write(join_messages.encode_frame(greeting))
                 body = await _read_request(reader)
-            self._quiet.leave(ticket)
+            self._quiet.unregister(ticket)
             async with asyncio.timeout(ANSWER_S):
                 code, data = await self._answer(source, body)
             async with asyncio.timeout(limits.HELLO_S):

@@ -60,7 +60,7 @@ class _Incoming:
         if self.link is not None:
             self.link.drop("evicted: too many unauthenticated connections")
         else:
-            connection_limit.hang_up(self._connected)
+            connection_limit.shut_down(self._connected)
 
 
 class Server:
@@ -183,14 +183,14 @@ class Server:
         connected.setblocking(False)
         incoming = _Incoming(connected)
         before = self._unknown.pushed_out
-        incoming.ticket = self._unknown.enter(connection_limit.of_one(source), incoming.evict)
+        incoming.ticket = self._unknown.register(connection_limit.client_key(source), incoming.evict)
         self._log_crowded(source, crowded=self._unknown.pushed_out > before)
         task = self._loop.create_task(self._attend(connected, incoming))
         self._handlers.add(task)
         task.add_done_callback(functools.partial(self._on_done, incoming.ticket))
 
     def _on_done(self, ticket: int, task: asyncio.Task[None]) -> None:
-        self._unknown.leave(ticket)
+        self._unknown.unregister(ticket)
         self._handlers.discard(task)
 
     def _log_full(self) -> None:
@@ -237,7 +237,7 @@ class Server:
         except TimeoutError:
             connection.close("no hello")
         else:
-            self._unknown.leave(incoming.ticket)
+            self._unknown.unregister(incoming.ticket)
         await connection.lost()
 
     async def _is_non_tls(self, connected: socket.socket, until: float) -> bool:

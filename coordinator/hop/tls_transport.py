@@ -227,7 +227,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         if self._has_sent:
             queue.add_started(self)
         elif self._session.tls.server_side:
-            source = connection_limit.of_one(self._socket.getpeername()[0])
+            source = connection_limit.client_key(self._socket.getpeername()[0])
             since = time.monotonic() - tcp.idle_s(self._socket) if self.may_reject else math.inf
             queue.add_new(self, source, since)
         else:

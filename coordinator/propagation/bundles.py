@@ -78,9 +78,11 @@ def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
     """
     try:
         signed = msgspec.msgpack.decode(data, type=Signed)
-        if signing.opened(signed.bundle).cluster != keyring.cluster:
+        if signing.decode_envelope(signed.bundle).cluster != keyring.cluster:
             raise errors.SignatureError("the bundle was created by another Tiercast system")
-        return msgspec.msgpack.decode(keyring.renewed(signed.trust).verify(signed.bundle, KIND), type=Bundle)
+        return msgspec.msgpack.decode(
+            keyring.verify_update(signed.trust).verify(signed.bundle, KIND), type=Bundle
+        )
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.SignatureError("the content of the bundle cannot be read") from error
 

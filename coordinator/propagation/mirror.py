@@ -54,18 +54,22 @@ class SignedTarget(msgspec.Struct, frozen=True):
             return None
         if content.compatible:
             return "0.1"
-        return "0.2" if content.compatible_0_2 or signing.opened(self.raw).payload[:1] == _NINE_FIELDS else ""
+        return (
+            "0.2"
+            if content.compatible_0_2 or signing.decode_envelope(self.raw).payload[:1] == _NINE_FIELDS
+            else ""
+        )
 
     @property
     def recent_mode(self) -> str:
         """Return the compatibility mode 0.5 or 0.6, or an empty string. A target from release 0.5.0 gives mode 0.5."""
-        is_from_0_5 = signing.opened(self.raw).payload[:1] == _FIFTEEN_FIELDS
+        is_from_0_5 = signing.decode_envelope(self.raw).payload[:1] == _FIFTEEN_FIELDS
         return "0.5" if is_from_0_5 else self.content.recent_mode
 
     @property
     def is_from_0_3(self) -> bool:
         """Return whether a coordinator of release 0.3.0 has signed the target."""
-        return signing.opened(self.raw).payload[:1] == _ELEVEN_FIELDS
+        return signing.decode_envelope(self.raw).payload[:1] == _ELEVEN_FIELDS
 
 
 class SignedRecord(msgspec.Struct, frozen=True):
@@ -222,11 +226,11 @@ def verify(raw: bytes, keyring: signing.Keyring) -> AnySigned:
     """Verify and decode a signed object. Raises `errors.SignatureError` if its signature or its payload is
     invalid.
     """
-    envelope = signing.opened(raw)
+    envelope = signing.decode_envelope(raw)
     kind = envelope.kind
     try:
         if kind == _TRUST:
-            return SignedTrust(raw, keyring.renewed(raw).body)
+            return SignedTrust(raw, keyring.verify_update(raw).body)
         shape = _SHAPES.get(kind)
         if shape is None:
             raise UnknownKindError(f"unknown kind of signed object: {kind[:64]}")
@@ -254,9 +258,9 @@ def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Conten
 def stored_trust(stored: Mapping[str, bytes], keyring: signing.Keyring) -> SignedTrust:
     """Load only the trust bundle from the local configuration cache; see `from_ledger`."""
     raw, retirements = stored.get(TRUST_KEY, b""), stored.get(RETIREMENTS_KEY, b"")
-    body = keyring.renewed(raw).body if raw else keyring.body
+    body = keyring.verify_update(raw).body if raw else keyring.body
     # The cache has verified the earlier bundle, which can only take trust away.
-    kept = signing.with_retirements(body, signing.unverified(retirements)) if retirements else body
+    kept = signing.with_retirements(body, signing.decode_unverified(retirements)) if retirements else body
     return SignedTrust(raw, kept, b"" if kept is body else retirements)
 
 

@@ -42,10 +42,10 @@ def verify_offer(
     record, target = raws
     digest = hashlib.sha256(record).digest()
     try:
-        target_envelope = signing.opened(target)
+        target_envelope = signing.decode_envelope(target)
         if digest not in target_envelope.payload:
             return None  # before any signature is checked, and nothing is decoded that is not verified
-        record_envelope = signing.opened(record)
+        record_envelope = signing.decode_envelope(record)
         if (
             record_envelope.kind != _RECORD
             or record_envelope.key != target_envelope.key

@@ -59,7 +59,7 @@ class TermHeartbeats:
         invalid or does not show a later store position than is already known.
         """
         try:
-            claimed = objects.decode_fresh(signing.opened(raw).payload)
+            claimed = objects.decode_fresh(signing.decode_envelope(raw).payload)
             if claimed.store is None or not self._is_newer(claimed.store):
                 return False
             return self.record(objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH)), raw)

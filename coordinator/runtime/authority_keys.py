@@ -43,7 +43,7 @@ async def load_newest(
     if item is None:
         return held
     try:
-        opened = sealing.opened(identity.key_pem, item.value, identity.server_id)
+        opened = sealing.decrypt(identity.key_pem, item.value, identity.server_id)
         result = authority.Authority.decode(opened)
     except errors.DamagedError as problem:
         if item.mod_revision not in _UNOPENED:  # a standby MIC polls twice a second
@@ -68,7 +68,7 @@ async def refresh_pinned_keys(here: server_state.ServerState, store: port.Store)
             for member_id in member_ids:
                 item = None if member_id is None else await store.get(keys.admission(member_id.server))
                 if member_id is not None and item is not None and trust is not None:
-                    ring = signing.Keyring.trusting(trust.value, here.identity.cluster)
+                    ring = signing.Keyring.from_trusted_bundle(trust.value, here.identity.cluster)
                     admission = mirror.verify(item.value, ring)
                     assert isinstance(admission, mirror.SignedAdmission)
                     here.own.pins[member_id.server] = admission.content.names_key

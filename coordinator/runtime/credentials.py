@@ -95,7 +95,7 @@ def read(layout: settings.Layout) -> Credentials:
     first = root.read(authority.TRUST_FILE)
     if first is None:
         raise errors.DamagedError(f"{authority.TRUST_FILE} is missing", hint="enroll this server again")
-    ring = signing.Keyring.trusting(first, identity.cluster)
+    ring = signing.Keyring.from_trusted_bundle(first, identity.cluster)
     stored = ledger.Ledger(server_state.ReadOnlyDisk(disk.DirectoryDisk(layout.ledger))).load().objects
     trust = mirror.stored_trust({mirror.TRUST_KEY: first, **stored}, ring)
     return Credentials(identity, trust, stored.get(mirror.ADMISSION_PREFIX + identity.server_id, b""))

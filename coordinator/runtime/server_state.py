@@ -112,7 +112,7 @@ def load(layout: settings.Layout, clock: effects.Clock) -> ServerState:
 def _load_accepted(
     layout: settings.Layout, root: disk.DirectoryDisk, identity: authority.Identity, trust: bytes
 ) -> tuple[mirror.Content, bytes | None]:
-    keyring = signing.Keyring.trusting(trust, identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(trust, identity.cluster)
     stored = {mirror.TRUST_KEY: trust}
     admission = root.read(authority.ADMISSION_FILE)
     if admission is not None:

@@ -74,7 +74,7 @@ class Authority(msgspec.Struct, frozen=True):
     def first_trust(self) -> bytes:
         """Return the signed trust bundle with which a new cluster starts."""
         signer = self.signer()
-        body = signing.TrustBody(1, 1, (signer.unendorsed(),), (self.ca_pem,))
+        body = signing.TrustBody(1, 1, (signer.unendorsed_key(),), (self.ca_pem,))
         return signer.sign(signing.TRUST, msgspec.msgpack.encode(body))
 
     def save(self, disk: effects.Disk) -> None:
@@ -139,8 +139,8 @@ class Authority(msgspec.Struct, frozen=True):
         """Rotate the CA: return a copy of this authority with a new CA, which the current CA cross-certifies. The
         signing key is unchanged.
         """
-        issuer = certificates.root(self.cluster, wall_s)
-        cross_certificate = certificates.succeeded(_issuer(self), issuer, wall_s)
+        issuer = certificates.create_root(self.cluster, wall_s)
+        cross_certificate = certificates.cross_sign(_issuer(self), issuer, wall_s)
         return Authority(
             self.cluster,
             issuer.key_pem,
@@ -238,7 +238,7 @@ def create_authority(cluster: names.ClusterId, wall_s: float) -> Authority:
     """Create a CA and a signing key for a new cluster. `wall_s` is the current Unix time, from which the CA
     certificate's validity is calculated.
     """
-    issuer = certificates.root(cluster, wall_s)
+    issuer = certificates.create_root(cluster, wall_s)
     private = ed25519.Ed25519PrivateKey.generate().private_bytes_raw()
     return Authority(cluster, issuer.key_pem, issuer.ca_pem, private)
 
@@ -249,7 +249,7 @@ def issue(authority: Authority, server_id: names.ServerId, public: bytes, wall_s
 
     Raises `IdentityError` if the key is not P-256.
     """
-    leaf = certificates.of_server(_issuer(authority), authority.cluster, server_id, public, wall_s)
+    leaf = certificates.issue_server(_issuer(authority), authority.cluster, server_id, public, wall_s)
     return b"".join((leaf, *authority.chain))
 
 
@@ -260,11 +260,11 @@ def issue_https(
 
     Raises `IdentityError` if the key is not P-256, or `ValueError` if an address is invalid.
     """
-    leaf = certificates.of_web(_issuer(authority), public, addresses, host_names, wall_s)
+    leaf = certificates.issue_https(_issuer(authority), public, addresses, host_names, wall_s)
     return b"".join((leaf, *authority.chain))
 
 
-def program_mark(authority: Authority, token: str) -> str:
+def program_hmac(authority: Authority, token: str) -> str:
     """Return the HMAC (`ProgramIdentity.mark`) that is embedded in a client certificate for an API token. The
     coordinator uses the HMAC to recognise certificates that it has issued. The HMAC changes when the signing key is
     rotated, but not when the CA is rotated.
@@ -277,7 +277,7 @@ def issue_program(
     token: str,
     name: str,
     public: bytes,
-    span: certificates.Span,
+    span: certificates.Validity,
     *,
     common_name: bool = False,
 ) -> bytes:
@@ -286,27 +286,31 @@ def issue_program(
 
     Raises `IdentityError` if the key is not P-256.
     """
-    mark = program_mark(authority, token)
+    mark = program_hmac(authority, token)
     program = peers.ProgramIdentity(token, authority.cluster, mark=mark)
-    leaf = certificates.of_program(_issuer(authority), program, name, public, span, common_name=common_name)
+    leaf = certificates.issue_program(
+        _issuer(authority), program, name, public, span, common_name=common_name
+    )
     return b"".join((leaf, *authority.chain))
 
 
-def enrolled(authority: Authority, server_id: names.ServerId, wall_s: float) -> Identity:
+def create_identity(authority: Authority, server_id: names.ServerId, wall_s: float) -> Identity:
     """Create a server identity with a newly generated key."""
     key_pem = certificates.new_key()
     cert_pem = issue(authority, server_id, certificates.public_pem(key_pem), wall_s)
     return Identity(server_id, authority.cluster, key_pem, cert_pem, authority.ca_pem)
 
 
-def bundle(identity: Identity, trust: bytes, admission: bytes, parents: Sequence[tuple[str, int]]) -> bytes:
+def encode_bundle(
+    identity: Identity, trust: bytes, admission: bytes, parents: Sequence[tuple[str, int]]
+) -> bytes:
     """Encode a new server's identity file, which `server enroll` writes and `server run --identity` reads."""
     pems = (identity.key_pem, identity.cert_pem, identity.ca_pem)
     file = _BundleFile(BUNDLE_VERSION, *pems, trust, admission, tuple(parents))
     return msgspec.json.format(msgspec.json.encode(file), indent=2) + b"\n"
 
 
-def unbundle(data: bytes) -> Bundle:
+def decode_bundle(data: bytes) -> Bundle:
     """Decode the identity file that `server enroll` wrote. Raises `DamagedError` if the file is invalid, or if its
     key, certificate and CA do not belong together.
     """
@@ -335,7 +339,7 @@ def _issuer(authority: Authority) -> certificates.Issuer:
 
 
 def _verified_identity(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> Identity:
-    cluster, server_id = certificates.belonging(key_pem, cert_pem, ca_pem)
+    cluster, server_id = certificates.verify_identity(key_pem, cert_pem, ca_pem)
     return Identity(server_id, cluster, key_pem, cert_pem, ca_pem)
 
 

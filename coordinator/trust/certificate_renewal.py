@@ -33,7 +33,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     signature: bytes
 
 
-class Renewed(msgspec.Struct, frozen=True):
+class RenewalResponse(msgspec.Struct, frozen=True):
     """The coordinator's response to a certificate renewal request. It contains no secret."""
 
     certificate_pem: bytes

@@ -45,7 +45,7 @@ UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, exceptions.Unsupported
 _Extensions = list[tuple[x509.ExtensionType, bool]]
 
 
-class Span(msgspec.Struct, frozen=True):
+class Validity(msgspec.Struct, frozen=True):
     """The start of a certificate's validity, and its length in days."""
 
     wall_s: float
@@ -93,7 +93,7 @@ def signing_request(key_pem: bytes, common: str) -> bytes:
     return builder.sign(private_key(key_pem), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
-def root(cluster: names.ClusterId, wall_s: float) -> Issuer:
+def create_root(cluster: names.ClusterId, wall_s: float) -> Issuer:
     """Create a root CA for this cluster. `wall_s` is the current Unix time, from which the validity is calculated.
 
     The certificate has no path length limit, because Go, GnuTLS and Firefox count cross-certificates against that
@@ -124,7 +124,7 @@ def without_path_limit(issuer: Issuer) -> bytes:
     return _self_signed(builder, old.subject, private_key(issuer.key_pem))
 
 
-def succeeded(old: Issuer, new: Issuer, wall_s: float) -> bytes:
+def cross_sign(old: Issuer, new: Issuer, wall_s: float) -> bytes:
     """Return a cross-certificate (PEM) in which the old root CA signs the new root CA. With this certificate, a
     client that trusts only the old CA also accepts the new CA.
 
@@ -144,7 +144,7 @@ def succeeded(old: Issuer, new: Issuer, wall_s: float) -> bytes:
     return _sign(builder.public_key(private_key(new.key_pem).public_key()), extensions, key)
 
 
-def of_server(
+def issue_server(
     issuer: Issuer, cluster: names.ClusterId, server_id: names.ServerId, public: bytes, wall_s: float
 ) -> bytes:
     """Issue a certificate (PEM) for a server's public key (PEM), valid for both TLS client and server
@@ -158,10 +158,10 @@ def of_server(
         (x509.SubjectAlternativeName([uri]), False),
         (x509.ExtendedKeyUsage(purposes), False),
     ]
-    return _leaf(issuer, _name(server_id), public, extensions, Span(wall_s))
+    return _leaf(issuer, _name(server_id), public, extensions, Validity(wall_s))
 
 
-def of_web(
+def issue_https(
     issuer: Issuer, public: bytes, addresses: Sequence[str], host_names: Sequence[str], wall_s: float
 ) -> bytes:
     """Issue an HTTPS certificate (PEM) for these addresses and host names.
@@ -174,15 +174,15 @@ def of_web(
         (x509.SubjectAlternativeName(result), False),
         (x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH]), False),
     ]
-    return _leaf(issuer, _name(f"{SCHEME} web"), public, extensions, Span(wall_s))
+    return _leaf(issuer, _name(f"{SCHEME} web"), public, extensions, Validity(wall_s))
 
 
-def of_program(
+def issue_program(
     issuer: Issuer,
     program: peers.ProgramIdentity,
     name: str,
     public: bytes,
-    span: Span,
+    span: Validity,
     *,
     common_name: bool = False,
 ) -> bytes:
@@ -202,7 +202,7 @@ def of_program(
     return _leaf(issuer, subject, public, extensions, span)
 
 
-def program(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
+def program_identity(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
     """Return the identity of the API token for which a client certificate was issued, or None if the certificate
     was not issued for a token.
     """
@@ -218,7 +218,7 @@ def program(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
     return peers.ProgramIdentity(identifier, names.ClusterId(cluster), issuer_id(certificate), mark)
 
 
-def named(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerId]:
+def server_identity(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerId]:
     """Return the cluster id and the server id from a server's certificate. Raises `IdentityError` if the
     certificate does not contain these ids.
     """
@@ -272,7 +272,7 @@ def issuer_id(certificate: x509.Certificate) -> str:
     return (authority_key_identifier.key_identifier or b"").hex()
 
 
-def is_of(cert_pem: bytes, ca_pem: bytes) -> bool:
+def is_signed_by(cert_pem: bytes, ca_pem: bytes) -> bool:
     """Return whether the CA `ca_pem` signed the certificate. If the data cannot be parsed, this may raise one of
     the exception types in `UNREADABLE`.
     """
@@ -286,14 +286,14 @@ def is_of(cert_pem: bytes, ca_pem: bytes) -> bool:
     return True
 
 
-def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.ClusterId, names.ServerId]:
+def verify_identity(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.ClusterId, names.ServerId]:
     """Check that a private key, a server certificate and a CA certificate belong together, and return the cluster
     id and the server id. Raises `DamagedError` if the three do not belong together.
     """
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
-        ids = named(certificate)
+        ids = server_identity(certificate)
         keys_match = certificate.public_key() == private_key(key_pem).public_key()
     except exceptions.InvalidSignature as error:
         raise errors.DamagedError(
@@ -323,7 +323,9 @@ def issued_after(cert_pem: bytes) -> float:
     return x509.load_pem_x509_certificate(cert_pem).not_valid_before_utc.timestamp()
 
 
-def _leaf(issuer: Issuer, subject: x509.Name, public: bytes, extensions: _Extensions, span: Span) -> bytes:
+def _leaf(
+    issuer: Issuer, subject: x509.Name, public: bytes, extensions: _Extensions, span: Validity
+) -> bytes:
     key = public_key(public)
     ca = x509.load_pem_x509_certificate(issuer.ca_pem)
     ca_key = private_key(issuer.key_pem)

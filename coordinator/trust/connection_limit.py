@@ -35,18 +35,18 @@ class PendingConnections:
     def __len__(self) -> int:
         return len(self._sources)
 
-    def enter(self, source: str, give_way: Callable[[], object]) -> int:
-        """Register an unauthenticated connection, and return a number (its ticket) with which `leave` removes it.
+    def register(self, source: str, give_way: Callable[[], object]) -> int:
+        """Register an unauthenticated connection, and return a number (its ticket) with which `unregister` removes it.
         If the connection is evicted later, it is removed automatically, and `give_way` is called to close it.
         """
         while len(self._sources) >= self._room:
-            self.push_out(source)
+            self.evict_one(source)
         self._tickets += 1
         self._sources[self._tickets] = source
         self._by_source.setdefault(source, OrderedDict())[self._tickets] = give_way
         return self._tickets
 
-    def leave(self, ticket: int) -> None:
+    def unregister(self, ticket: int) -> None:
         """Stop counting a connection, because it has been authenticated or has ended. A second call with the same
         ticket has no effect.
         """
@@ -57,20 +57,20 @@ class PendingConnections:
             if not connections:
                 del self._by_source[source]
 
-    def push_out(self, source: str) -> bool:
+    def evict_one(self, source: str) -> bool:
         """Evict one connection to make room for a new one from `source`. Return False if there is none to evict."""
         if not self._sources:
             return False
         largest = max(self._by_source.values(), key=len)
         own = self._by_source.get(source, largest)
         ticket, evict = next(iter((own if len(own) == len(largest) else largest).items()))
-        self.leave(ticket)
+        self.unregister(ticket)
         self.pushed_out += 1
         evict()
         return True
 
 
-def hang_up(connected: socket.socket) -> None:
+def shut_down(connected: socket.socket) -> None:
     """Shut down a connection that another task is handling. That task sees the end of the stream, as if the peer
     had closed the connection.
 
@@ -81,7 +81,7 @@ def hang_up(connected: socket.socket) -> None:
         connected.shutdown(socket.SHUT_RDWR)
 
 
-def of_one(address: str) -> str:
+def client_key(address: str) -> str:
     """Return the key under which connections from an IP address are counted for per-client limits. For IPv4,
     including IPv4-mapped IPv6, the key is the address itself. For IPv6, the key is the /64 network.
     """

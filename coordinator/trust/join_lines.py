@@ -31,7 +31,7 @@ _JOIN, _GRANT, _LEAVE, _SECRET = b"join", b"grant", b"leave", b"join secret"
 _FORM = re.compile(rf"tc1\.([0-9a-f]{{64}})\.([0-9a-f]{{{2 * ID_BYTES}}})\.([0-9a-f]{{{2 * SECRET_BYTES}}})")
 
 
-class Line(msgspec.Struct, frozen=True):
+class JoinToken(msgspec.Struct, frozen=True):
     """A join token, which an administrator gives to the owner of a new machine."""
 
     pin: str
@@ -47,7 +47,7 @@ class Line(msgspec.Struct, frozen=True):
         return f"tc1.{self.pin}.{self.id}.{self.secret}"
 
 
-def parse(text: str) -> Line:
+def parse(text: str) -> JoinToken:
     """Parse a join token. Raises `UsageError` if the token is malformed. The error message never includes the
     token.
     """
@@ -58,10 +58,10 @@ def parse(text: str) -> Line:
             hint="copy the whole token, tc1.<CA pin>.<id>.<secret>, from the output of `tiercast token "
             "create`",
         )
-    return Line(match[1], match[2], match[3])
+    return JoinToken(match[1], match[2], match[3])
 
 
-def pin(ca_pem: bytes) -> str:
+def ca_fingerprint(ca_pem: bytes) -> str:
     """Return the fingerprint of a CA certificate (PEM). Raises `IdentityError` if the data is not a certificate."""
     try:
         return x509.load_pem_x509_certificate(ca_pem).fingerprint(hashes.SHA256()).hex()
@@ -69,7 +69,7 @@ def pin(ca_pem: bytes) -> str:
         raise errors.IdentityError("the CA certificate is not a valid certificate in PEM format") from error
 
 
-def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.ClusterId, bytes]:
+def verify_server(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.ClusterId, bytes]:
     """Verify a server's certificate against the CA that a join token specifies. Return the cluster id and the
     certificate of that CA (PEM).
 
@@ -77,9 +77,9 @@ def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.Cl
     `der` is the server's certificate. Raises `IdentityError` if no presented CA has the fingerprint, or if the
     matching CA did not issue the server's certificate.
     """
-    pinned = next((root for root in roots if pin(root) == wanted), None)
+    pinned = next((root for root in roots if ca_fingerprint(root) == wanted), None)
     if pinned is None:
-        presented_pin = pin(roots[0]) if roots else "none"
+        presented_pin = ca_fingerprint(roots[0]) if roots else "none"
         raise errors.IdentityError(
             f"the server belongs to another cluster: its CA has the fingerprint {presented_pin}, "
             f"but the join token expects {wanted}"
@@ -91,10 +91,10 @@ def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.Cl
         raise errors.IdentityError(
             "the server's certificate was not issued by the CA named in the join token"
         ) from error
-    return certificates.named(certificate)[0], pinned
+    return certificates.server_identity(certificate)[0], pinned
 
 
-def secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
+def derive_secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
     """Derive the secret of the join token with this id from the CA's private key."""
     key = serialization.load_pem_private_key(ca_key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -103,40 +103,44 @@ def secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
     return hkdf.HKDF(hashes.SHA256(), SECRET_BYTES, cluster.encode(), info).derive(number).hex()
 
 
-def issued(ca_pem: bytes, ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> Line:
+def issue_token(ca_pem: bytes, ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> JoinToken:
     """Return the complete join token with this id."""
-    return Line(pin(ca_pem), line_id, secret(ca_key_pem, cluster, line_id))
+    return JoinToken(ca_fingerprint(ca_pem), line_id, derive_secret(ca_key_pem, cluster, line_id))
 
 
-def request_proof(line: Line, cluster: names.ClusterId, public: bytes, wall_s: float) -> bytes:
+def request_proof(line: JoinToken, cluster: names.ClusterId, public: bytes, wall_s: float) -> bytes:
     """Return the HMAC with which a joining machine proves that it knows the join token's secret. The HMAC covers
     the public key (DER) to be certified, and `wall_s`, the machine's current time.
     """
     return _proof(line.secret, _JOIN, cluster, line.id, public, repr(wall_s).encode())
 
 
-def grant_proof(line: Line, cluster: names.ClusterId, public: bytes, grant: bytes) -> bytes:
+def grant_proof(line: JoinToken, cluster: names.ClusterId, public: bytes, grant: bytes) -> bytes:
     """Return the HMAC that authenticates the coordinator's response to a joining machine. The HMAC prevents a relay
     from altering the response on the way.
     """
     return _proof(line.secret, _GRANT, cluster, line.id, public, grant)
 
 
-def same(data: bytes, other: bytes) -> bool:
+def proofs_equal(data: bytes, other: bytes) -> bool:
     """Return whether two HMACs are equal, comparing them in constant time."""
     return hmac.compare_digest(data, other)
 
 
-def signed_leave(key_pem: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> tuple[bytes, bytes]:
+def sign_leave(key_pem: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> tuple[bytes, bytes]:
     """Sign a server's request to leave the cluster permanently. Return the server's public key (DER) and the
     signature.
     """
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
-    return public_der(key.public_key()), key.sign(_leaving(cluster, server_id), ec.ECDSA(hashes.SHA256()))
+    return public_der(key.public_key()), key.sign(
+        _leave_statement(cluster, server_id), ec.ECDSA(hashes.SHA256())
+    )
 
 
-def says_leave(public: bytes, signature: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> bool:
+def is_valid_leave(
+    public: bytes, signature: bytes, cluster: names.ClusterId, server_id: names.ServerId
+) -> bool:
     """Return whether `signature` is a valid signature, under this public key (DER), of the server's request to
     leave the cluster.
     """
@@ -144,7 +148,7 @@ def says_leave(public: bytes, signature: bytes, cluster: names.ClusterId, server
         key = serialization.load_der_public_key(public)
         if not isinstance(key, ec.EllipticCurvePublicKey):
             return False
-        key.verify(signature, _leaving(cluster, server_id), ec.ECDSA(hashes.SHA256()))
+        key.verify(signature, _leave_statement(cluster, server_id), ec.ECDSA(hashes.SHA256()))
     except (exceptions.InvalidSignature, exceptions.UnsupportedAlgorithm, ValueError, TypeError):
         return False
     return True
@@ -161,7 +165,7 @@ def public_der(key: ec.EllipticCurvePublicKey) -> bytes:
     return key.public_bytes(serialization.Encoding.DER, form)
 
 
-def _leaving(cluster: names.ClusterId, server_id: names.ServerId) -> bytes:
+def _leave_statement(cluster: names.ClusterId, server_id: names.ServerId) -> bytes:
     return _statement(_LEAVE, cluster.encode(), server_id.encode())
 
 

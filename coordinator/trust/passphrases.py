@@ -2,7 +2,7 @@
 
 Invariants:
 
-- `unsealed(sealed(data, p), p) == data`.
+- `decrypt(sealed(data, p), p) == data`.
 - If any byte is changed, including a byte of the header, decryption fails as it does with a wrong passphrase.
 """
 
@@ -47,7 +47,7 @@ def check(passphrase: str) -> None:
         )
 
 
-def former(passphrase: str) -> tuple[str, ...]:
+def legacy_variants(passphrase: str) -> tuple[str, ...]:
     """Return the garbled variants of a passphrase that release 0.1.0 may have used to encrypt a key backup.
 
     That release misread passphrase files that start with a byte-order mark, in both UTF-8 and UTF-16.
@@ -56,7 +56,7 @@ def former(passphrase: str) -> tuple[str, ...]:
     return "\ufeff" + passphrase, wide.decode(errors="surrogateescape")
 
 
-def sealed(data: bytes, passphrase: str) -> bytes:
+def encrypt(data: bytes, passphrase: str) -> bytes:
     """Encrypt `data` with the passphrase. Raises `UsageError` if the passphrase is too short."""
     check(passphrase)
     header = _Header(COST, BLOCK, LANES, os.urandom(SALT_BYTES), os.urandom(NONCE_BYTES))
@@ -65,8 +65,8 @@ def sealed(data: bytes, passphrase: str) -> bytes:
     return MAGIC + msgspec.msgpack.encode(_File(encoded, body))
 
 
-def unsealed(file: bytes, passphrase: str) -> bytes:
-    """Decrypt a key backup that `sealed` has encrypted. Raises `DamagedError` if the file has another format, and
+def decrypt(file: bytes, passphrase: str) -> bytes:
+    """Decrypt a key backup that `encrypt` has encrypted. Raises `DamagedError` if the file has another format, and
     `NotAllowedError` if the passphrase is wrong or the file was altered.
     """
     mark = _MARK.match(file)

@@ -35,7 +35,7 @@ class Cost(msgspec.Struct, frozen=True):
     lanes: int = 1
 
 
-def checked(password: str, name: str) -> bytes:
+def validate(password: str, name: str) -> bytes:
     """Validate a new password and return the normalised bytes to hash. Raises `UsageError` if it is too short,
     too long or too easy to guess.
     """
@@ -60,8 +60,8 @@ def checked(password: str, name: str) -> bytes:
     return _bytes(plain)
 
 
-def hashed(password: bytes, cost: Cost, random: effects.Random) -> str:
-    """Hash a password that `checked` has accepted, and return the PHC string to store."""
+def hash_password(password: bytes, cost: Cost, random: effects.Random) -> str:
+    """Hash a password that `validate` has accepted, and return the PHC string to store."""
     return _kdf(cost, bytes.fromhex(random.token(SALT_BYTES))).derive_phc_encoded(password)
 
 
@@ -70,7 +70,7 @@ def matches(password: str, stored: str, cost: Cost) -> bool:
     return False after taking as long as a real check.
     """
     candidate = _bytes(unicodedata.normalize("NFKC", password[: limits.PASSWORD_CHARACTERS + 1]))
-    if not usable(stored):
+    if not is_usable_hash(stored):
         _kdf(cost, _NOBODYS).derive(candidate)
         return False
     try:
@@ -80,7 +80,7 @@ def matches(password: str, stored: str, cost: Cost) -> bool:
     return True
 
 
-def usable(stored: str) -> bool:
+def is_usable_hash(stored: str) -> bool:
     """Return whether a stored password hash may be used for a check. It must have Tiercast's format, and its cost
     parameters must not exceed those that Tiercast uses.
     """

@@ -5,7 +5,7 @@ server's certificate, so no further keys are stored.
 
 Invariants:
 
-- `opened(key, sealed(public(key), data, to), to) == data`.
+- `decrypt(key, sealed(public(key), data, to), to) == data`.
 - Decryption fails if the key or the recipient id is different, or if any byte was altered.
 """
 
@@ -33,7 +33,7 @@ class _Box(msgspec.Struct, frozen=True, array_like=True):
     data: bytes
 
 
-def sealed(public_pem: bytes, data: bytes, to: str) -> bytes:
+def encrypt(public_pem: bytes, data: bytes, to: str) -> bytes:
     """Encrypt `data` to a public key and bind it to the recipient id `to`. Raises `IdentityError` if the key is
     not P-256.
     """
@@ -46,8 +46,8 @@ def sealed(public_pem: bytes, data: bytes, to: str) -> bytes:
     return msgspec.msgpack.encode(_Box(point, nonce, box))
 
 
-def opened(key_pem: bytes, box: bytes, to: str) -> bytes:
-    """Decrypt data that `sealed` has encrypted for the recipient id `to`. Raises `DamagedError` if the data is for
+def decrypt(key_pem: bytes, box: bytes, to: str) -> bytes:
+    """Decrypt data that `encrypt` has encrypted for the recipient id `to`. Raises `DamagedError` if the data is for
     another key or recipient, or was altered.
     """
     try:

@@ -41,7 +41,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     signature: bytes
 
 
-class Piece(msgspec.Struct, frozen=True):
+class SecretChunk(msgspec.Struct, frozen=True):
     """The coordinator's response to a request for a secret. It contains either one chunk of the secret, which only
     the requesting server can decrypt, or the reason why no chunk was sent.
     """
@@ -50,7 +50,7 @@ class Piece(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
-def signed(identity: authority.Identity, name: str, pin: str, offset: int) -> bytes:
+def sign_request(identity: authority.Identity, name: str, pin: str, offset: int) -> bytes:
     """Return a server's signed request for the chunk at `offset`."""
     wanted = SecretQuery(identity.server_id, certificates.public_pem(identity.key_pem), name, pin, offset)
     key = certificates.private_key(identity.key_pem)
@@ -58,7 +58,7 @@ def signed(identity: authority.Identity, name: str, pin: str, offset: int) -> by
     return msgspec.msgpack.encode(Request(wanted, signature))
 
 
-def read(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, str]:
+def verify_request(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, str]:
     """Decode and verify a server's request for a secret. Return the request and the digest of the key that signed
     it. Raises `UnauthenticatedError` if the request cannot be decoded, contains an unsupported key, or has an
     invalid signature.
@@ -78,10 +78,12 @@ def read(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, str]:
     return request.wanted, certificates.key_digest(signer)
 
 
-def respond(wanted: SecretQuery, payload: bytes) -> Piece:
+def respond(wanted: SecretQuery, payload: bytes) -> SecretChunk:
     """Encrypt the requested chunk of a secret's payload to the public key of the requesting server."""
     start = max(0, wanted.offset)
-    return Piece(sealing.sealed(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient(wanted)))
+    return SecretChunk(
+        sealing.encrypt(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient(wanted))
+    )
 
 
 class Download:
@@ -93,23 +95,23 @@ class Download:
 
     def request(self, identity: authority.Identity) -> bytes:
         """Return the signed request for the next chunk of the secret."""
-        return signed(identity, self._name, self._pin, len(self._received))
+        return sign_request(identity, self._name, self._pin, len(self._received))
 
-    def take(self, identity: authority.Identity, response: bytes) -> bytes | None:
+    def handle_response(self, identity: authority.Identity, response: bytes) -> bytes | None:
         """Process the coordinator's response to the last request. Return the secret's verified payload once it is
         complete, or None if more chunks are needed.
 
         Raises `NotFoundError` if the coordinator did not send a chunk, and `DamagedError` if the data was altered.
         """
         try:
-            piece = msgspec.json.decode(response, type=Piece)
+            piece = msgspec.json.decode(response, type=SecretChunk)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.DamagedError(
                 "the coordinator's response to the request for a secret cannot be read"
             ) from error
         if not piece.box:
             raise errors.NotFoundError(piece.problem[: limits.DETAIL_CHARACTERS])
-        data = sealing.opened(identity.key_pem, piece.box, _recipient(self._next_query(identity)))
+        data = sealing.decrypt(identity.key_pem, piece.box, _recipient(self._next_query(identity)))
         payload, self._received = self._received + data, b""
         if secret_values.pin_of(int(self._pin.partition("-")[0]), payload) == self._pin:
             return payload

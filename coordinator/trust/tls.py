@@ -87,10 +87,10 @@ def peer_identity(peer: ssl.SSLObject, cluster: names.ClusterId, wall_s: float) 
     """Return the peer's identity after a completed handshake. Raises `IdentityError` if the peer has no
     certificate of this cluster.
     """
-    return identified(peer.getpeercert(True), cluster, wall_s)
+    return identity_from_der(peer.getpeercert(True), cluster, wall_s)
 
 
-def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
+def identity_from_der(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
     """Return the identity of the server in a certificate (DER) that TLS has already verified. `wall_s` is the
     current Unix time, and is used only to set the `expired` flag.
 
@@ -100,7 +100,7 @@ def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> pe
         raise errors.IdentityError("the peer did not present a certificate")
     try:
         certificate = x509.load_der_x509_certificate(der)
-        found_cluster, server_id = certificates.named(certificate)
+        found_cluster, server_id = certificates.server_identity(certificate)
         key = certificates.key_digest(certificate.public_key())
         issuer = certificates.issuer_id(certificate)
     except certificates.UNREADABLE as error:
@@ -113,15 +113,15 @@ def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> pe
     return peers.PeerIdentity(server_id, found_cluster, expired, key, issuer)
 
 
-def identified_pem(pem: bytes, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
-    """Return the server that a PEM certificate identifies; see `identified`. Raises `IdentityError` if the
+def identity_from_pem(pem: bytes, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
+    """Return the server that a PEM certificate identifies; see `identity_from_der`. Raises `IdentityError` if the
     certificate is unreadable or belongs to another cluster.
     """
     try:
         der = x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER)
     except certificates.UNREADABLE as error:
         raise errors.IdentityError("the peer did not present a readable certificate") from error
-    return identified(der, cluster, wall_s)
+    return identity_from_der(der, cluster, wall_s)
 
 
 def _hop_context(

@@ -91,7 +91,7 @@ class Follower:
         self._compatible, self._reads_document = compatible, reads_document
         self.identity = identity
         self._excerpt: _Excerpt | None = None
-        keyring = signing.Keyring.trusting(identity.trust, identity.cluster)
+        keyring = signing.Keyring.from_trusted_bundle(identity.trust, identity.cluster)
         content = mirror.Content(mirror.SignedTrust(identity.trust, keyring.body))
         self.verifier = object_verifier.Verifier(
             content, encoding.BodyCache(), identity.cluster, lambda _body: None

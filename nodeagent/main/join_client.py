@@ -149,7 +149,7 @@ class JoinConnection:
         server does not match `pin`, the CA fingerprint in the join token.
         """
         try:
-            return join_lines.vouched(pin, self.greeting.roots, self._session.certificate())
+            return join_lines.verify_server(pin, self.greeting.roots, self._session.certificate())
         except errors.IdentityError as error:
             hint = "check that the join token was created by this system after its last CA rotation, and that no other program listens at this address"
             raise errors.IdentityError(f"{self.endpoint}: {error.message}", hint=hint) from error

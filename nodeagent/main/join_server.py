@@ -46,7 +46,7 @@ _BY_CODE: dict[str, type[errors.TiercastError]] = {
 class JoinOptions(msgspec.Struct, frozen=True):
     """The options of `tiercast server join`."""
 
-    line: join_lines.Line
+    line: join_lines.JoinToken
     places: tuple[join_client.ServerAddress, ...]
     """The addresses to try, in order."""
     timeout_s: float
@@ -113,7 +113,7 @@ def join(layout: settings.Layout, wanted: JoinOptions, means: Means) -> Joined:
     return Joined(grant.server_id, grant.name, grant.state)
 
 
-def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
+def _before(layout: settings.Layout, line: join_lines.JoinToken) -> Joined | None:
     """Check whether an earlier join with the token `line` has already succeeded in this directory. Return the
     result of that join, or None if the directory is unused.
 
@@ -137,7 +137,7 @@ def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
     if root.read(LINE_FILE) != line.id.encode():
         raise errors.InUseError(f"{layout.root} already belongs to server {identity.server_id}", hint=hint)
     trust, admission = root.read(authority.TRUST_FILE), root.read(authority.ADMISSION_FILE)
-    keyring = signing.Keyring.trusting(trust or b"", identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(trust or b"", identity.cluster)
     membership = _verify_membership(keyring, admission or b"", identity.server_id)
     return Joined(identity.server_id, membership.name, membership.state.value, again=True)
 
@@ -253,7 +253,7 @@ def _refusal(place: join_client.ServerAddress, answer: join_messages.Answer) -> 
 
 
 def _verify_grant(
-    line: join_lines.Line, cluster: names.ClusterId, public: bytes, data: bytes
+    line: join_lines.JoinToken, cluster: names.ClusterId, public: bytes, data: bytes
 ) -> join_messages.Grant:
     """Verify and decode the response to a successful join request, which contains the new server's credentials.
 
@@ -266,8 +266,10 @@ def _verify_grant(
         raise errors.ProtocolError(
             f"cannot read the response to the join request: {redaction.reason(error)}"
         ) from error
-    if not join_lines.same(join_lines.grant_proof(line, cluster, public, sealed.grant), sealed.proof):
+    if not join_lines.proofs_equal(join_lines.grant_proof(line, cluster, public, sealed.grant), sealed.proof):
         raise errors.SignatureError("the response did not come from the system that created this join token")
     grant = join_messages.decode_grant(sealed.grant)
-    _verify_membership(signing.Keyring.trusting(grant.trust, cluster), grant.admission, grant.server_id)
+    _verify_membership(
+        signing.Keyring.from_trusted_bundle(grant.trust, cluster), grant.admission, grant.server_id
+    )
     return grant

@@ -200,7 +200,7 @@ def _identity(layout: settings.Layout) -> authority.Identity:
 
 def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
     identity = _identity(layout)
-    public, signature = join_lines.signed_leave(identity.key_pem, identity.cluster, identity.server_id)
+    public, signature = join_lines.sign_leave(identity.key_pem, identity.cluster, identity.server_id)
     request = join_messages.encode(join_messages.Leave(identity.server_id, public, signature, rehearse))
     claim = claims.read(layout.root, identity.server_id)
     carried = join_messages.encode(join_messages.RelayedRequest(identity.server_id, request, claim))

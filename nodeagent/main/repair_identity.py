@@ -27,7 +27,7 @@ def repair(layout: settings.Layout, identity: authority.Identity, book: ledger.L
     """
     root, cached = disk.DirectoryDisk(layout.root), dict(book.load().objects)
     trust = _trust(root, identity, cached.get(mirror.TRUST_KEY))
-    keyring = signing.Keyring.trusting(trust, identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(trust, identity.cluster)
     key = mirror.ADMISSION_PREFIX + identity.server_id
     raw = root.read(authority.ADMISSION_FILE)
     membership = _admission(raw, keyring)
@@ -48,7 +48,7 @@ def repair(layout: settings.Layout, identity: authority.Identity, book: ledger.L
 def _trust(root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes | None) -> bytes:
     for raw, is_repaired in ((root.read(authority.TRUST_FILE), False), (copy, True)):
         try:
-            signing.Keyring.trusting(raw or b"", identity.cluster)
+            signing.Keyring.from_trusted_bundle(raw or b"", identity.cluster)
         except errors.SignatureError:
             continue
         assert raw is not None, "a missing trust file cannot pass verification"

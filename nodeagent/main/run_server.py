@@ -41,7 +41,7 @@ def adopt_identity(layout: settings.Layout, file: pathlib.Path) -> None:
     Raises `InUseError` if the directory holds another identity, `DamagedError` if the file is invalid, or
     `OSError`.
     """
-    adopt(layout, authority.unbundle(file.read_bytes()))
+    adopt(layout, authority.decode_bundle(file.read_bytes()))
 
 
 def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
@@ -56,7 +56,7 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
             return
         hint = "choose another directory with --dir"
         raise errors.InUseError(f"{layout.root} already belongs to another server", hint=hint)
-    signing.Keyring.trusting(bundle.trust, bundle.identity.cluster)
+    signing.Keyring.from_trusted_bundle(bundle.trust, bundle.identity.cluster)
     root.write(authority.TRUST_FILE, bundle.trust)
     root.write(authority.ADMISSION_FILE, bundle.admission)
     root.write(authority.JOINED_FILE, msgspec.json.encode(bundle.parents))

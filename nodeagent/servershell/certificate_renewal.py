@@ -228,20 +228,20 @@ class Renewing:
         if self._root.read(authority.NEXT_KEY_FILE) == identity.key_pem:
             self._root.remove(authority.NEXT_KEY_FILE)
 
-    async def _send_request(self, request: bytes) -> certificate_renewal.Renewed:
+    async def _send_request(self, request: bytes) -> certificate_renewal.RenewalResponse:
         carried = join_messages.RelayedRequest("", request, self._machine.me.claim())
         code, data = await self._ask(requests.RENEW, join_messages.encode(carried))
         if code:
             raise errors.UnreachableError(f"the request to renew the certificate failed ({code})")
         try:
-            return msgspec.json.decode(data, type=certificate_renewal.Renewed)
+            return msgspec.json.decode(data, type=certificate_renewal.RenewalResponse)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.ProtocolError(
                 "cannot read the coordinator's response to the certificate renewal request"
             ) from error
 
     def _verify_response(
-        self, answer: certificate_renewal.Renewed, old: authority.Identity, key: bytes
+        self, answer: certificate_renewal.RenewalResponse, old: authority.Identity, key: bytes
     ) -> authority.Identity:
         """Verify the response to a certificate renewal, and return the server's new identity. The check is needed
         because a server that relayed the response could have forged it.
@@ -249,12 +249,12 @@ class Renewing:
         Raises `SignatureError`, `DamagedError` or `IdentityError` unless the response contains a valid certificate
         for this server from a trusted CA.
         """
-        body = self._machine.verifier.keyring.renewed(answer.trust).body
+        body = self._machine.verifier.keyring.verify_update(answer.trust).body
         if answer.ca_pem.strip() not in {root.strip() for root in body.roots}:
             raise errors.IdentityError(
                 "the renewed certificate was issued by a CA that this server does not trust"
             )
-        subject = certificates.belonging(key, answer.certificate_pem, answer.ca_pem)
+        subject = certificates.verify_identity(key, answer.certificate_pem, answer.ca_pem)
         if subject != (old.cluster, old.server_id):
             raise errors.IdentityError("the renewed certificate belongs to another server")
         return authority.Identity(old.server_id, old.cluster, key, answer.certificate_pem, answer.ca_pem)

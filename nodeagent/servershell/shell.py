@@ -113,7 +113,7 @@ def load(place: AgentEnv, book: ledger.Ledger) -> tuple[mirror.Content, encoding
     Return the signed objects, the cached documents, and the lowest version that the server may accept.
     """
     stored = book.load()
-    keyring = signing.Keyring.trusting(place.trust, place.identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(place.trust, place.identity.cluster)
     first = mirror.Content(mirror.SignedTrust(place.trust, keyring.body))
     bodies = encoding.BodyCache()
     try:

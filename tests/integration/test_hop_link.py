@@ -50,7 +50,9 @@ def run(request: pytest.FixtureRequest) -> Iterator[Run]:
 
 
 def of(ours: authority.Authority, name: str) -> credentials.Credentials:
-    return credentials.Credentials(authority.enrolled(ours, names.ServerId(name), WALL), clock.SystemClock())
+    return credentials.Credentials(
+        authority.create_identity(ours, names.ServerId(name), WALL), clock.SystemClock()
+    )
 
 
 @asynccontextmanager
@@ -393,7 +395,7 @@ def test_a_peer_of_another_cluster_under_the_same_root_is_refused(
 
 def test_an_expired_identity_is_let_in_and_shows(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
-        old = authority.enrolled(ours, names.ServerId("old"), WALL - 400 * 86_400)
+        old = authority.create_identity(ours, names.ServerId("old"), WALL - 400 * 86_400)
         async with listening(ours) as (server, parent):
             await dial.dial(
                 ADDRESS, server.port, credentials.Credentials(old, clock.SystemClock()), linkends.Recorder()

@@ -21,7 +21,7 @@ MANY = serve.ACCEPT_BATCH
 
 def new_credentials():
     held = authority.create_authority(cluster.CLUSTER, test_connection_floods.WALL)
-    identity = authority.enrolled(held, names.ServerId("one"), test_connection_floods.WALL)
+    identity = authority.create_identity(held, names.ServerId("one"), test_connection_floods.WALL)
     return credentials.Credentials(identity, clock.SystemClock())
 
 

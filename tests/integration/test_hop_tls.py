@@ -19,7 +19,7 @@ from tests.support import conditions
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
-IDENTITY = authority.enrolled(
+IDENTITY = authority.create_identity(
     authority.create_authority(names.ClusterId("c1"), 1e9), names.ServerId("s1"), 1e9
 )
 CONTEXTS = {True: tls.server_context(IDENTITY), False: tls.client_context(IDENTITY)}

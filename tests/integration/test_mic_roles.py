@@ -56,7 +56,7 @@ class Leaf:
         identity = authority.Identity.load(root)
         trust, admission = root.read(authority.TRUST_FILE), root.read(authority.ADMISSION_FILE)
         assert trust is not None
-        keyring = signing.Keyring.trusting(trust, identity.cluster)
+        keyring = signing.Keyring.from_trusted_bundle(trust, identity.cluster)
         content = mirror.Content(mirror.SignedTrust(trust, keyring.body))
         if admission is not None:
             content = content.with_object(mirror.verify(admission, keyring))

@@ -27,7 +27,7 @@ def test_a_key_is_loaded_from_a_file_in_memory_that_is_not_inherited(build):
     with os.fdopen(syscalls.memfd_create("key"), "rb") as file:
         assert not os.get_inheritable(file.fileno())
     keys = authority.create_authority(names.ClusterId("c1"), 1e9)
-    assert tls.server_context(authority.enrolled(keys, names.ServerId("s1"), 1e9)).get_ca_certs()
+    assert tls.server_context(authority.create_identity(keys, names.ServerId("s1"), 1e9)).get_ca_certs()
 
 
 def test_a_process_is_signalled_and_awaited_by_its_descriptor_until_it_is_gone(build):

@@ -22,7 +22,7 @@ def test_there_are_never_more_than_the_room_and_the_pushiest_goes(
         if comes:
             before = collections.Counter(inside.values())
             gone.clear()
-            ticket = one.enter(source, functools.partial(gone.append, source))
+            ticket = one.register(source, functools.partial(gone.append, source))
             if len(inside) < room:
                 assert gone == []
             else:
@@ -34,28 +34,28 @@ def test_there_are_never_more_than_the_room_and_the_pushiest_goes(
             inside[ticket] = source
         elif inside:
             ticket = sorted(inside)[which % len(inside)]
-            one.leave(ticket)
-            one.leave(ticket)
+            one.unregister(ticket)
+            one.unregister(ticket)
             del inside[ticket]
         assert len(one) == len(inside) <= room
 
 
 def test_one_network_is_one_source() -> None:
     assert (
-        connection_limit.of_one("2001:db8::1")
-        == connection_limit.of_one("2001:db8::ffff:1")
-        != connection_limit.of_one("2001:db8:1::1")
+        connection_limit.client_key("2001:db8::1")
+        == connection_limit.client_key("2001:db8::ffff:1")
+        != connection_limit.client_key("2001:db8:1::1")
     )
-    assert connection_limit.of_one("fe80::1%eth0") == connection_limit.of_one("fe80::2")
-    assert connection_limit.of_one("10.0.0.1") != connection_limit.of_one("10.0.0.2")
-    assert connection_limit.of_one("") == ""
+    assert connection_limit.client_key("fe80::1%eth0") == connection_limit.client_key("fe80::2")
+    assert connection_limit.client_key("10.0.0.1") != connection_limit.client_key("10.0.0.2")
+    assert connection_limit.client_key("") == ""
 
 
 def test_ipv4_peers_are_distinguished_on_a_dual_stack_socket() -> None:
     assert (
-        connection_limit.of_one("::ffff:10.0.0.1")
-        == connection_limit.of_one("10.0.0.1")
-        != connection_limit.of_one("::ffff:10.0.0.2")
+        connection_limit.client_key("::ffff:10.0.0.1")
+        == connection_limit.client_key("10.0.0.1")
+        != connection_limit.client_key("::ffff:10.0.0.2")
     )
 
 
@@ -63,5 +63,5 @@ def test_one_that_comes_again_does_not_send_away_whoever_has_come_once() -> None
     gone: list[str] = []
     one = connection_limit.PendingConnections(2)
     for source in ("good", "pushy", "pushy", "pushy"):
-        one.enter(source, functools.partial(gone.append, source))
+        one.register(source, functools.partial(gone.append, source))
     assert gone == ["pushy", "pushy"]

@@ -169,7 +169,7 @@ def signed(kind: objects.Kind, content: msgspec.Struct) -> bytes:
 
 
 def trust(seq: int) -> mirror.SignedTrust:
-    body = signing.TrustBody(1, seq, (SIGNER.unendorsed(),), ())
+    body = signing.TrustBody(1, seq, (SIGNER.unendorsed_key(),), ())
     return mirror.SignedTrust(signed(objects.Kind.TRUST, body), body)
 
 

@@ -18,7 +18,7 @@ from nodeagent.supervision import machine
 
 CLUSTER = names.ClusterId("c1")
 SIGNER = signing.Signer(CLUSTER, bytes([1]) * 32)
-TRUST = signing.TrustBody(1, 1, (SIGNER.unendorsed(),), ())
+TRUST = signing.TrustBody(1, 1, (SIGNER.unendorsed_key(),), ())
 SIGNED_TRUST = mirror.SignedTrust(SIGNER.sign(objects.Kind.TRUST, objects.encode(TRUST)), TRUST)
 LINK = names.LinkId(1)
 REVISIONS = 5

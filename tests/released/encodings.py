@@ -169,14 +169,14 @@ _DOCUMENT = (
 
 def _proofs() -> dict[str, Any]:
     """Signatures, derived keys and hashes."""
-    line = join_lines.Line("pin", "id", join_lines.secret(KEY_PEM, CLUSTER, "id"))
+    line = join_lines.JoinToken("pin", "id", join_lines.derive_secret(KEY_PEM, CLUSTER, "id"))
     return {
         "signed object": signing.Signer(CLUSTER, bytes(range(32))).sign("target", b"payload").hex(),
         "endorsed key": signing.Signer(CLUSTER, bytes(range(32))).endorse(bytes(32)).endorsement.hex(),
         "join line": line.text,
         "join proof": join_lines.request_proof(line, CLUSTER, b"public", 7.5).hex(),
         "grant proof": join_lines.grant_proof(line, CLUSTER, b"public", b"grant").hex(),
-        "leave statement": join_lines._leaving(CLUSTER, SERVER).hex(),
+        "leave statement": join_lines._leave_statement(CLUSTER, SERVER).hex(),
         "renewal statement": certificate_renewal._statement(CLUSTER, SERVER, b"csr", uses=True).hex(),
         "token digest": tokens.digest("tca_0_0"),
         "key digest": certificates.key_digest(certificates.private_key(KEY_PEM).public_key()),
@@ -186,14 +186,14 @@ def _proofs() -> dict[str, Any]:
 def random() -> dict[str, bytes]:
     """Called once for a release."""
     cost = passwords.Cost(memory_kib=64, passes=1)
-    issuer = certificates.root(CLUSTER, 1_790_000_000.0)
+    issuer = certificates.create_root(CLUSTER, 1_790_000_000.0)
     public = certificates.public_pem(KEY_PEM)
     return {
-        "sealed box": sealing.sealed(public, b"payload", "server"),
-        "sealed file": passphrases.sealed(b"payload", PASSWORD),
-        "password hash": passwords.hashed(PASSWORD.encode(), cost, _FixedRandom()).encode(),
+        "sealed box": sealing.encrypt(public, b"payload", "server"),
+        "sealed file": passphrases.encrypt(b"payload", PASSWORD),
+        "password hash": passwords.hash_password(PASSWORD.encode(), cost, _FixedRandom()).encode(),
         "renewal request": certificate_renewal.request(CLUSTER, SERVER, KEY_PEM, KEY_PEM, uses=True),
-        "server certificate": certificates.of_server(issuer, CLUSTER, SERVER, public, 1_790_000_000.0)
+        "server certificate": certificates.issue_server(issuer, CLUSTER, SERVER, public, 1_790_000_000.0)
         + issuer.ca_pem,
         "body": encoding.encode(BODY * 99, None),
         "body delta": encoding.encode(BODY + b"more", BODY),
@@ -210,11 +210,13 @@ class _FixedRandom:
 
 
 DECODED: dict[str, Callable[[bytes], bool]] = {
-    "sealed box": lambda data: sealing.opened(KEY_PEM, data, "server") == b"payload",
-    "sealed file": lambda data: passphrases.unsealed(data, PASSWORD) == b"payload",
+    "sealed box": lambda data: sealing.decrypt(KEY_PEM, data, "server") == b"payload",
+    "sealed file": lambda data: passphrases.decrypt(data, PASSWORD) == b"payload",
     "password hash": lambda data: passwords.matches(PASSWORD, data.decode(), passwords.Cost(64, 1)),
     "renewal request": lambda data: certificate_renewal.read(CLUSTER, data).uses,
-    "server certificate": lambda data: certificates.belonging(KEY_PEM, *_parted(data)) == (CLUSTER, SERVER),
+    "server certificate": lambda data: (
+        certificates.verify_identity(KEY_PEM, *_parted(data)) == (CLUSTER, SERVER)
+    ),
     "body": lambda data: encoding.decode(data, None, 99 * len(BODY)) == 99 * BODY,
     "body delta": lambda data: encoding.decode(data, BODY, len(BODY) + 4) == BODY + b"more",
     "store pieces": lambda data: chunks.join([port.KeyValue(b"", data, 1, 1, 1)]) == BODY,

@@ -90,7 +90,9 @@ class Cluster:
         self.body = model.canonical(document())
         self.digest = model.digest(self.body)
         self.cached_bodies = {self.digest: self.body}
-        trust = signing.TrustBody(1, 2, (self.signer.unendorsed(),), (self.authority.ca_pem,), (sid("r1"),))
+        trust = signing.TrustBody(
+            1, 2, (self.signer.unendorsed_key(),), (self.authority.ca_pem,), (sid("r1"),)
+        )
         self.trust = mirror.SignedTrust(self.signer.sign("trust", objects.encode(trust)), trust)
         self.admissions = {
             sid(name): self.admission(name, number, *member)

@@ -71,7 +71,7 @@ def test_a_child_connects_during_a_flood_and_established_connections_are_unaffec
         held = authority.create_authority(cluster.CLUSTER, WALL)
 
         def own(name: str) -> credentials.Credentials:
-            made = authority.enrolled(held, names.ServerId(name), WALL)
+            made = authority.create_identity(held, names.ServerId(name), WALL)
             return credentials.Credentials(made, clock.SystemClock())
 
         links, files = Links(), open_files()
@@ -103,12 +103,12 @@ def test_a_member_connects_during_a_flood_at_the_store_port(monkeypatch: pytest.
             test_store_hostile_peers.FrameRecorder(),
         )
         me, other = test_store_hostile_peers.ME, test_store_hostile_peers.OTHER
-        own, port = authority.enrolled(held, me, WALL), test_store_hostile_peers.free_port()
+        own, port = authority.create_identity(held, me, WALL), test_store_hostile_peers.free_port()
         group = transport.GroupSettings(
             {me: (ADDRESS, port), other: (ADDRESS, test_store_hostile_peers.free_port())},
             lambda: tls.server_context(own),
             lambda: tls.client_context(own),
-            lambda der: tls.identified(der, cluster.CLUSTER, WALL).server_id,
+            lambda der: tls.identity_from_der(der, cluster.CLUSTER, WALL).server_id,
         )
         one = transport.Transport(me, cluster.CLUSTER, group, received, clock.SystemRandom())
         await one.start()

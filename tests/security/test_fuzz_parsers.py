@@ -27,8 +27,8 @@ EXAMPLES = settings(max_examples=60)
 MADE = cluster.Cluster()
 RING = signing.Keyring(cluster.CLUSTER, MADE.trust.content)
 RECORD, TARGET = MADE.pair(1, MADE.digest, len(MADE.body))
-IDENTITY = authority.enrolled(MADE.authority, cluster.sid("n1"), cluster.WALL)
-BUNDLE = authority.bundle(
+IDENTITY = authority.create_identity(MADE.authority, cluster.sid("n1"), cluster.WALL)
+BUNDLE = authority.encode_bundle(
     IDENTITY, MADE.trust.raw, MADE.admissions[cluster.sid("n1")].raw, [("10.0.0.1", 7401)]
 )
 REQUEST = certificates.signing_request(IDENTITY.key_pem, "n9")
@@ -98,7 +98,12 @@ def test_lengths_and_depths_that_are_not_there_are_protocol_errors(data: bytes) 
 @EXAMPLES
 @given(
     st.sampled_from(["target", "record", "trust", "admission", "fresh", "key-endorsement", ""]),
-    garbage(*(signing.opened(one.raw).payload for one in (MADE.trust, MADE.admissions[cluster.sid("n1")]))),
+    garbage(
+        *(
+            signing.decode_envelope(one.raw).payload
+            for one in (MADE.trust, MADE.admissions[cluster.sid("n1")])
+        )
+    ),
 )
 def test_a_payload_that_makes_no_sense_is_a_signature_error_even_when_it_is_signed(
     kind: str, payload: bytes
@@ -110,9 +115,9 @@ def test_a_payload_that_makes_no_sense_is_a_signature_error_even_when_it_is_sign
     with contextlib.suppress(errors.SignatureError):
         mirror.verify(raw, RING)
     with contextlib.suppress(errors.SignatureError):
-        RING.renewed(raw)
+        RING.verify_update(raw)
     with contextlib.suppress(errors.SignatureError):
-        signing.Keyring.trusting(raw, cluster.CLUSTER)
+        signing.Keyring.from_trusted_bundle(raw, cluster.CLUSTER)
 
 
 @EXAMPLES
@@ -161,7 +166,7 @@ def test_pieces_of_a_body_make_the_body_or_a_protocol_error(
 @given(garbage(BUNDLE))
 def test_an_identity_file_is_read_or_damaged(data: bytes) -> None:
     with contextlib.suppress(errors.DamagedError):
-        authority.unbundle(data)
+        authority.decode_bundle(data)
 
 
 @EXAMPLES
@@ -174,7 +179,7 @@ def test_an_identity_file_of_strange_parts_is_damaged(part: str, data: st.DataOb
     der = data.draw(mangled(base64.b64decode("".join(lines))))
     file[part] = base64.b64encode(f"{head}\n{base64.encodebytes(der).decode()}{foot}\n".encode()).decode()
     with contextlib.suppress(errors.DamagedError):
-        authority.unbundle(json.dumps(file).encode())
+        authority.decode_bundle(json.dumps(file).encode())
 
 
 @EXAMPLES
@@ -184,7 +189,7 @@ def test_a_certificate_names_a_server_or_nobody(data: st.DataObject) -> None:
     der = base64.b64decode("".join(lines))
     found = data.draw(st.one_of(st.just(der), st.binary(max_size=200), mangled(der)))
     with contextlib.suppress(errors.IdentityError):
-        tls.identified(found, cluster.CLUSTER, cluster.WALL)
+        tls.identity_from_der(found, cluster.CLUSTER, cluster.WALL)
 
 
 @EXAMPLES

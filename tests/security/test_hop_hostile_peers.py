@@ -310,7 +310,7 @@ def without_certificate(_stage: Stage, _name: str) -> ssl.SSLContext:
 
 def of_foreign_root(_stage: Stage, name: str) -> ssl.SSLContext:
     foreign = authority.create_authority(cluster.CLUSTER, WALL)
-    context = tls.client_context(authority.enrolled(foreign, cluster.sid(name), WALL))
+    context = tls.client_context(authority.create_identity(foreign, cluster.sid(name), WALL))
     context.verify_mode = ssl.CERT_NONE
     return context
 
@@ -318,7 +318,7 @@ def of_foreign_root(_stage: Stage, name: str) -> ssl.SSLContext:
 def of_another_cluster(stage: Stage, name: str) -> ssl.SSLContext:
     held = stage.made.authority
     other = authority.Authority(names.ClusterId("other"), held.ca_key_pem, held.ca_pem, held.signing_private)
-    return tls.client_context(authority.enrolled(other, cluster.sid(name), WALL))
+    return tls.client_context(authority.create_identity(other, cluster.sid(name), WALL))
 
 
 def of_the_web(stage: Stage, name: str) -> ssl.SSLContext:
@@ -334,7 +334,7 @@ def expired(stage: Stage, name: str) -> ssl.SSLContext:
 
 def of_a_unix_peer(stage: Stage, _name: str) -> ssl.SSLContext:
     odd = names.ServerId("process 1")
-    return tls.client_context(authority.enrolled(stage.made.authority, odd, WALL))
+    return tls.client_context(authority.create_identity(stage.made.authority, odd, WALL))
 
 
 def old_tls(stage: Stage, name: str) -> ssl.SSLContext:
@@ -355,7 +355,7 @@ async def refused_by_name(stage: Stage, _name: str) -> None:
 async def with_another_key(stage: Stage, name: str) -> None:
     """Present a certificate from the cluster's own CA for that server, with a key that its membership record does not
     list."""
-    stolen = authority.enrolled(stage.made.authority, cluster.sid(name), WALL)
+    stolen = authority.create_identity(stage.made.authority, cluster.sid(name), WALL)
     connection = await stage.raw(tls.client_context(stolen))
     connection[1].write(wire.encode(stage.made.hello(KINDS.SHELL, "", name)))
     frames = await ended(connection)

@@ -41,7 +41,7 @@ class Counting:
 
 
 def own(name: str) -> credentials.Credentials:
-    return credentials.Credentials(authority.enrolled(KEYS, names.ServerId(name), CLOCK.wall()), CLOCK)
+    return credentials.Credentials(authority.create_identity(KEYS, names.ServerId(name), CLOCK.wall()), CLOCK)
 
 
 @contextlib.asynccontextmanager

@@ -154,7 +154,7 @@ def test_an_expired_peer_may_only_receive_ack_and_renew(
     assert child.admit.expired
     assert child.warning == children.EXPIRED
     offered = {
-        signing.opened(raw).kind
+        signing.decode_envelope(raw).kind
         for offer in cluster.sent_frames(outputs, messages.Offer)
         if isinstance(offer, messages.Offer)
         for raw in offer.objects

@@ -50,8 +50,8 @@ class Stage:
 
     def __init__(self) -> None:
         self.authority = authority.create_authority(CLUSTER, WALL)
-        self.identity = authority.enrolled(self.authority, names.ServerId("id-c1"), WALL)
-        self.pin = join_lines.pin(self.authority.ca_pem)
+        self.identity = authority.create_identity(self.authority, names.ServerId("id-c1"), WALL)
+        self.pin = join_lines.ca_fingerprint(self.authority.ca_pem)
         self.requests: list[join_messages.RelayedRequest] = []
         self.links: list[str] = []
         self.answer: tuple[str, bytes] = ("unauthenticated", b"{}")
@@ -158,11 +158,11 @@ def test_the_mutual_tls_of_the_port_is_what_it_was() -> None:
     """With an identity one is a link; without one, or with another system's, one is nothing."""
 
     def act(stage: Stage) -> None:
-        child = authority.enrolled(stage.authority, names.ServerId("id-n1"), WALL)
+        child = authority.create_identity(stage.authority, names.ServerId("id-n1"), WALL)
         with stage.connect() as plain, tls.client_context(child).wrap_socket(plain) as known:
             assert known.version() == "TLSv1.3"
             foreign = authority.create_authority(CLUSTER, WALL)
-            outsider = authority.enrolled(foreign, names.ServerId("id-n1"), WALL)
+            outsider = authority.create_identity(foreign, names.ServerId("id-n1"), WALL)
             for context in (tls.join_client_context(), _trusting_all(outsider)):
                 with contextlib.suppress(OSError), context.wrap_socket(stage.connect()) as unknown:
                     unknown.sendall(wire.encode(_hello()))
@@ -336,13 +336,13 @@ def test_a_machine_sends_nothing_to_an_endpoint_of_another_system() -> None:
 def test_a_root_that_is_merely_shown_vouches_for_nobody() -> None:
     """A liar shows the pinned root, which anybody may have, and a certificate of its own."""
     honest, liar = (authority.create_authority(CLUSTER, WALL) for _ in range(2))
-    forged = authority.enrolled(liar, names.ServerId("id-c1"), WALL)
+    forged = authority.create_identity(liar, names.ServerId("id-c1"), WALL)
     der = ssl.PEM_cert_to_DER_cert(forged.cert_pem.decode())
     with pytest.raises(errors.IdentityError, match="not issued by the CA"):
-        join_lines.vouched(join_lines.pin(honest.ca_pem), (liar.ca_pem, honest.ca_pem), der)
+        join_lines.verify_server(join_lines.ca_fingerprint(honest.ca_pem), (liar.ca_pem, honest.ca_pem), der)
     itself = ssl.PEM_cert_to_DER_cert(honest.ca_pem.decode())
     with pytest.raises(errors.IdentityError, match="does not identify a server"):
-        join_lines.vouched(join_lines.pin(honest.ca_pem), (honest.ca_pem,), itself)
+        join_lines.verify_server(join_lines.ca_fingerprint(honest.ca_pem), (honest.ca_pem,), itself)
 
 
 # --- parsers before authentication ------------------------------------------------------------------------------------
@@ -400,15 +400,15 @@ def test_texts_that_people_paste_are_read_or_refused() -> None:
 def test_files_of_sealed_keys_are_read_or_refused_and_cost_no_more_than_they_may() -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(passphrases, "COST", 2**4)
-        good = passphrases.sealed(b"secret" * 10, "long enough for this")
+        good = passphrases.encrypt(b"secret" * 10, "long enough for this")
     greedy = passphrases._Header(2**30, passphrases.BLOCK, passphrases.LANES, b"s" * 16, b"n" * 12)
     asks = passphrases._File(msgspec.msgpack.encode(greedy), b"x" * 40)
     with pytest.raises(errors.DamagedError, match="unsupported encryption parameters"):
-        passphrases.unsealed(passphrases.MAGIC + msgspec.msgpack.encode(asks), "long enough for this")
+        passphrases.decrypt(passphrases.MAGIC + msgspec.msgpack.encode(asks), "long enough for this")
     rng = random.Random("sealed")
     for _ in range(200):
         data = bytearray(good)
         at = rng.randrange(len(passphrases.MAGIC) + 8, len(data))
         data[at] ^= 1 << rng.randrange(8)
         with pytest.raises((errors.DamagedError, errors.NotAllowedError)):
-            passphrases.unsealed(bytes(data), "long enough for this")
+            passphrases.decrypt(bytes(data), "long enough for this")

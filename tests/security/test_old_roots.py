@@ -189,7 +189,7 @@ class Member:
         self.rotation = rotation
         self.own = rotation.own(rotation.new, PARENT)
         first = rotation.old.first_trust()
-        body = signing.Keyring.trusting(first, CLUSTER).body
+        body = signing.Keyring.from_trusted_bundle(first, CLUSTER).body
         content = mirror.Content(
             mirror.SignedTrust(first, msgspec.structs.replace(body, roots=rotation.roots))
         )

@@ -24,7 +24,9 @@ from tests.released import formats
 CLUSTER = names.ClusterId("acme")
 MIC, RETIRED, OUTSIDER = (signing.Signer(CLUSTER, bytes([number]) * 32) for number in (1, 2, 3))
 ABROAD = signing.Signer(names.ClusterId("other"), bytes([1]) * 32)
-TRUST = signing.TrustBody(1, 1, (RETIRED.unendorsed(), MIC.unendorsed()), (), retired=(RETIRED.key_id,))
+TRUST = signing.TrustBody(
+    1, 1, (RETIRED.unendorsed_key(), MIC.unendorsed_key()), (), retired=(RETIRED.key_id,)
+)
 BODY = b"{}"
 DIGEST = encoding.digest_of(BODY)
 RECORD = objects.Record(1, 2, "", DIGEST, len(BODY), "admin", "", 0.0)
@@ -38,7 +40,7 @@ def sign(signer: signing.Signer, content: msgspec.Struct, kind: str = "record") 
 
 def modify_envelope(raw: bytes, **changes: Any) -> bytes:
     """The envelope with other parts, under the same signature."""
-    return msgspec.msgpack.encode(msgspec.structs.replace(signing.opened(raw), **changes))
+    return msgspec.msgpack.encode(msgspec.structs.replace(signing.decode_envelope(raw), **changes))
 
 
 HONEST = sign(MIC, RECORD)
@@ -133,7 +135,7 @@ def test_a_released_program_reads_a_target_that_names_its_record() -> None:
     fields = [line.partition("]")[2].partition(":")[0] for line in lines if line.count("[") == 1]
     released = msgspec.defstruct("Target", fields, array_like=True)
     signed = signed_revision.sign_target(MIC, TARGET, mirror.SignedRecord(HONEST, RECORD))
-    read = msgspec.msgpack.decode(signing.opened(signed.raw).payload, type=released)
+    read = msgspec.msgpack.decode(signing.decode_envelope(signed.raw).payload, type=released)
     assert [getattr(read, name) for name in fields] == list(
         itertools.islice(json.loads(msgspec.json.encode(TARGET)), len(fields))
     )

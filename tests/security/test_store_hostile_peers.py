@@ -45,7 +45,7 @@ class FrameRecorder:
 
 
 def of(held: authority.Authority, name: str) -> ssl.SSLContext:
-    context = tls.client_context(authority.enrolled(held, cluster.sid(name), WALL))
+    context = tls.client_context(authority.create_identity(held, cluster.sid(name), WALL))
     context.verify_mode = ssl.CERT_NONE  # an attacker does not verify its peer
     return context
 
@@ -109,12 +109,12 @@ def test_the_store_port_accepts_only_members() -> None:
     async def main() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(str(context)))
         held, received = authority.create_authority(cluster.CLUSTER, WALL), FrameRecorder()
-        own, port = authority.enrolled(held, ME, WALL), free_port()
+        own, port = authority.create_identity(held, ME, WALL), free_port()
         group = transport.GroupSettings(
             {ME: (ADDRESS, port), OTHER: (ADDRESS, free_port())},
             lambda: tls.server_context(own),
             lambda: tls.client_context(own),
-            lambda der: tls.identified(der, cluster.CLUSTER, WALL).server_id,
+            lambda der: tls.identity_from_der(der, cluster.CLUSTER, WALL).server_id,
         )
         one = transport.Transport(ME, cluster.CLUSTER, group, received, clock.SystemRandom())
         await one.start()

@@ -18,7 +18,7 @@ RECORD = tls_session.RECORD_BYTES
 @functools.cache
 def contexts(cluster="c1"):
     keys = authority.create_authority(names.ClusterId(cluster), 1e9)
-    identity = authority.enrolled(keys, names.ServerId("s1"), 1e9)
+    identity = authority.create_identity(keys, names.ServerId("s1"), 1e9)
     return tls.client_context(identity), tls.server_context(identity)
 
 

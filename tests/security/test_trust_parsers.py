@@ -13,10 +13,10 @@ EXAMPLES = settings(max_examples=150, deadline=None)
 CLUSTER, SERVER = names.ClusterId("c1"), names.ServerId("n1")
 OLD, NEW = certificates.new_key(), certificates.new_key()
 REQUEST = certificate_renewal.request(CLUSTER, SERVER, OLD, NEW, uses=False)
-BOX = sealing.sealed(certificates.public_pem(OLD), b"keys", "c1")
+BOX = sealing.encrypt(certificates.public_pem(OLD), b"keys", "c1")
 HELD = authority.create_authority(CLUSTER, 1_800_000_000.0).with_new_ca(1_800_000_000.0)
 CURRENT = mic_world.Disk()
-authority.enrolled(HELD, SERVER, 1_800_000_000.0).replace(CURRENT)
+authority.create_identity(HELD, SERVER, 1_800_000_000.0).replace(CURRENT)
 
 
 def near(whole: bytes) -> st.SearchStrategy[bytes]:
@@ -43,7 +43,7 @@ def test_a_request_for_a_certificate_proves_itself_or_is_refused(data: bytes) ->
 @given(near(BOX))
 def test_a_box_opens_to_what_was_sealed_or_not_at_all(data: bytes) -> None:
     with contextlib.suppress(errors.DamagedError):
-        assert sealing.opened(OLD, data, "c1") == b"keys"
+        assert sealing.decrypt(OLD, data, "c1") == b"keys"
 
 
 @EXAMPLES

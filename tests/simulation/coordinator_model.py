@@ -33,7 +33,7 @@ class CoordinatorModel:
         self._mic = mic
         self._orders = 0
         self._signers = [signing.Signer(CLUSTER, bytes([7]) * 32)]
-        self._keys: tuple[signing.SigningKey, ...] = (self._signers[0].unendorsed(),)
+        self._keys: tuple[signing.SigningKey, ...] = (self._signers[0].unendorsed_key(),)
         self._revision = 0
         self._target_seq = 0
         self._admission_seq = 0

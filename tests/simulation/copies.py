@@ -12,7 +12,7 @@ from tests.simulation import coordinator_model
 def load(trust: bytes, cache: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """The own copy of a tier, as every production tier loads it: what has lost its body counts as not there."""
     stored = cache.load()
-    keyring = signing.Keyring.trusting(trust, coordinator_model.CLUSTER)
+    keyring = signing.Keyring.from_trusted_bundle(trust, coordinator_model.CLUSTER)
     content = mirror.from_ledger({mirror.TRUST_KEY: trust, **stored.objects}, keyring)
     bodies = encoding.BodyCache()
     body = cache.body(content.digest) if content.target is not None else None

@@ -22,7 +22,7 @@ from tests.simulation import engine
 
 CLUSTER = "cluster"
 SIGNER = signing.Signer(CLUSTER, bytes(32))
-KEYRING = signing.Keyring(CLUSTER, signing.TrustBody(1, 1, (SIGNER.unendorsed(),), ()))
+KEYRING = signing.Keyring(CLUSTER, signing.TrustBody(1, 1, (SIGNER.unendorsed_key(),), ()))
 SITES = ("north", "south")
 PREFIXES = (b"/kv/flags/", b"/kv/sites/north/", b"/kv/sites/south/", b"/kv/private/")
 LAYOUTS = (

@@ -107,7 +107,7 @@ class Store(memory.MemoryStore):
         """Children check no other signature of a record that its target names."""
         held = await self.get(keys.TARGET)
         if held is not None:
-            target = objects.decode_target(signing.opened(held.value).payload)
+            target = objects.decode_target(signing.decode_envelope(held.value).payload)
             record = await self.get(keys.record(target.active.revision))
             assert record is not None
             assert target.record == hashlib.sha256(record.value).digest()

@@ -85,7 +85,7 @@ class System(shops.Shops):
             code, response = await self.respond(download.request(identity))
             if code:
                 return code
-            if (payload := download.take(identity, response)) is not None:
+            if (payload := download.handle_response(identity, response)) is not None:
                 return secret_values.value_of(payload)
 
 

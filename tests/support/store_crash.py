@@ -75,7 +75,7 @@ class Place:
             commands.put(keys.admission(made.server_id), first.admission),
         ]
         for number, name in enumerate(("c2", "c3"), 2):
-            identity = authority.enrolled(held, names.ServerId(name), at.clock.wall())
+            identity = authority.create_identity(held, names.ServerId(name), at.clock.wall())
             admission = objects.Admission(
                 1, number, names.ServerId(name), identity.key_digest, objects.AdmissionState.PARKED,
                 names.ServerName(name), names.SiteName(""), (),

@@ -116,11 +116,11 @@ def identify_owner(
 ) -> peers.PeerIdentity | peers.ProgramIdentity:
     """Return the owner of a certificate. Raises `IdentityError` if the certificate belongs to another cluster."""
     try:
-        program = certificates.program(x509.load_pem_x509_certificate(pem))
+        program = certificates.program_identity(x509.load_pem_x509_certificate(pem))
     except certificates.UNREADABLE:
         program = None
     if program is None:
-        return tls.identified_pem(pem, cluster, wall)
+        return tls.identity_from_pem(pem, cluster, wall)
     if program.cluster != cluster:
         raise errors.IdentityError(f"the client certificate belongs to another cluster ({program.cluster})")
     return program

@@ -66,7 +66,7 @@ class ClientConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
         else:
-            connection_limit.hang_up(self._connected)
+            connection_limit.shut_down(self._connected)
 
     def stop_reading(self) -> None:
         """End a closing connection once its data is sent, without waiting for the client to confirm the end of TLS."""
@@ -124,16 +124,16 @@ class ClientConnections:
 
     def enter(self, guest: ClientConnection) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
-        if len(self._all) >= self._limit and not self._idle.push_out(guest.source):
+        if len(self._all) >= self._limit and not self._idle.evict_one(guest.source):
             self._log_limit_reached(guest.source)
             return False
         self._reported = self._reported and len(self._all) > self._limit // 2
         self._all[guest.inner] = guest
-        guest.ticket = self._idle.enter(guest.source, functools.partial(self._evict, guest))
+        guest.ticket = self._idle.register(guest.source, functools.partial(self._evict, guest))
         return True
 
     def leave(self, guest: ClientConnection) -> None:
-        self._idle.leave(guest.ticket)
+        self._idle.unregister(guest.ticket)
         self._all.pop(guest.inner, None)
 
     @contextlib.contextmanager
@@ -143,12 +143,12 @@ class ClientConnections:
         if client is None:  # of another listener
             yield
             return
-        self._idle.leave(client.ticket)
+        self._idle.unregister(client.ticket)
         try:
             yield
         finally:
             if client.inner in self._all:
-                client.ticket = self._idle.enter(client.source, functools.partial(self._evict, client))
+                client.ticket = self._idle.register(client.source, functools.partial(self._evict, client))
 
     async def finish_closing(self, _app: web.Application) -> None:
         """Wait until the connections of a stopped server are closed. A client does not read from a connection that it
@@ -272,7 +272,7 @@ class _Acceptor:
     def _accept(self, connected: socket.socket, address: str) -> None:
         server = self._runner.server
         assert server is not None
-        client = ClientConnection(server(), connected, connection_limit.of_one(address))
+        client = ClientConnection(server(), connected, connection_limit.client_key(address))
         if not self._clients.enter(client):
             connected.close()
             return

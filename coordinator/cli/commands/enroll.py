@@ -97,7 +97,7 @@ def write_identity(
     certificate, root = issued.certificate_pem.encode(), issued.ca_pem.encode()
     identity = authority.Identity(server_id, cluster, key_pem, certificate, root)
     parents = [(address, port) for _server, address, port in issued.parents]
-    bundle = authority.bundle(identity, issued.trust, issued.admission, parents)
+    bundle = authority.encode_bundle(identity, issued.trust, issued.admission, parents)
     folder.write(output.name, wrap(bundle))
     folder.remove(key_file_name)
     return issued

@@ -64,15 +64,15 @@ class Service:
         """Serve one connection until it ends. Errors are logged, not raised."""
         try:
             source = str(connected.getpeername()[0])
-            group, now = connection_limit.of_one(source), self._cache.uplink.clock.monotonic()
+            group, now = connection_limit.client_key(source), self._cache.uplink.clock.monotonic()
             if not self._sources.try_acquire(group, enrollment.PACE, now):
                 return
-            place = self._quiet.enter(group, lambda: connection_limit.hang_up(connected))
+            place = self._quiet.register(group, lambda: connection_limit.shut_down(connected))
             try:
                 async with asyncio.timeout_at(until):
                     request = await _read_request(connected)
             finally:
-                self._quiet.leave(place)
+                self._quiet.unregister(place)
             if self._serving < ROOM:
                 self._serving += 1
                 try:

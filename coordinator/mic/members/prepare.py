@@ -227,7 +227,7 @@ async def _encrypt_keys_for(
     does not respond, and `IdentityError` if its public key is not the expected one.
     """
     publics, data = await rotate_keys.fetch_public_keys(ctx, servers, b""), ctx.deps.authority.encode()
-    return tuple(commands.put(keys.sealed(one), sealing.sealed(publics[one], data, one)) for one in servers)
+    return tuple(commands.put(keys.sealed(one), sealing.encrypt(publics[one], data, one)) for one in servers)
 
 
 async def _begin_move(

@@ -205,7 +205,7 @@ async def add(
     check_token_scopes(caller, rank)
     sites = site_limits.parse_requested(ctx, request.sites)
     site_limits.check_rank(name, rank, sites)
-    plain = passwords.checked(request.password, name) if request.password else b""
+    plain = passwords.validate(request.password, name) if request.password else b""
     ctx.require_writable()
     stored = await ctx.password_workers.hash(plain) if plain else ""
     async with ctx.write_lock:
@@ -310,7 +310,7 @@ async def set_password(
         )
     if not (own and person.password):
         check_token_scopes(caller, person.rank)
-    plain = passwords.checked(request.password, name)
+    plain = passwords.validate(request.password, name)
     if own and person.password:
         await verify_password(ctx, caller, person, request.present)
     stored = await ctx.password_workers.hash(plain)

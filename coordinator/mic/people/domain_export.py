@@ -132,7 +132,7 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
         )
     result: list[_Record] = []
     for carried_person in file.people:
-        if carried_person.password and not passwords.usable(carried_person.password):
+        if carried_person.password and not passwords.is_usable_hash(carried_person.password):
             raise errors.UsageError(
                 f"the password hash of {carried_person.name[:64]!r} is not in a format that Tiercast uses"
             )

@@ -78,7 +78,7 @@ async def claim(
             hint="log in with a name and password",
         )
     name, ttl_s = keeping.validate_name(request.name), tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
-    plain = passwords.checked(request.password, name)
+    plain = passwords.validate(request.password, name)
     ctx.require_writable()
     stored = await ctx.password_workers.hash(plain)
     domain = ctx.master_domain
@@ -145,7 +145,7 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
     password, `NeedsRecoveryError` if the store needs recovery, or the error of a failed commit.
     """
     keeping.validate_name(name)
-    plain = passwords.checked(password, name)
+    plain = passwords.validate(password, name)
     ctx.require_writable()
     stored = await ctx.password_workers.hash(plain)
     caller = context.Caller("root", "this machine", "server.reset-admin", "")

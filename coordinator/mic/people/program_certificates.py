@@ -27,7 +27,7 @@ def issue(
     `public` is the program's public key.
     """
     wall = ctx.clock.wall()
-    span = certificates.Span(wall, (record.expires - wall) / DAY_S)
+    span = certificates.Validity(wall, (record.expires - wall) / DAY_S)
     return authority.issue_program(
         ctx.deps.authority, record.id, record.name, public, span, common_name=bool(ctx.mode(caller))
     ).decode()
@@ -70,10 +70,10 @@ def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:
     """
     data, roots = pem.encode(errors="replace"), ctx.state.content.trust.content.roots
     try:
-        result = certificates.program(x509.load_pem_x509_certificate(data))
+        result = certificates.program_identity(x509.load_pem_x509_certificate(data))
         if result is None or result.token != token:
             return False
-        has_valid_mark = hmac.compare_digest(result.mark, authority.program_mark(ctx.deps.authority, token))
-        return has_valid_mark or any(certificates.is_of(data, root) for root in roots)
+        has_valid_mark = hmac.compare_digest(result.mark, authority.program_hmac(ctx.deps.authority, token))
+        return has_valid_mark or any(certificates.is_signed_by(data, root) for root in roots)
     except certificates.UNREADABLE:
         return False

@@ -33,7 +33,7 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
     """Respond to a server's request for the last revision of the application that it names in place of a pin. Raises
     `UnauthenticatedError` unless a current server has signed the request.
     """
-    wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
+    wanted, signer = secret_transfer.verify_request(ctx.deps.cluster, body)
     server = delivery.authenticate(ctx, wanted.server_id, signer)
     copies.check(ctx, caller, server.server_id)
     is_placed = server.state is objects.AdmissionState.PLACED and wanted.name == revision_package.REQUEST

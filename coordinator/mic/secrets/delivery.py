@@ -66,11 +66,13 @@ class _Deliveries:
             self._committed |= batch
 
 
-async def deliver(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> secret_transfer.Piece:
+async def deliver(
+    ctx: context.RequestContext, caller: context.Caller, body: bytes
+) -> secret_transfer.SecretChunk:
     """Respond to a server's request for the value of a secret. Raises `UnauthenticatedError` unless a current
     server has signed the request.
     """
-    wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
+    wanted, signer = secret_transfer.verify_request(ctx.deps.cluster, body)
     server = authenticate(ctx, wanted.server_id, signer)
     copies.check(ctx, caller, wanted.server_id)
     reference = secret_references.Reference(wanted.name, wanted.pin)
@@ -79,12 +81,12 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
         any(reference in secret_references.of_server(document, server.name) for document in documents)
         or reference in await revisions.used_at_site(ctx, server)
     ):
-        return secret_transfer.Piece(
+        return secret_transfer.SecretChunk(
             problem="no role of this server uses this version of the secret in the current revision"
         )
     payload = await payload_for_server(ctx, server.server_id, reference)
     if payload is None:
-        return secret_transfer.Piece(
+        return secret_transfer.SecretChunk(
             problem="the coordinator has lost the value of the secret; set it with `tiercast secret put`"
         )
     authenticate(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime

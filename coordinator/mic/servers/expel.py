@@ -134,6 +134,6 @@ def _is_signed_by(
     ctx: context.RequestContext, request: join_messages.Leave, admission: objects.Admission
 ) -> bool:
     pinned = bool(admission.key_digest) and admission.names_key(join_lines.key_digest(request.public))
-    return pinned and join_lines.says_leave(
+    return pinned and join_lines.is_valid_leave(
         request.public, request.signature, ctx.deps.cluster, request.server_id
     )

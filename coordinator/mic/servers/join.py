@@ -79,9 +79,9 @@ def format_address(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
-def _line(ctx: context.RequestContext, line_id: str) -> join_lines.Line:
+def _line(ctx: context.RequestContext, line_id: str) -> join_lines.JoinToken:
     ca = ctx.deps.authority
-    return join_lines.issued(ca.ca_pem, ca.ca_key_pem, ctx.deps.cluster, line_id)
+    return join_lines.issue_token(ca.ca_pem, ca.ca_key_pem, ctx.deps.cluster, line_id)
 
 
 def _check_name_is_free(ctx: context.RequestContext, name: names.ServerName) -> None:
@@ -147,7 +147,7 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     key_digest = join_lines.key_digest(public_der)
     line = _line(ctx, request.line[: 2 * join_lines.ID_BYTES])
     proof = join_lines.request_proof(line, ctx.deps.cluster, public_der, request.wall)
-    if line.id != request.line or not join_lines.same(proof, request.proof):
+    if line.id != request.line or not join_lines.proofs_equal(proof, request.proof):
         raise errors.UnauthenticatedError(
             "the secret in this join token is wrong",
             hint="copy the whole token again; if the CA has been rotated since the token was created, create a new token",

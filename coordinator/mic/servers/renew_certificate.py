@@ -19,7 +19,7 @@ from coordinator.trust import authority, certificate_renewal
 
 async def renew(
     ctx: context.RequestContext, caller: context.Caller, body: bytes
-) -> certificate_renewal.Renewed:
+) -> certificate_renewal.RenewalResponse:
     """Renew a server's certificate. Raises `UnauthenticatedError` unless a current server signed the request, or
     the error of a failed commit.
     """
@@ -78,10 +78,10 @@ def _change_text(admission: objects.Admission, after: objects.Admission) -> str:
 
 def _issue_certificate(
     ctx: context.RequestContext, wanted: certificate_renewal.VerifiedRequest
-) -> certificate_renewal.Renewed:
+) -> certificate_renewal.RenewalResponse:
     content, keys = ctx.state.content, ctx.deps.authority
     server: names.ServerId = wanted.server_id
     certificate = authority.issue(keys, server, wanted.public_pem, ctx.clock.wall())
-    return certificate_renewal.Renewed(
+    return certificate_renewal.RenewalResponse(
         certificate, keys.ca_pem, content.trust.raw, content.admissions[server].raw
     )

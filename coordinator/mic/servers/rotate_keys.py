@@ -149,7 +149,7 @@ async def _announce(
 ) -> None:  # signed by the old key: servers that trust only that one must be able to verify this object
     signed = revoke.trust(ctx, body)
     key_writes = tuple(
-        commands.put(state_keys.sealed(server), sealing.sealed(public, after.encode(), server))
+        commands.put(state_keys.sealed(server), sealing.encrypt(public, after.encode(), server))
         for server, public in publics.items()
     )
     new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
@@ -217,11 +217,11 @@ async def _sign_records_again(ctx: context.RequestContext) -> None:
 
 
 def _revision(raw: bytes) -> int:
-    return objects.decode_record(signing.opened(raw).payload).revision
+    return objects.decode_record(signing.decode_envelope(raw).payload).revision
 
 
 def _has_old_signature(ctx: context.RequestContext, raw: bytes) -> bool:
-    return signing.opened(raw).key != ctx.signer.key_id
+    return signing.decode_envelope(raw).key != ctx.signer.key_id
 
 
 # --- retiring -----------------------------------------------------------------------------------------------------------
@@ -304,7 +304,7 @@ async def restore_retirements(ctx: context.RequestContext, raw: bytes) -> None:
     body = ctx.state.content.trust.content
     try:
         signing.Keyring(ctx.deps.cluster, body).verify(raw, signing.TRUST)
-        known = signing.unverified(raw)
+        known = signing.decode_unverified(raw)
     except errors.SignatureError:
         return
     if ctx.signer.key_id in known.retired or signing.with_retirements(body, known) == body:

@@ -104,7 +104,7 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
     """Verify the initial configuration (the seed) and return its content. Raises `SignatureError` if a signature
     or the document's digest is wrong.
     """
-    keyring = signing.Keyring.trusting(seed.trust, cluster)
+    keyring = signing.Keyring.from_trusted_bundle(seed.trust, cluster)
     raws = (seed.target, seed.record, seed.admission)
     verified = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))
     verified = verified.with_objects(tuple(mirror.verify(raw, keyring) for raw in raws))

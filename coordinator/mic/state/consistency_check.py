@@ -86,7 +86,7 @@ def _check_signatures(
         problems.append("the store has no trust record, so no signature can be verified")
         return ()
     keyring = _call_or_report(
-        state_keys.TRUST, problems, lambda: signing.Keyring.trusting(trust.value, cluster)
+        state_keys.TRUST, problems, lambda: signing.Keyring.from_trusted_bundle(trust.value, cluster)
     )
     if keyring is None:
         return ()

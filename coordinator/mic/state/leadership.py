@@ -71,7 +71,7 @@ async def name_of(store: port.Store, server: names.ServerId) -> str:
     if item is None:
         return server
     try:
-        return objects.decode_admission(signing.opened(item.value).payload).name
+        return objects.decode_admission(signing.decode_envelope(item.value).payload).name
     except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
         return server  # the coordinator that becomes the leader reports the damage
 

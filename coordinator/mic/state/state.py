@@ -110,7 +110,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         raise errors.DamagedError(
             "the store is damaged: the public keys that verify the active revision are missing"
         )
-    keyring = signing.Keyring.trusting(trust.value, cluster)
+    keyring = signing.Keyring.from_trusted_bundle(trust.value, cluster)
     raws = [item.value for item in (await store.scan(keys.ADMISSIONS)).items]
     signed = [mirror.verify(raw, keyring) for raw in (target.value, *raws)]
     records = await _records(store, keyring)

@@ -66,10 +66,12 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
         request = msgspec.json.decode(body, type=messages.InstallRequest)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.ProtocolError("the request cannot be read") from error
-    line = join_lines.issued(
+    line = join_lines.issue_token(
         ctx.deps.authority.ca_pem, ctx.deps.authority.ca_key_pem, ctx.deps.cluster, request.id
     )
-    if not join_lines.same(hashlib.sha256(line.text.encode()).hexdigest().encode(), request.ticket.encode()):
+    if not join_lines.proofs_equal(
+        hashlib.sha256(line.text.encode()).hexdigest().encode(), request.ticket.encode()
+    ):
         raise errors.UnauthenticatedError("the join token is wrong", hint="copy the whole line again")
     token, hint = (
         await join_tokens.read(ctx.store, request.id),

@@ -86,7 +86,7 @@ def rejection_reason(
     if me.kind is messages.ChildKind.NODE:
         return ""
     try:
-        newest = keyring.renewed(frame.trust) if frame.trust else keyring
+        newest = keyring.verify_update(frame.trust) if frame.trust else keyring
         signed = mirror.verify(frame.admission, newest)
     except errors.SignatureError as problem:
         return problem.message

@@ -272,7 +272,7 @@ class Verifier:
             )
         if new > current.content.serial:
             self.keyring = signing.Keyring(self.keyring.cluster, signed.content)
-            if signed.content != signing.unverified(signed.raw):
+            if signed.content != signing.decode_unverified(signed.raw):
                 signed = msgspec.structs.replace(signed, retirements=current.retirements or current.raw)
             self._stage(signed)
         return ()

@@ -196,6 +196,6 @@ def _offer(offer: messages.Offer, protocol: int) -> messages.Offer | None:
 
 def _is_known(raw: bytes, protocol: int) -> bool:
     try:
-        return since("Kind", signing.opened(raw).kind) <= protocol
+        return since("Kind", signing.decode_envelope(raw).kind) <= protocol
     except errors.SignatureError:
         return True  # the receiver checks it

@@ -482,7 +482,7 @@ def _load_cache(
     """Load the relay's own cache. Anything that cannot be read or verified counts as missing and is fetched
     again.
     """
-    keyring = signing.Keyring.trusting(local_state.first_trust, local_state.identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(local_state.first_trust, local_state.identity.cluster)
     try:
         content = mirror.from_ledger(
             {mirror.TRUST_KEY: local_state.first_trust, **cache.load().objects}, keyring

@@ -48,7 +48,7 @@ class MicAddresses:
         if item is None or item.mod_revision == self._read:
             return
         try:
-            digest = objects.decode_target(signing.opened(item.value).payload).active.digest
+            digest = objects.decode_target(signing.decode_envelope(item.value).payload).active.digest
             self.update_from_document(await state.body(store, digest) or b"")
         except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             pass  # the coordinator that becomes the leader reports the damage

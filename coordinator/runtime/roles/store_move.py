@@ -265,6 +265,6 @@ class StoreMove:
         if item is None or trust is None:
             return server
         signed = mirror.verify(
-            item.value, signing.Keyring.trusting(trust.value, self._local_state.identity.cluster)
+            item.value, signing.Keyring.from_trusted_bundle(trust.value, self._local_state.identity.cluster)
         )
         return signed.content.name if isinstance(signed, mirror.SignedAdmission) else server

@@ -115,7 +115,7 @@ class CertificateManager:
         """Return whether a currently trusted CA issued the certificate. The check is needed because the
         certificate may have been copied from another system. Parsing errors are propagated.
         """
-        return any(certificates.is_of(certificate, root) for root in self._local_state.own.roots)
+        return any(certificates.is_signed_by(certificate, root) for root in self._local_state.own.roots)
 
     def issue_locally(self) -> CertKeyPair | None:
         """Issue a certificate locally, or return None if this server's authority keys are missing or out of date."""
@@ -174,7 +174,9 @@ class CertificateManager:
 
     def needs_renewal(self, pair: CertKeyPair) -> bool:
         """Return whether the certificate must be replaced."""
-        is_from_current_ca = certificates.is_of(pair.certificate, self._local_state.own.identity.ca_pem)
+        is_from_current_ca = certificates.is_signed_by(
+            pair.certificate, self._local_state.own.identity.ca_pem
+        )
         return (
             not is_from_current_ca
             or not pair.is_fresh(self._context.clock.wall())

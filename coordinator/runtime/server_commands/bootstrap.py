@@ -69,7 +69,7 @@ def initialise(
         server_id = names.ServerId(random.token(SERVER_ID_BYTES))
         keys = authority.create_authority(cluster, wall)
         token = tokens.new_token(random)
-        identity = authority.enrolled(keys, server_id, wall)
+        identity = authority.create_identity(keys, server_id, wall)
         first_server = bootstrap.FirstServer(server_id, names.ServerName(wanted.name), identity.key_digest)
         seed = bootstrap.first_objects(keys, first_server, document, token, wall)
         keys.save(root)

@@ -57,7 +57,7 @@ def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock
     identity = authority.Identity.load(root)
     files = authority.identity_files(root)
     backup = Backup(FORMAT, identity.cluster, identity.server_id, clock.wall(), files)
-    data = passphrases.sealed(msgspec.msgpack.encode(backup), passphrase)
+    data = passphrases.encrypt(msgspec.msgpack.encode(backup), passphrase)
     disk.DirectoryDisk(output.absolute().parent).write(output.name, data)
     return backup
 
@@ -70,7 +70,7 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
     """
     layout.check()
     staging.check_unused(layout.root)
-    backup = _decode_backup(passphrases.unsealed(file, passphrase))
+    backup = _decode_backup(passphrases.decrypt(file, passphrase))
     with staging.stage_files(layout.root) as root:
         write_identity(root, backup.files)
     return backup

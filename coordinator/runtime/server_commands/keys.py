@@ -30,7 +30,7 @@ def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
         return variants
     from coordinator.trust import passphrases  # noqa: PLC0415 heavy, and only this needs it
 
-    return tuple(dict.fromkeys((*variants, *passphrases.former(variants[0]))))
+    return tuple(dict.fromkeys((*variants, *passphrases.legacy_variants(variants[0]))))
 
 
 @click.command(name="export-keys")

@@ -242,7 +242,7 @@ def _signer(
     sealed = result.state.keys.get(keys.sealed(identity.server_id))
     if sealed is not None:
         with contextlib.suppress(errors.DamagedError):  # encrypted for a previous key of this server
-            opened = sealing.opened(identity.key_pem, sealed.value, identity.server_id)
+            opened = sealing.decrypt(identity.key_pem, sealed.value, identity.server_id)
             authority_keys = max(
                 authority_keys, authority.Authority.decode(opened), key=lambda one: one.number
             )

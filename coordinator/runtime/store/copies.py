@@ -291,7 +291,7 @@ async def denial_reason(reads: Reads, cluster: names.ClusterId, peer: peers.Peer
     member_ids = moves.MOVE.decode(item.value).new_members
     if peer.server_id not in {member_id.server for member_id in member_ids}:
         return "the store is not moving to this server"
-    ring = signing.Keyring.trusting(trust.value, cluster)
+    ring = signing.Keyring.from_trusted_bundle(trust.value, cluster)
     signed = mirror.verify(admission_item.value, ring)
     if not isinstance(signed, mirror.SignedAdmission) or not signed.content.names_key(peer.key):
         return "this server's key does not match its membership record"

@@ -204,7 +204,7 @@ def _admissions(image: files.MemberImage) -> list[mirror.SignedAdmission]:
     values = {item.key: item.value for item in image.items}
     if keys.TRUST not in values:
         return []
-    keyring = signing.Keyring.trusting(values[keys.TRUST], image.identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(values[keys.TRUST], image.identity.cluster)
     signed = [
         mirror.verify(value, keyring) for key, value in values.items() if key.startswith(keys.ADMISSIONS)
     ]
@@ -236,7 +236,7 @@ async def resolve_server_ids(
     trust = await store.get(keys.TRUST)
     if trust is None:
         raise errors.NotFoundError("the store has not been initialised yet")
-    keyring = signing.Keyring.trusting(trust.value, here.identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(trust.value, here.identity.cluster)
     signed = [mirror.verify(item.value, keyring) for item in (await store.scan(keys.ADMISSIONS)).items]
     result = {
         admission.content.name: admission.content.server_id

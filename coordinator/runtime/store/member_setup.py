@@ -140,7 +140,7 @@ def _peer_identifier(
     local_state.own.trust(local_state.content.trust.content.roots, local_state.content.trust.content.revoked)
 
     def identify(certificate: bytes) -> str:
-        peer_identity = tls.identified(certificate, local_state.identity.cluster, clock.wall())
+        peer_identity = tls.identity_from_der(certificate, local_state.identity.cluster, clock.wall())
         peer, pinned = peer_identity.server_id, local_state.own.pins.get(peer_identity.server_id)
         if pinned is not None and not pinned(peer_identity.key):
             raise errors.IdentityError(f"the key of server {peer} does not match its membership record")

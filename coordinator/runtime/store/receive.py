@@ -247,7 +247,7 @@ class StoreReceiver:
 
     def _take_authority(self, encrypted_keys: bytes) -> None:
         own = self._here.own.identity
-        opened = authority.Authority.decode(sealing.opened(own.key_pem, encrypted_keys, own.server_id))
+        opened = authority.Authority.decode(sealing.decrypt(own.key_pem, encrypted_keys, own.server_id))
         handover.save_authority(self._here, opened)
 
 

@@ -510,7 +510,7 @@ def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple
     if trust is None or target is None:
         return ()
     try:
-        keyring = signing.Keyring.trusting(trust.value, local_state.identity.cluster)
+        keyring = signing.Keyring.from_trusted_bundle(trust.value, local_state.identity.cluster)
         raws = [target.value, *(item.value for key, item in items.items() if key.startswith(keys.ADMISSIONS))]
         content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body))
         content = content.with_objects(tuple(mirror.verify(raw, keyring) for raw in raws))
@@ -544,7 +544,7 @@ def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -
     """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
     membership records.
     """
-    keyring = signing.Keyring.trusting(local_state.first_trust, local_state.identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(local_state.first_trust, local_state.identity.cluster)
     for head in safe_files.find_own(env.layout.state, ledger.HEAD):
         cache = ledger.Ledger(disk.DirectoryDisk(head.parent))
         try:

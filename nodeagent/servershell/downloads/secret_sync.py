@@ -124,7 +124,7 @@ class SecretSync:
         try:
             if code:
                 raise errors.UnreachableError(f"the coordinator did not deliver the secret ({code})")
-            payload = download.take(identity, response)
+            payload = download.handle_response(identity, response)
             if payload is not None:
                 await anyio.to_thread.run_sync(self._cache.write, reference.pin, payload)
                 _LOG.info("secret received", name=reference.name, version=reference.version)

@@ -151,7 +151,7 @@ class SiteRevision:
         own = self._env.own
         if not isinstance(own, credentials.Credentials):
             return revision_package.Piece()
-        signed = secret_transfer.signed(own.identity, revision_package.REQUEST, application, offset)
+        signed = secret_transfer.sign_request(own.identity, revision_package.REQUEST, application, offset)
         request = msgspec.msgpack.encode(join_messages.RelayedRequest("", signed, self._machine.me.claim()))
         code, response = await self._ask(operations.SITE_REVISION.name, request)
         if code in {errors.NotAllowedError.code, errors.NotFoundError.code}:

@@ -51,7 +51,7 @@ class Listener:
         """Stop accepting connections, and abort the pending handshakes."""
         self._accepts.close()
         for connected in self._greeted.values():
-            connection_limit.hang_up(connected)
+            connection_limit.shut_down(connected)
         await asyncio.gather(*self._greeted, return_exceptions=True)
         self._listener.close()
 
@@ -59,13 +59,13 @@ class Listener:
         with contextlib.suppress(OSError):  # it is closed already
             silence.set_timeout(connected)
         task = self._loop.create_task(self._handshake(connected))
-        evict = functools.partial(connection_limit.hang_up, connected)
-        ticket = self._pending_connections.enter(connection_limit.of_one(address), evict)
+        evict = functools.partial(connection_limit.shut_down, connected)
+        ticket = self._pending_connections.register(connection_limit.client_key(address), evict)
         self._greeted[task] = connected
         task.add_done_callback(functools.partial(self._on_task_done, ticket))
 
     def _on_task_done(self, ticket: int, task: asyncio.Task[None]) -> None:
-        self._pending_connections.leave(ticket)
+        self._pending_connections.unregister(ticket)
         del self._greeted[task]
 
     async def _handshake(self, connected: socket.socket) -> None:

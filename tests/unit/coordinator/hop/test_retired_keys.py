@@ -13,7 +13,7 @@ from coordinator.trust import signing
 
 CLUSTER = "c1"
 OLD, NEW, NEWEST = SIGNERS = [signing.Signer(CLUSTER, bytes([seed]) * 32) for seed in (1, 2, 3)]
-KEYS = (OLD.unendorsed(), *(old.endorse(new.public) for old, new in itertools.pairwise(SIGNERS)))
+KEYS = (OLD.unendorsed_key(), *(old.endorse(new.public) for old, new in itertools.pairwise(SIGNERS)))
 
 
 def bundle(signer, *fields, **named):
@@ -33,13 +33,15 @@ def expect_retired(keyring):
 
 
 def test_a_later_bundle_does_not_bring_a_retired_key_or_ca_back():
-    expect_retired(signing.Keyring.trusting(FIRST, CLUSTER).renewed(RETIRING).renewed(RESTORED))
+    expect_retired(
+        signing.Keyring.from_trusted_bundle(FIRST, CLUSTER).verify_update(RETIRING).verify_update(RESTORED)
+    )
 
 
 def test_a_retirement_outlasts_a_restart(tmp_path):
     for raw in (RETIRING, RESTORED, bundle(NEW, 2, 2, KEYS, (b"old CA", b"new CA"))):
         ledger.Ledger(disk.DirectoryDisk(tmp_path)).store({mirror.TRUST_KEY: raw})
     stored = ledger.Ledger(disk.DirectoryDisk(tmp_path)).load().objects
-    trust = mirror.from_ledger(stored, signing.Keyring.trusting(FIRST, CLUSTER)).trust
+    trust = mirror.from_ledger(stored, signing.Keyring.from_trusted_bundle(FIRST, CLUSTER)).trust
     expect_retired(signing.Keyring(CLUSTER, trust.content))
     assert trust.retirements == RETIRING

@@ -53,7 +53,7 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
     ),
     "c2.identity": (
         b'{"tiercast": 2, "keys": []}',
-        lambda place: authority.unbundle(_read(place, "c2.identity")),
+        lambda place: authority.decode_bundle(_read(place, "c2.identity")),
     ),
     "identity/seed": (later(), lambda place: bootstrap.decode(_read(place, "identity/seed"))),
     "high-water": (
@@ -68,7 +68,7 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
     "members.file": (later(), lambda place: handover.decode(_read(place, "members.file"))),
     "c1.keys": (
         b"tiercast-sealed/2\nbytes",
-        lambda place: passphrases.unsealed(_read(place, "c1.keys"), "secret"),
+        lambda place: passphrases.decrypt(_read(place, "c1.keys"), "secret"),
     ),
     "backup": (
         msgspec.msgpack.encode({"format": 2}),

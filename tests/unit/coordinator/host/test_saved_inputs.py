@@ -160,7 +160,7 @@ def test_two_passwords_stand_on_two_lines(form: str, given: Given) -> None:
     assert (request.present, request.password) == (PASSWORD, f"another one {PASSWORD}")
 
 
-LINE = join_lines.Line("a" * 64, "b" * 12, "c" * 64)
+LINE = join_lines.JoinToken("a" * 64, "b" * 12, "c" * 64)
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -217,7 +217,7 @@ def test_a_certificate_is_the_one_that_was_meant(
 ) -> None:
     given.file.write_bytes(PEM_FORMS[form](PEM))
     found = read(given)
-    assert join_lines.pin(found.encode("ascii")) == join_lines.pin(CA.ca_pem)
+    assert join_lines.ca_fingerprint(found.encode("ascii")) == join_lines.ca_fingerprint(CA.ca_pem)
     assert "PRIVATE" not in found
 
 
@@ -281,9 +281,9 @@ def test_what_a_command_wrote_is_read_again(kind: str, form: str, given: Given) 
 
 @pytest.mark.parametrize("form", FORMS)
 def test_an_identity_file_is_read_again(form: str) -> None:
-    identity = authority.enrolled(CA, names.ServerId("n1"), clock.SystemClock().wall())
-    data = authority.bundle(identity, b"trust", b"admission", [("127.0.1.1", 7401)])
-    assert authority.unbundle(FORMS[form](data.decode())) == authority.unbundle(data)
+    identity = authority.create_identity(CA, names.ServerId("n1"), clock.SystemClock().wall())
+    data = authority.encode_bundle(identity, b"trust", b"admission", [("127.0.1.1", 7401)])
+    assert authority.decode_bundle(FORMS[form](data.decode())) == authority.decode_bundle(data)
 
 
 # --- what version 0.1.0 made of the same files ------------------------------------------------------------------------

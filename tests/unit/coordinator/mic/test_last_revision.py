@@ -34,7 +34,7 @@ async def replace(system, server):
 
 
 async def package_of(system, identity):
-    request = secret_transfer.signed(identity, revision_package.REQUEST, "", 0)
+    request = secret_transfer.sign_request(identity, revision_package.REQUEST, "", 0)
     carried = join_messages.encode(join_messages.RelayedRequest("", request))
     code, response = await system.at.handle_request(
         operations.SITE_REVISION.name, messages.ChildKind.IC, carried

@@ -48,13 +48,13 @@ class Machine:
             return code, msgspec.json.decode(data, type=base.Problem)
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
         expected = join_lines.grant_proof(self.line, mic_world.CLUSTER, self.public, sealed.grant)
-        assert join_lines.same(expected, sealed.proof)
+        assert join_lines.proofs_equal(expected, sealed.proof)
         return "", join_messages.decode_grant(sealed.grant)
 
     def leave(self, server_id: names.ServerId, *, rehearse: bool = False) -> bytes:
         form = serialization.PrivateFormat.PKCS8
         pem = self.key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
-        public, signature = join_lines.signed_leave(pem, mic_world.CLUSTER, server_id)
+        public, signature = join_lines.sign_leave(pem, mic_world.CLUSTER, server_id)
         body = join_messages.encode(join_messages.Leave(server_id, public, signature, rehearse))
         return join_messages.encode(join_messages.RelayedRequest("n1", body))
 
@@ -85,13 +85,13 @@ def test_a_line_makes_a_server_that_everything_verifies() -> None:
         assert (grant.name, grant.state, grant.parents) == ("n1", "parked", (("10.1.0.11", 7401),))
         form = serialization.PrivateFormat.PKCS8
         pem = machine.key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
-        named = certificates.belonging(pem, grant.certificate_pem, grant.ca_pem)
+        named = certificates.verify_identity(pem, grant.certificate_pem, grant.ca_pem)
         assert named == (mic_world.CLUSTER, grant.server_id)
-        keyring = signing.Keyring.trusting(grant.trust, mic_world.CLUSTER)
+        keyring = signing.Keyring.from_trusted_bundle(grant.trust, mic_world.CLUSTER)
         signed = mirror.verify(grant.admission, keyring)
         assert isinstance(signed, mirror.SignedAdmission)
         assert signed.content.key_digest == join_lines.key_digest(machine.public)
-        assert join_lines.pin(grant.ca_pem) == machine.line.pin
+        assert join_lines.ca_fingerprint(grant.ca_pem) == machine.line.pin
 
     anyio.run(main)
 
@@ -171,7 +171,7 @@ def test_what_a_request_calls_itself_counts_for_nothing() -> None:
             code, grant = await machine.ask(served, csr=csr.public_bytes(serialization.Encoding.DER))
             assert (code, grant.name) == ("", "n1")
             leaf = x509.load_pem_x509_certificate(grant.certificate_pem)
-            assert certificates.named(leaf) == (mic_world.CLUSTER, grant.server_id)
+            assert certificates.server_identity(leaf) == (mic_world.CLUSTER, grant.server_id)
             assert grant.server_id != mic_world.FIRST
 
     anyio.run(main)

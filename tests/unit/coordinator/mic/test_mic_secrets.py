@@ -61,10 +61,10 @@ async def test_a_binary_value_survives_byte_for_byte(size):
 async def test_a_relay_cannot_substitute_a_value():
     async with secret_world.running(b"one") as system:
         identity, download = system.identities["n1"], secret_transfer.Download(*system.active)
-        wanted, _signer = secret_transfer.read(mic_world.CLUSTER, download.request(identity))
+        wanted, _signer = secret_transfer.verify_request(mic_world.CLUSTER, download.request(identity))
         forged = secret_transfer.respond(wanted, secret_values.new_payload(b"forged"))
         with pytest.raises(errors.DamagedError):
-            download.take(identity, msgspec.json.encode(forged))
+            download.handle_response(identity, msgspec.json.encode(forged))
 
 
 async def test_a_rotation_is_one_revision_that_changes_only_the_roles_that_use_the_secret():

@@ -35,7 +35,7 @@ async def renewed(served: service.Mic, request: bytes, over: str = messages.Chil
     body = join_messages.encode(join_messages.RelayedRequest("", request))
     code, data = await served.handle_request(requests.RENEW, over, body)
     return code, msgspec.json.decode(
-        data, type=certificate_renewal.Renewed
+        data, type=certificate_renewal.RenewalResponse
     ) if not code else msgspec.json.decode(data)
 
 
@@ -63,7 +63,7 @@ async def test_the_same_key_gets_another_certificate_and_nothing_is_written() ->
         ]
         assert written == []
         made = authority.Identity(server, mic_world.CLUSTER, KEY, answer.certificate_pem, answer.ca_pem)
-        assert certificates.belonging(KEY, made.cert_pem, made.ca_pem) == (mic_world.CLUSTER, server)
+        assert certificates.verify_identity(KEY, made.cert_pem, made.ca_pem) == (mic_world.CLUSTER, server)
         assert certificates.validity(made.cert_pem)[1] > world.clock.wall() + 364 * 86_400
 
 
@@ -79,7 +79,9 @@ async def test_both_keys_are_valid_until_the_server_confirms_that_it_uses_the_ne
         held = admission(served, server)
         assert (held.key_digest, held.former) == (public_digest(new), public_digest(KEY))
         assert tree.links[server] in served.ctx.master.publisher.children  # the link of the old key stands
-        shown = mirror.verify(answer.admission, signing.Keyring.trusting(answer.trust, mic_world.CLUSTER))
+        shown = mirror.verify(
+            answer.admission, signing.Keyring.from_trusted_bundle(answer.trust, mic_world.CLUSTER)
+        )
         assert isinstance(shown, mirror.SignedAdmission)
         assert shown.content == held
         code, answer = await renewed(
@@ -187,7 +189,7 @@ async def test_old_keys_are_trusted_until_every_server_has_confirmed_the_new_one
         raws = [one.raw for one in at.state.content.admissions.values()]
         assert at.state.content.target is not None
         raws += [at.state.content.target.raw, *(i.value for i in (await at.store.scan(keys.RECORDS)).items)]
-        assert {signing.opened(raw).key for raw in raws} == {at.signer.key_id}
+        assert {signing.decode_envelope(raw).key for raw in raws} == {at.signer.key_id}
         assert rotate_keys.progress(at).waiting == 2
         says(served, tree, mic_world.FIRST, 1)
         assert [one.name for one in rotate_keys.progress(at).waits_for] == ["n1"]
@@ -198,8 +200,8 @@ async def test_old_keys_are_trusted_until_every_server_has_confirmed_the_new_one
         assert body.roots == (at.deps.authority.ca_pem,)
         assert body.retired == (first.signer().key_id,)
         assert not await rotate_keys.retire(at)
-        ring = signing.Keyring.trusting(first.first_trust(), mic_world.CLUSTER)
-        assert ring.renewed(at.state.content.trust.raw).body == body
+        ring = signing.Keyring.from_trusted_bundle(first.first_trust(), mic_world.CLUSTER)
+        assert ring.verify_update(at.state.content.trust.raw).body == body
 
 
 async def test_whoever_is_expelled_is_not_waited_for() -> None:
@@ -224,7 +226,7 @@ async def test_the_next_mic_opens_what_was_sealed_to_it_and_goes_on() -> None:
     item = await world.store.get(keys.sealed(mic_world.FIRST))
     assert item is not None
     assert newest.signing_private not in item.value
-    opened = authority.Authority.decode(sealing.opened(OWN, item.value, mic_world.FIRST))
+    opened = authority.Authority.decode(sealing.decrypt(OWN, item.value, mic_world.FIRST))
     assert opened == newest
     world.authority = opened
     async with world.running() as (served, _tree):
@@ -279,11 +281,11 @@ async def test_a_rotation_that_was_cut_short_is_completed(monkeypatch: pytest.Mo
                 await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
         target = served.ctx.state.content.target
         assert target is not None
-        assert signing.opened(target.raw).key != served.ctx.signer.key_id
+        assert signing.decode_envelope(target.raw).key != served.ctx.signer.key_id
         await rotate_keys.retire(served.ctx)
         target = served.ctx.state.content.target
         assert target is not None
-        assert signing.opened(target.raw).key == served.ctx.signer.key_id
+        assert signing.decode_envelope(target.raw).key == served.ctx.signer.key_id
 
 
 # --- what is seen of it ---------------------------------------------------------------------------------------------------

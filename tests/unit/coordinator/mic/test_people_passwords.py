@@ -15,7 +15,7 @@ WORDS = "correct horse battery"
 
 
 def kept(password: str, cost: passwords.Cost = CHEAP) -> str:
-    return passwords.hashed(passwords.checked(password, "alice"), cost, mic_world.Random())
+    return passwords.hash_password(passwords.validate(password, "alice"), cost, mic_world.Random())
 
 
 @given(st.text(min_size=12, max_size=40))
@@ -24,7 +24,7 @@ def test_a_password_matches_its_own_form_and_no_other(password: str) -> None:
         stored = kept(password)
     except errors.UsageError:
         return
-    assert passwords.usable(stored)
+    assert passwords.is_usable_hash(stored)
     assert passwords.matches(password, stored, CHEAP)
     assert not passwords.matches(password + "x", stored, CHEAP)
     assert password not in stored
@@ -37,7 +37,7 @@ def test_two_unicode_forms_of_a_letter_are_one_password() -> None:
 @pytest.mark.parametrize("bad", ["", "short", "x" * 300, "aaaaaaaaaaaa", "administrator", "\ud800"])
 def test_a_guessable_password_is_rejected_without_being_echoed(bad: str) -> None:
     with pytest.raises(errors.UsageError) as refused:
-        passwords.checked(bad, "administrator")
+        passwords.validate(bad, "administrator")
     assert not bad or bad not in str(refused.value)
 
 
@@ -53,7 +53,7 @@ def test_a_guessable_password_is_rejected_without_being_echoed(bad: str) -> None
     ],
 )
 def test_a_form_that_is_not_ours_or_asks_for_too_much_matches_nothing(stored: str) -> None:
-    assert not passwords.usable(stored)
+    assert not passwords.is_usable_hash(stored)
     assert not passwords.matches(WORDS, stored, CHEAP)
 
 

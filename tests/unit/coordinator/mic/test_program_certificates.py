@@ -40,14 +40,14 @@ async def renewed(world: people_world.World, served: service.Mic, token: str, pe
 async def test_a_certificate_names_its_token_and_ends_with_it() -> None:
     world, _served, answer = await made(request_pem=REQUEST)
     certificate = x509.load_pem_x509_certificate(answer["certificate_pem"].encode())
-    program = certificates.program(certificate)
+    program = certificates.program_identity(certificate)
     assert program is not None
     assert (program.token, program.cluster) == (answer["id"], world.means.cluster)
     assert abs(certificate.not_valid_after_utc.timestamp() - answer["expires"]) < 2
-    assert certificates.is_of(answer["certificate_pem"].encode(), answer["ca_pem"].encode())
+    assert certificates.is_signed_by(answer["certificate_pem"].encode(), answer["ca_pem"].encode())
     assert certificate.public_key() == certificates.private_key(KEY).public_key()
     with pytest.raises(errors.IdentityError, match="does not identify a server"):
-        tls.identified_pem(answer["certificate_pem"].encode(), world.means.cluster, world.clock.wall())
+        tls.identity_from_pem(answer["certificate_pem"].encode(), world.means.cluster, world.clock.wall())
 
 
 async def test_its_holder_renews_it_for_as_long_as_it_was_made_for() -> None:

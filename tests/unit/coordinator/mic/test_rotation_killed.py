@@ -73,7 +73,7 @@ async def newest(world: mic_world.World) -> authority.Authority:
     item = await world.store.get(keys.sealed(mic_world.FIRST))
     if item is None:
         return world.authority
-    found = authority.Authority.decode(sealing.opened(OWN, item.value, mic_world.FIRST))
+    found = authority.Authority.decode(sealing.decrypt(OWN, item.value, mic_world.FIRST))
     return found if found.number > world.authority.number else world.authority
 
 
@@ -102,5 +102,5 @@ async def test_a_rotation_that_died_at_any_commit_is_ended_by_the_next_mic() -> 
         assert set(body.retired) == {key.id for key in body.keys} - {served.ctx.signer.key_id}, until
         raws = [one.raw for one in served.ctx.state.content.admissions.values()]
         raws += [one.value for one in (await served.ctx.store.scan(keys.RECORDS)).items]
-        assert {signing.opened(raw).key for raw in raws} == {served.ctx.signer.key_id}, until
+        assert {signing.decode_envelope(raw).key for raw in raws} == {served.ctx.signer.key_id}, until
         await rotated(served, tree, 3)  # and it can be begun anew

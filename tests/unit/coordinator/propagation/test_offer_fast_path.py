@@ -14,7 +14,7 @@ from coordinator.trust import signing
 
 CLUSTER, LINK = names.ClusterId("acme"), names.LinkId(1)
 SIGNER = signing.Signer(CLUSTER, bytes(32))
-TRUST = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (SIGNER.unendorsed(),), ()))
+TRUST = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (SIGNER.unendorsed_key(),), ()))
 LARGE = b"".join(b"%d" % (number * number) for number in range(1000))
 FAULTS = {
     "chunk": (

@@ -22,7 +22,7 @@ CLUSTER, SERVER = names.ClusterId("c1"), names.ServerId("s1")
 )
 def test_the_error_shows_what_differs(version: names.Version, message: str) -> None:
     raw = authority.create_authority(CLUSTER, 1_800_000_000.0).first_trust()
-    trust = mirror.SignedTrust(raw, signing.Keyring.trusting(raw, CLUSTER).body)
+    trust = mirror.SignedTrust(raw, signing.Keyring.from_trusted_bundle(raw, CLUSTER).body)
     target = objects.Target(2, 9, objects.Pointer(5, names.Digest("d")), None, names.RolloutId("r"), 1)
     content = mirror.Content(trust, mirror.SignedTarget(b"", target))
     receiver = object_verifier.Verifier(content, encoding.BodyCache(), CLUSTER, lambda _body: None)

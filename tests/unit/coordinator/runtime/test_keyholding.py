@@ -35,7 +35,9 @@ async def test_a_mic_that_stands_by_opens_what_is_sealed_to_its_server_and_keeps
 ) -> None:
     world = mic_world.World()
     wall = world.clock.wall()
-    first, second = (authority.enrolled(world.authority, one, wall) for one in (mic_world.FIRST, SECOND))
+    first, second = (
+        authority.create_identity(world.authority, one, wall) for one in (mic_world.FIRST, SECOND)
+    )
     root = disk.DirectoryDisk(tmp_path)
     world.authority.save(root)
     publics = {one.server_id: certificates.public_pem(one.key_pem) for one in (first, second)}
@@ -57,9 +59,9 @@ async def test_a_mic_that_stands_by_opens_what_is_sealed_to_its_server_and_keeps
 
 async def test_an_older_authority_never_takes_the_place_of_a_newer_one(tmp_path: pathlib.Path) -> None:
     world = mic_world.World()
-    own = authority.enrolled(world.authority, mic_world.FIRST, world.clock.wall())
+    own = authority.create_identity(world.authority, mic_world.FIRST, world.clock.wall())
     newer = world.authority.with_new_signer().with_new_signer()
-    box = sealing.sealed(
+    box = sealing.encrypt(
         certificates.public_pem(own.key_pem), world.authority.with_new_signer().encode(), own.server_id
     )
     await world.store.commit(commands.Txn((), (commands.put(keys.sealed(own.server_id), box),), (), None))
@@ -78,7 +80,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
         pem = certificates.signing_request(key, "c2").decode()
         second = await world.enroll(served, "c2", pem)
         root = disk.DirectoryDisk(layout.root)
-        authority.enrolled(world.authority, mic_world.FIRST, world.clock.wall()).save(root)
+        authority.create_identity(world.authority, mic_world.FIRST, world.clock.wall()).save(root)
         root.write(authority.TRUST_FILE, world.authority.first_trust())
         here = server_state.load(layout, world.clock)
         members = tuple(
@@ -118,20 +120,20 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     world, layout = mic_world.World(), settings.Layout(tmp_path)
     first = world.authority
     root = disk.DirectoryDisk(layout.root)
-    authority.enrolled(first, mic_world.FIRST, world.clock.wall() - 400 * 86_400).save(root)
+    authority.create_identity(first, mic_world.FIRST, world.clock.wall() - 400 * 86_400).save(root)
     root.write(authority.TRUST_FILE, first.first_trust())
     here = server_state.load(layout, world.clock)
     received: list[runtime_credentials.Credentials] = []
     before = here.own.server_context
     after = first.with_new_ca(world.clock.wall())
     body = signing.TrustBody(
-        1, 2, (first.signer().unendorsed(),), (first.ca_pem, after.ca_pem), (names.ServerId("id-x"),)
+        1, 2, (first.signer().unendorsed_key(),), (first.ca_pem, after.ca_pem), (names.ServerId("id-x"),)
     )
     raw = first.signer().sign(objects.Kind.TRUST, objects.encode(body))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(functools.partial(runtime_credentials.watch, here, layout, received.append))
         await mic_world.until(lambda: received)
-        renewed = authority.enrolled(after, mic_world.FIRST, world.clock.wall())
+        renewed = authority.create_identity(after, mic_world.FIRST, world.clock.wall())
         renewed.replace(root)
         ledger.Ledger(disk.DirectoryDisk(layout.ledger)).store({mirror.TRUST_KEY: raw})
         await mic_world.until(lambda: here.own.identity == renewed and here.own.revoked)

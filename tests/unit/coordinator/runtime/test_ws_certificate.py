@@ -33,11 +33,11 @@ class Stand:
         self.own = credentials.Credentials(self.identity(self.first), self.clock, [self.first.ca_pem])
 
     def identity(self, of: authority.Authority) -> authority.Identity:
-        return authority.enrolled(of, mic_world.FIRST, self.clock.wall())
+        return authority.create_identity(of, mic_world.FIRST, self.clock.wall())
 
     def certificate(self) -> ws_certificate.CertificateManager:
         raw = self.first.first_trust()
-        body = signing.Keyring.trusting(raw, mic_world.CLUSTER).body
+        body = signing.Keyring.from_trusted_bundle(raw, mic_world.CLUSTER).body
         content = mirror.Content(mirror.SignedTrust(raw, body))
         here = server_state.ServerState(self.disk, self.own.identity, raw, content, None, self.own)
         context = self.context()
@@ -106,6 +106,6 @@ async def test_a_server_on_which_mic_ran_once_issues_none_with_the_keys_of_those
     one = stand.certificate()
     made = one.issue_locally()
     assert made is not None
-    assert certificates.is_of(made.certificate, stand.first.ca_pem)
+    assert certificates.is_signed_by(made.certificate, stand.first.ca_pem)
     stand.own.trust((stand.first.ca_pem, stand.next.ca_pem))
     assert one.issue_locally() is None

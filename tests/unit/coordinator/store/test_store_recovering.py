@@ -42,7 +42,7 @@ def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() 
     world = mic_world.World()
     survey = found(world, (A,), (B,))
     raw = adoption._trust(survey, world.authority.signer(), survey.version)
-    keyring = signing.Keyring.trusting(raw, mic_world.CLUSTER)
+    keyring = signing.Keyring.from_trusted_bundle(raw, mic_world.CLUSTER)
     assert keyring.revoked == {A, B}
     assert keyring.body.serial == names.Serial(2, 1)
 
@@ -117,7 +117,7 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
         adoption._signer(world.disk, here, survey)
 
     for owner, found_here in ((certificates.new_key(), False), (key, True)):
-        box = sealing.sealed(certificates.public_pem(owner), after.encode(), A)
+        box = sealing.encrypt(certificates.public_pem(owner), after.encode(), A)
         state = adoption.with_puts(mvcc.State(), (commands.put(keys.sealed(A), box),))
         survey = msgspec.structs.replace(survey, state=state)
         if found_here:

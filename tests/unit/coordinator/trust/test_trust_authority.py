@@ -35,9 +35,9 @@ def ours() -> authority.Authority:
 
 
 def test_a_server_certificate_names_cluster_and_server_and_lasts_a_year(ours: authority.Authority) -> None:
-    identity = authority.enrolled(ours, SERVER, NOW)
+    identity = authority.create_identity(ours, SERVER, NOW)
     certificate = x509.load_pem_x509_certificate(identity.cert_pem)
-    assert certificates.named(certificate) == (CLUSTER, SERVER)
+    assert certificates.server_identity(certificate) == (CLUSTER, SERVER)
     assert certificate.not_valid_after_utc.timestamp() == NOW + 365 * 86_400
     assert certificate.not_valid_before_utc.timestamp() < NOW
 
@@ -50,7 +50,7 @@ def test_a_web_certificate_names_addresses_and_is_nobody_on_a_hop(ours: authorit
     assert [str(a) for a in alternative.get_values_for_type(x509.IPAddress)] == ["127.0.1.1", "::1"]
     assert alternative.get_values_for_type(x509.DNSName) == ["c1.example"]
     with pytest.raises(errors.IdentityError):
-        certificates.named(certificate)
+        certificates.server_identity(certificate)
 
 
 def test_only_p256_keys_are_certified(ours: authority.Authority) -> None:
@@ -59,7 +59,7 @@ def test_only_p256_keys_are_certified(ours: authority.Authority) -> None:
 
 
 def test_an_identity_is_saved_and_loaded_whole_or_not_at_all(ours: authority.Authority) -> None:
-    identity, disk = authority.enrolled(ours, SERVER, NOW), DictDisk()
+    identity, disk = authority.create_identity(ours, SERVER, NOW), DictDisk()
     with pytest.raises(errors.NotFoundError):
         authority.Identity.load(disk)
     identity.save(disk)
@@ -77,37 +77,46 @@ def test_the_authority_is_saved_and_loaded_and_signs_the_first_trust(ours: autho
     ours.save(disk)
     again = authority.Authority.load(disk)
     assert again == ours
-    keyring = signing.Keyring.trusting(again.first_trust(), CLUSTER)
+    keyring = signing.Keyring.from_trusted_bundle(again.first_trust(), CLUSTER)
     assert keyring.body.roots == (ours.ca_pem,)
 
 
 def test_a_bundle_carries_a_server_to_its_machine(ours: authority.Authority) -> None:
-    identity = authority.enrolled(ours, SERVER, NOW)
-    data = authority.bundle(identity, b"trust\xff", b"admission", [("127.0.1.1", 7401)])
-    assert authority.unbundle(data) == authority.Bundle(
+    identity = authority.create_identity(ours, SERVER, NOW)
+    data = authority.encode_bundle(identity, b"trust\xff", b"admission", [("127.0.1.1", 7401)])
+    assert authority.decode_bundle(data) == authority.Bundle(
         identity, b"trust\xff", b"admission", (("127.0.1.1", 7401),)
     )
 
 
 def test_a_damaged_or_mixed_bundle_is_refused(ours: authority.Authority) -> None:
-    identity = authority.enrolled(ours, SERVER, NOW)
+    identity = authority.create_identity(ours, SERVER, NOW)
     foreign = authority.create_authority(CLUSTER, NOW)
     mixed = [
         msgspec.structs.replace(identity, ca_pem=foreign.ca_pem),
         msgspec.structs.replace(identity, key_pem=certificates.new_key()),
         msgspec.structs.replace(identity, cert_pem=b""),
     ]
-    files = [b"", b"{}", b'{"trust": "\xff"}', *(authority.bundle(parts, b"", b"", []) for parts in mixed)]
+    files = [
+        b"",
+        b"{}",
+        b'{"trust": "\xff"}',
+        *(authority.encode_bundle(parts, b"", b"", []) for parts in mixed),
+    ]
     for data in files:
         with pytest.raises(errors.DamagedError):
-            authority.unbundle(data)
-    newer = authority.bundle(identity, b"", b"", []).replace(b'"tiercast": 1', b'"tiercast": 9')
+            authority.decode_bundle(data)
+    newer = authority.encode_bundle(identity, b"", b"", []).replace(b'"tiercast": 1', b'"tiercast": 9')
     with pytest.raises(errors.NewerError):
-        authority.unbundle(newer)
+        authority.decode_bundle(newer)
 
 
 def test_no_key_shows_in_a_representation(ours: authority.Authority) -> None:
-    identity = authority.enrolled(ours, SERVER, NOW)
-    shown = repr(ours) + repr(identity) + repr(authority.unbundle(authority.bundle(identity, b"", b"", [])))
+    identity = authority.create_identity(ours, SERVER, NOW)
+    shown = (
+        repr(ours)
+        + repr(identity)
+        + repr(authority.decode_bundle(authority.encode_bundle(identity, b"", b"", [])))
+    )
     assert "PRIVATE" not in shown
     assert "BEGIN" not in shown

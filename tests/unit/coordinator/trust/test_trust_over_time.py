@@ -62,8 +62,8 @@ def test_who_was_away_over_rotations_of_the_ca_meets_whoever_has_its_newest_cert
     line: list[authority.Authority], ahead: int
 ) -> None:
     newest = line[ahead]
-    parent = authority.enrolled(newest, P, NOW + ahead * YEAR_S)
-    child = authority.enrolled(line[0], C, NOW)
+    parent = authority.create_identity(newest, P, NOW + ahead * YEAR_S)
+    child = authority.create_identity(line[0], C, NOW)
     roots = [one.ca_pem for one in line[: ahead + 1]]
     ends = shake(tls.server_context(parent, roots), tls.client_context(child, roots[:1]))
     assert tls.peer_identity(ends[0], CLUSTER, NOW + ahead * YEAR_S).server_id == P
@@ -72,19 +72,19 @@ def test_who_was_away_over_rotations_of_the_ca_meets_whoever_has_its_newest_cert
 
 
 def test_a_root_that_trust_does_not_name_any_more_opens_nothing(line: list[authority.Authority]) -> None:
-    parent = authority.enrolled(line[1], P, NOW)
-    old = authority.enrolled(line[0], C, NOW)
+    parent = authority.create_identity(line[1], P, NOW)
+    old = authority.create_identity(line[0], C, NOW)
     context = tls.server_context(parent, [line[1].ca_pem])
     with pytest.raises(ssl.SSLError):
         shake(context, tls.client_context(old, [line[0].ca_pem, line[1].ca_pem]))
-    renewed = authority.enrolled(line[1], C, NOW)
+    renewed = authority.create_identity(line[1], C, NOW)
     shake(context, tls.client_context(renewed, [line[1].ca_pem]))
 
 
 def test_a_foreign_ca_of_the_same_name_is_no_successor(line: list[authority.Authority]) -> None:
     foreign = authority.create_authority(CLUSTER, NOW)
     forged = msgspec.structs.replace(foreign, chain=line[1].chain)
-    parent, child = authority.enrolled(forged, P, NOW), authority.enrolled(line[0], C, NOW)
+    parent, child = authority.create_identity(forged, P, NOW), authority.create_identity(line[0], C, NOW)
     with pytest.raises(ssl.SSLError):
         shake(tls.server_context(parent, [foreign.ca_pem, line[0].ca_pem]), tls.client_context(child))
 
@@ -147,11 +147,11 @@ def test_an_identity_is_replaced_as_one_file_and_a_rotated_authority_keeps_no_ol
     line: list[authority.Authority],
 ) -> None:
     disk = mic_world.Disk()
-    first = authority.enrolled(line[0], C, NOW)
+    first = authority.create_identity(line[0], C, NOW)
     line[0].save(disk)
     first.save(disk)
     before = set(disk.files)
-    second = authority.enrolled(line[1], C, NOW + YEAR_S)
+    second = authority.create_identity(line[1], C, NOW + YEAR_S)
     second.replace(disk)
     assert set(disk.files) - before == {authority.CURRENT_FILE}
     assert authority.Identity.load(disk) == second
@@ -177,7 +177,7 @@ def test_whatever_was_retired_meanwhile_the_newest_trust_is_reached_from_any_bef
     rotations: int, data: st.DataObject
 ) -> None:
     held, retired = authority.create_authority(CLUSTER, NOW), 0
-    keys, raws = [held.signer().unendorsed()], [held.first_trust()]
+    keys, raws = [held.signer().unendorsed_key()], [held.first_trust()]
     for seq in range(2, rotations + 2):
         after = held.with_new_signer()
         keys.append(held.signer().endorse(after.signer().public))
@@ -185,25 +185,27 @@ def test_whatever_was_retired_meanwhile_the_newest_trust_is_reached_from_any_bef
         raws.append(trust(after, seq, keys, retired=retired))
         held = after
     begun = data.draw(st.integers(0, rotations - 1))
-    reached = signing.Keyring.trusting(raws[begun], CLUSTER).renewed(raws[-1])
+    reached = signing.Keyring.from_trusted_bundle(raws[begun], CLUSTER).verify_update(raws[-1])
     assert reached.verify(held.signer().sign("target", b"x"), "target") == b"x"
 
 
 def test_a_retired_key_signs_nothing_and_vouches_for_nobody() -> None:
     first = authority.create_authority(CLUSTER, NOW)
     second = first.with_new_signer()
-    keys = [first.signer().unendorsed(), first.signer().endorse(second.signer().public)]
-    ring = signing.Keyring.trusting(first.first_trust(), CLUSTER).renewed(trust(second, 2, keys, retired=1))
+    keys = [first.signer().unendorsed_key(), first.signer().endorse(second.signer().public)]
+    ring = signing.Keyring.from_trusted_bundle(first.first_trust(), CLUSTER).verify_update(
+        trust(second, 2, keys, retired=1)
+    )
     with pytest.raises(errors.SignatureError, match="unknown key"):
         ring.verify(first.signer().sign("target", b"x"), "target")
     stolen = first.with_new_signer()
     forged = [keys[0], first.signer().endorse(stolen.signer().public)]
     with pytest.raises(errors.SignatureError):
-        ring.renewed(trust(stolen, 99, forged))
+        ring.verify_update(trust(stolen, 99, forged))
     with pytest.raises(errors.SignatureError):
-        ring.renewed(trust(stolen, 99, [*keys, forged[1]], retired=1))
+        ring.verify_update(trust(stolen, 99, [*keys, forged[1]], retired=1))
     with pytest.raises(errors.SignatureError):
-        ring.renewed(trust(first, 99, keys, retired=1))
+        ring.verify_update(trust(first, 99, keys, retired=1))
 
 
 # --- requests and boxes ---------------------------------------------------------------------------------------------------
@@ -258,8 +260,8 @@ def test_a_rejected_renewal_request_names_its_fault(changes: dict[str, object], 
 @given(st.binary(max_size=300))
 def test_what_is_sealed_to_a_server_opens_for_it_alone(data: bytes) -> None:
     pem = KEYS[0]
-    box = sealing.sealed(certificates.public_pem(pem), data, "c1")
-    assert sealing.opened(pem, box, "c1") == data
+    box = sealing.encrypt(certificates.public_pem(pem), data, "c1")
+    assert sealing.decrypt(pem, box, "c1") == data
     assert data not in box or len(data) < 4
     for key, altered, to in (
         (KEYS[1], box, "c1"),
@@ -267,7 +269,7 @@ def test_what_is_sealed_to_a_server_opens_for_it_alone(data: bytes) -> None:
         (pem, box, "c2"),
     ):
         with pytest.raises(errors.DamagedError):
-            sealing.opened(key, altered, to)
+            sealing.decrypt(key, altered, to)
 
 
 KEYS = [certificates.new_key() for _ in range(2)]

@@ -37,7 +37,7 @@ def ours() -> authority.Authority:
 
 
 def test_both_ends_know_each_other_over_tls_1_3(ours: authority.Authority) -> None:
-    parent, child = (authority.enrolled(ours, names.ServerId(name), NOW) for name in ("p", "c"))
+    parent, child = (authority.create_identity(ours, names.ServerId(name), NOW) for name in ("p", "c"))
     client, server = shake(tls.server_context(parent), tls.client_context(child))
     assert client.version() == "TLSv1.3"
     key = certificates.key_digest(x509.load_pem_x509_certificate(parent.cert_pem).public_key())
@@ -51,14 +51,14 @@ def test_a_ca_of_the_same_name_is_another_one(ours: authority.Authority) -> None
     """After a rotation all of them have one name, and so has one that somebody made."""
     later, foreign = ours.with_new_ca(NOW), authority.create_authority(CLUSTER, NOW)
     web = authority.issue_https(later, certificates.public_pem(certificates.new_key()), ["10.0.0.1"], [], NOW)
-    assert certificates.is_of(web, later.ca_pem)
-    assert not certificates.is_of(web, ours.ca_pem)
-    assert not certificates.is_of(web, foreign.ca_pem)
+    assert certificates.is_signed_by(web, later.ca_pem)
+    assert not certificates.is_signed_by(web, ours.ca_pem)
+    assert not certificates.is_signed_by(web, foreign.ca_pem)
     assert len({certificates.authority_id(one.ca_pem) for one in (ours, later, foreign)}) == 3
 
 
 def test_an_expired_identity_is_let_in_and_shows(ours: authority.Authority) -> None:
-    old = authority.enrolled(ours, names.ServerId("old"), LONG_AGO)
+    old = authority.create_identity(ours, names.ServerId("old"), LONG_AGO)
     client, server = shake(tls.server_context(old), tls.client_context(old))
     assert tls.peer_identity(client, CLUSTER, NOW).expired
     assert tls.peer_identity(server, CLUSTER, NOW).expired
@@ -66,8 +66,8 @@ def test_an_expired_identity_is_let_in_and_shows(ours: authority.Authority) -> N
 
 def test_a_certificate_of_another_root_ends_the_handshake(ours: authority.Authority) -> None:
     other = authority.create_authority(CLUSTER, NOW)
-    outsider = authority.enrolled(other, names.ServerId("s"), NOW)
-    known = authority.enrolled(ours, names.ServerId("k"), NOW)
+    outsider = authority.create_identity(other, names.ServerId("s"), NOW)
+    known = authority.create_identity(ours, names.ServerId("k"), NOW)
     with pytest.raises(ssl.SSLError):
         shake(tls.server_context(known), tls.client_context(outsider))
     with pytest.raises(ssl.SSLError):
@@ -78,7 +78,7 @@ def test_a_certificate_of_another_root_ends_the_handshake(ours: authority.Author
 
 
 def test_a_certificate_of_another_cluster_is_no_peer(ours: authority.Authority) -> None:
-    peer = authority.enrolled(ours, names.ServerId("p"), NOW)
+    peer = authority.create_identity(ours, names.ServerId("p"), NOW)
     client, _server = shake(tls.server_context(peer), tls.client_context(peer))
     with pytest.raises(errors.IdentityError, match="another cluster"):
         tls.peer_identity(client, names.ClusterId("c2"), NOW)
@@ -88,7 +88,7 @@ def test_a_web_certificate_opens_no_hop(ours: authority.Authority) -> None:
     key = certificates.new_key()
     cert = authority.issue_https(ours, certificates.public_pem(key), ["127.0.0.1"], [], NOW)
     web = authority.Identity(names.ServerId("w"), CLUSTER, key, cert, ours.ca_pem)
-    known = authority.enrolled(ours, names.ServerId("k"), NOW)
+    known = authority.create_identity(ours, names.ServerId("k"), NOW)
     with pytest.raises(ssl.SSLError):  # it has no client purpose
         shake(tls.server_context(known), tls.client_context(web))
     client, _server = shake(tls.server_context(web), tls.client_context(known))
@@ -99,7 +99,7 @@ def test_a_web_certificate_opens_no_hop(ours: authority.Authority) -> None:
 def test_a_peer_without_certificate_is_nobody() -> None:
     for der in (None, b"", b"\x30\x03abc"):
         with pytest.raises(errors.IdentityError):
-            tls.identified(der, CLUSTER, NOW)
+            tls.identity_from_der(der, CLUSTER, NOW)
 
 
 def test_the_command_line_trusts_its_pinned_root_and_the_address_only() -> None:

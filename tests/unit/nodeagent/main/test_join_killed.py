@@ -19,7 +19,7 @@ from tests.support import mic_world
 WALL = 1_700_000_000.0
 CLUSTER = names.ClusterId("acme")
 PLACE = join_client.ServerAddress("10.0.0.1", 7401)
-LINE = join_lines.Line("0" * 64, "1" * 16, "2" * 64)
+LINE = join_lines.JoinToken("0" * 64, "1" * 16, "2" * 64)
 PASSPHRASE = "correct horse battery staple"
 WANTED = mechanics.JoinOptions(LINE, (PLACE,), 0.0)
 
@@ -110,7 +110,7 @@ def test_a_join_killed_at_any_write_can_be_repeated_and_gives_the_same_server(
         root = disk.DirectoryDisk(layout.root)
         identity = authority.Identity.load(root)
         assert identity.key_digest in mic.keys
-        signing.Keyring.trusting(root.read(authority.TRUST_FILE) or b"", CLUSTER)
+        signing.Keyring.from_trusted_bundle(root.read(authority.TRUST_FILE) or b"", CLUSTER)
         for name in (authority.ADMISSION_FILE, authority.JOINED_FILE, mechanics.LINE_FILE):
             assert root.read(name), (until, name)
         assert root.read(mechanics.KEY_FILE) is None
@@ -125,7 +125,7 @@ def test_an_interrupted_restore_of_keys_finishes_when_it_is_repeated(
     root = disk.DirectoryDisk(layout.root)
     held = authority.create_authority(CLUSTER, WALL)
     held.save(root)
-    authority.enrolled(held, names.ServerId("id-c1"), WALL).save(root)
+    authority.create_identity(held, names.ServerId("id-c1"), WALL).save(root)
     root.write(authority.TRUST_FILE, held.first_trust())
     copy = tmp_path / "c1.keys"
     key_backup.export(layout, copy, PASSPHRASE, mic_world.Clock())

@@ -48,7 +48,7 @@ class Machine:
         """MIC's next answer."""
         held = cluster_authority()
         own = disk.DirectoryDisk(root)
-        authority.enrolled(held, names.ServerId("id-n1"), WALL).save(own)
+        authority.create_identity(held, names.ServerId("id-n1"), WALL).save(own)
         own.write(authority.TRUST_FILE, held.first_trust())
         for name in ("ledger/head", "nodes/a/process.json", "logs/a.log", "state/db/x", "run/x"):
             own.write(name, b"x")
@@ -201,6 +201,6 @@ def test_one_that_has_left_is_not_run_again_and_no_other_joins_before_it_is_gone
         run_server.run(machine.layout, None, "info")
     assert "server leave" in raised.value.hint
     with pytest.raises(errors.InUseError, match="has left"):
-        mechanics._before(machine.layout, join_lines.Line("0" * 64, "1" * 16, "2" * 64))
+        mechanics._before(machine.layout, join_lines.JoinToken("0" * 64, "1" * 16, "2" * 64))
     machine.leave()
     assert machine.is_gone()

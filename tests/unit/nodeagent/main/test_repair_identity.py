@@ -32,7 +32,7 @@ def joined_server(tmp_path: pathlib.Path) -> settings.Layout:
         parents,
     )
     bundle = authority.Bundle(
-        authority.enrolled(keys, SERVER, WALL),
+        authority.create_identity(keys, SERVER, WALL),
         keys.first_trust(),
         keys.signer().sign(objects.Kind.ADMISSION, objects.encode(admission)),
         (("10.1.0.11", 7401),),

@@ -18,7 +18,7 @@ DAY = 86_400.0
 
 def test_a_clock_behind_the_making_of_the_own_identity_is_found() -> None:
     ours = authority.create_authority(names.ClusterId("aa"), WALL)
-    identity = authority.enrolled(ours, names.ServerId("bb"), WALL)
+    identity = authority.create_identity(ours, names.ServerId("bb"), WALL)
     assert run_server.clock_behind_s(identity, WALL) == 0
     assert run_server.clock_behind_s(identity, WALL + 400 * DAY) == 0
     assert run_server.clock_behind_s(identity, WALL - 30 * DAY) == 30 * DAY - certificates.BACKDATED_S
@@ -31,7 +31,7 @@ FULL = OSError(errno.ENOSPC, "No space left on device")
 def layout(tmp_path: pathlib.Path) -> settings.Layout:
     held = authority.create_authority(names.ClusterId("aa"), WALL)
     root = disk.DirectoryDisk(tmp_path)
-    authority.enrolled(held, names.ServerId("bb"), WALL).save(root)
+    authority.create_identity(held, names.ServerId("bb"), WALL).save(root)
     root.write(authority.TRUST_FILE, held.first_trust())
     return settings.Layout(tmp_path)
 

@@ -71,7 +71,7 @@ class Stand:
 
     def issued(
         self, wanted: certificate_renewal.VerifiedRequest, keys: authority.Authority
-    ) -> certificate_renewal.Renewed:
+    ) -> certificate_renewal.RenewalResponse:
         certificate = authority.issue(keys, wanted.server_id, wanted.public_pem, self.clock.wall())
         if wanted.digest != self.admission.key_digest:
             former = self.admission.key_digest
@@ -81,7 +81,7 @@ class Stand:
         elif wanted.uses and self.admission.former:
             self.admission = msgspec.structs.replace(self.admission, seq=self.admission.seq + 50, former="")
         raw = self.made.sign(objects.Kind.ADMISSION, self.admission)
-        return certificate_renewal.Renewed(certificate, keys.ca_pem, self.made.trust.raw, raw)
+        return certificate_renewal.RenewalResponse(certificate, keys.ca_pem, self.made.trust.raw, raw)
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         assert verb == requests.RENEW
