@@ -1040,64 +1040,215 @@ BY_MODULE: dict[str, str] = {
         "door_context=join_server_context identified=identity_from_der identified_pem=identity_from_pem "
         "stranger_context=join_client_context"
     ),
-    "nodeagent.basedrole.events": "DesiredRole.place=restart_key WantedRole=DesiredRole",
-    "nodeagent.basedrole.follower": "Follower.intake=verifier wanted_roles=desired_roles",
-    "nodeagent.basedrole.host": "LOOK_EVERY_S=HEALTH_POLL_S",
-    "nodeagent.basedrole.role_runner": "Lane.look=poll_health",
-    "nodeagent.basedrole.role_state": "Slot.wanted=desired",
-    "nodeagent.basedrole.start_gate": "LONGEST_LOOK_S=MAX_POLL_INTERVAL_S LOOK_S=POLL_INTERVAL_S look_s=poll_interval_s",
-    "nodeagent.main.check_machine": "Asked=CheckOptions look=run_checks",
-    "nodeagent.main.control_client": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.main.disk_space": "wanted=translate_full_disk",
-    "nodeagent.main.install_service": "Wanted=InstallOptions",
-    "nodeagent.main.join_client": "JoinConnection.place=endpoint Knock=JoinConnection Place=ServerAddress place=parse_address",
-    "nodeagent.main.join_server": "Wanted=JoinOptions",
-    "nodeagent.main.leave_system": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.main.purge": "LOOK_S=POLL_INTERVAL_S",
+    "nodeagent.basedrole.events": (
+        "Awaiting=AwaitingChanged DesiredRole.identity=state_name DesiredRole.place=restart_key "
+        "GivenUp=CrashLoop Recalled=LastGoodLoaded Remember=SaveLastGood Reported=HealthReported "
+        "Tell=NotifyConfigured WantedRole=DesiredRole"
+    ),
+    "nodeagent.basedrole.fallback": "updated=with_references",
+    "nodeagent.basedrole.follower": "Follower.follow=set_active Follower.intake=verifier wanted_roles=desired_roles",
+    "nodeagent.basedrole.host": "Host.draining=draining_roles Host.take=configure LOOK_EVERY_S=HEALTH_POLL_S",
+    "nodeagent.basedrole.role_runner": "Lane=RoleRunner Life=RoleInstance RoleRunner.look=poll_health Surroundings=SharedServices",
+    "nodeagent.basedrole.role_state": (
+        "RoleMachine.gone=is_gone RoleMachine.supplied=set_awaiting RoleMachine.want=set_desired "
+        "RoleMachine.wanted=desired Slot=RoleMachine Verdict=Rejection"
+    ),
+    "nodeagent.basedrole.start_gate": (
+        "LONGEST_LOOK_S=MAX_POLL_INTERVAL_S LOOK_S=POLL_INTERVAL_S awaiting=blocked_roles "
+        "look_s=poll_interval_s"
+    ),
+    "nodeagent.main.check_machine": "Asked=CheckOptions Row=CheckResult look=run_checks",
+    "nodeagent.main.clean": "describe=format_size kept=data_directories running=running_roles",
+    "nodeagent.main.control_client": "LOOK_S=POLL_INTERVAL_S wait_for_end=wait_for_exit",
+    "nodeagent.main.disk_space": "cause=exhaustion_cause full=is_full missing=no_space_error wanted=translate_full_disk",
+    "nodeagent.main.install_service": (
+        "Machine=Systemd Systemd.says=query Wanted=InstallOptions program=command_path "
+        "shuts_down=is_shutting_down"
+    ),
+    "nodeagent.main.join_client": (
+        "JoinConnection.ask=send_request JoinConnection.place=endpoint "
+        "JoinConnection.vouched=verify_server Knock=JoinConnection Place=ServerAddress "
+        "place=parse_address"
+    ),
+    "nodeagent.main.join_server": "Joined=JoinResult Means=Dependencies Wanted=JoinOptions",
+    "nodeagent.main.leave_system": "LOOK_S=POLL_INTERVAL_S begun=saved_response kept=remaining_paths rehearsed=dry_run",
+    "nodeagent.main.purge": "LOOK_S=POLL_INTERVAL_S carry_out=execute",
     "nodeagent.main.refresh_nodes": "LOOK_S=POLL_INTERVAL_S",
     "nodeagent.main.repair_identity": "mend=repair",
     "nodeagent.main.run_server": "look_at=save_parent_addresses place=load_agent_env",
-    "nodeagent.main.stop_server": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.roles.jobs.params": "doubts=find_warnings",
-    "nodeagent.roles.jobs.schedule": "doubts=find_warnings",
-    "nodeagent.roles.process_params": "doubts=find_warnings",
-    "nodeagent.roles.programs.activity": (
-        "Hands=ProgramControl LOOK_S=POLL_INTERVAL_S REST_LOOKS=SETTLED_POLL_FACTOR "
-        "STANDBY_SETBACK_S=STANDBY_REGRESSION_S"
+    "nodeagent.main.service_manager": (
+        "Manager.alive=notify_alive Manager.pause_s=watchdog_interval_s Manager.present=is_present "
+        "Manager.ready=notify_ready Manager.stopping=notify_stopping"
     ),
-    "nodeagent.roles.programs.data_watch": "DataWatch.setback_s=regression_s",
-    "nodeagent.roles.programs.file_check": "judge=validate_files",
-    "nodeagent.roles.programs.mode_tracker": "Duty=ModeTracker ModeTracker.wanted=desired_mode",
-    "nodeagent.roles.programs.program_files": "Files.trial=scratch_directory",
-    "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES",
-    "nodeagent.roles.programs.secret_files": "SecretFiles.trial=scratch_directory",
-    "nodeagent.servershell.acks": "remark=server_warning",
-    "nodeagent.servershell.certificate_renewal": "IDLE_LOOKS=IDLE_POLL_FACTOR LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.servershell.checks.prepare_check": "Trouble=RoleProblem look=check_body troubles=find_problems",
-    "nodeagent.servershell.checks.rehearsal": "troubles=find_problems",
-    "nodeagent.servershell.core": "Shell.crew=workers Shell.intake=verifier",
-    "nodeagent.servershell.downloads.imported_bundle": "Imported.courier=bundle_forwarder",
-    "nodeagent.servershell.events": "PeersAsked=PeersResponded TrialBegan=UnconfirmedStarted",
+    "nodeagent.main.stop_server": "LOOK_S=POLL_INTERVAL_S",
+    "nodeagent.main.systemd_unit": "programs_text=render_programs_unit server_of=server_directory text=render",
+    "nodeagent.roles.command_warnings": "found=for_program of_command=for_command of_environment=for_environment",
+    "nodeagent.roles.greeter_params": "hot=can_reload newer=unsupported_params",
+    "nodeagent.roles.jobs.following": "until_demoted=wait_until_demoted",
+    "nodeagent.roles.jobs.params": "doubts=find_warnings hot=can_reload",
+    "nodeagent.roles.jobs.planner": "Planner.note=update_run",
+    "nodeagent.roles.jobs.schedule": "doubts=find_warnings",
+    "nodeagent.roles.placeholders": "mistyped=suggest_for_typo named=names_of_kind near=suggest unknown=find_unknown",
+    "nodeagent.roles.ports": "elsewhere=other_listening_address refusal=listen_error",
+    "nodeagent.roles.probe_params": "Ready.repeats=is_repeatable",
+    "nodeagent.roles.process_params": (
+        "changed=changed_names doubts=find_warnings hot=can_reload newer=unsupported_params "
+        "patience_s=ready_timeout_s stateful=is_stateful"
+    ),
+    "nodeagent.roles.programs.activity": (
+        "Activity=ModeController Hands=ProgramControl LOOK_S=POLL_INTERVAL_S "
+        "ModeController.end=stop_following ModeController.ended=on_stopped "
+        "ModeController.exited=on_exited ModeController.first=enter_initial_mode "
+        "ModeController.hangs=on_hung ModeController.inspect=inspect_data "
+        "ModeController.present=current_mode ModeController.spawned=on_spawned "
+        "ModeController.start_failed=on_start_failed ModeController.synced=is_synced "
+        "REST_LOOKS=SETTLED_POLL_FACTOR STANDBY_SETBACK_S=STANDBY_REGRESSION_S"
+    ),
+    "nodeagent.roles.programs.captured": "Outcome.good=is_success",
+    "nodeagent.roles.programs.data_watch": "DataWatch.accept=reset_baseline DataWatch.setback_s=regression_s Note=NewestFile",
+    "nodeagent.roles.programs.executables": "Planned=PlannedFile",
+    "nodeagent.roles.programs.file_check": "judge=validate_files rehearse=dry_run",
+    "nodeagent.roles.programs.finished": "forget=clear_done keep=mark_done",
+    "nodeagent.roles.programs.interpreters": "begin=read_head",
+    "nodeagent.roles.programs.mode_tracker": (
+        "Duty=ModeTracker ModeTracker.crash=record_crash ModeTracker.recovered=record_recovery "
+        "ModeTracker.take=set_grant ModeTracker.wanted=desired_mode Part=InstanceMode "
+        "Replication.checked=record_check"
+    ),
+    "nodeagent.roles.programs.program": "Program.hand_over=chown Program.texts=file_specs",
+    "nodeagent.roles.programs.program_files": "Files.changed=changed_names Files.fill=fill_scratch Files.trial=scratch_directory Text=FileSpec",
+    "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES unasked=classify_unrequested",
+    "nodeagent.roles.programs.secret_files": (
+        "SecretFiles.changed=changed_names SecretFiles.fill=fill_scratch SecretFiles.trial=scratch_directory"
+    ),
+    "nodeagent.servershell.acks": "Verdict=AckContent refused=rejection_ack remark=server_warning",
+    "nodeagent.servershell.certificate_renewal": "IDLE_LOOKS=IDLE_POLL_FACTOR LOOK_S=POLL_INTERVAL_S Renewer.ask_now=renew_now Renewing=Renewer",
+    "nodeagent.servershell.checks.prepare_check": "Trouble=RoleProblem look=check_body troubles=find_problems unbindable=bind_problem",
+    "nodeagent.servershell.checks.rehearsal": "Stage=CheckEnv troubles=find_problems",
+    "nodeagent.servershell.core": (
+        "Shell.ask=request_coordinator Shell.booted=set_boot Shell.crew=workers "
+        "Shell.imported=on_imported Shell.intake=verifier Shell.placed=is_placed "
+        "Shell.prepared=prepared_body Shell.read=decode_request Shell.shows=set_certificate_info "
+        "Shell.takes=accept_objects"
+    ),
+    "nodeagent.servershell.downloads.imported_bundle": "Imported=ImportedBundle ImportedBundle.courier=bundle_forwarder",
+    "nodeagent.servershell.downloads.releases": "Releases.fetch_too=set_needed_versions Releases.of_prepared=check_prepared",
+    "nodeagent.servershell.downloads.secret_needs": "Needs.failed=record_failure",
+    "nodeagent.servershell.events": (
+        "Decided=DecisionsReceived Keep=SaveRunning PeersAsked=PeersResponded Rest=SuspendNodes "
+        "Stocked=StockChanged TrialBegan=UnconfirmedStarted"
+    ),
     "nodeagent.servershell.idle_jobs": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.servershell.local.local_view": "Outlook=LocalView",
-    "nodeagent.servershell.local.view_socket": "Asked=LocalRequest Look=ViewSource",
-    "nodeagent.servershell.monitoring.own_metrics": "look=measure",
+    "nodeagent.servershell.local.local_keys": "Keys.granted=granted_prefixes LocalKeys.granted=granted_prefixes",
+    "nodeagent.servershell.local.local_view": "Outlook=LocalView line=encode_line of=build",
+    "nodeagent.servershell.local.local_writes": "decoded=decode_value",
+    "nodeagent.servershell.local.view_socket": "Asked=LocalRequest Look=ViewSource Refused=ErrorResponse Window=LocalViewServer",
+    "nodeagent.servershell.monitoring.own_metrics": "Machine=ResourceUsage families=metric_families look=measure",
+    "nodeagent.servershell.monitoring.status": "Papers=CertificateInfo of_node=node_status",
+    "nodeagent.servershell.outbox.log": "Log.after=backlog_after",
+    "nodeagent.servershell.outbox.spool": "Spool.use=run_io",
+    "nodeagent.servershell.outbox.uplink": "Uplink.follow=set_route Uplink.waiting=pending_backlog",
+    "nodeagent.servershell.requests.exec_command": "Command.type=send_keystrokes",
+    "nodeagent.servershell.requests.exec_requests": (
+        "AcceptedTerms=ExecPolicyReader ExecPolicyReader.running=running_role "
+        "ExecRequests.ticket=issue_ticket Terms=ExecPolicy"
+    ),
+    "nodeagent.servershell.requests.exec_role": "Running=RunningRole setting=command_template",
+    "nodeagent.servershell.requests.exec_upload": "Upload.ended=wait_ended",
     "nodeagent.servershell.requests.programs": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.servershell.requests.store_orders": "SAID=PROBLEM_FILE",
-    "nodeagent.servershell.restarts.deferral": "Deferral.remark=status_note",
-    "nodeagent.servershell.restarts.postponement": "Postponement.remark=status_note",
-    "nodeagent.servershell.restarts.revert_timer": "Trial=RevertTimer",
-    "nodeagent.servershell.restarts.running": "Running.remark=status_note Running.trial=revert_timer Running.wanted=desired_content",
+    "nodeagent.servershell.requests.store_orders": "SAID=PROBLEM_FILE StoreOrders.carry_out=execute StoreOrders.keep=supervise",
+    "nodeagent.servershell.restarts.data_guard": "Guard.has_lost_patience=is_reminder_due",
+    "nodeagent.servershell.restarts.deferral": (
+        "Deferral.answered=on_permit_response Deferral.asks_for_time=poll_clock_due "
+        "Deferral.asks_peers=must_ask_peers Deferral.follow=set_schedule "
+        "Deferral.program_answered=on_program_response Deferral.read=check_conditions "
+        "Deferral.remark=status_note Deferral.renews_permit=renew_expired_permit"
+    ),
+    "nodeagent.servershell.restarts.peer_replicas": "Report.of=state_for ask=query_replicas",
+    "nodeagent.servershell.restarts.planning": "Switch.counting=document_for_counting",
+    "nodeagent.servershell.restarts.postponement": (
+        "Postponement.answered=record_response Postponement.remark=status_note "
+        "Postponement.start_again=reset_responses"
+    ),
+    "nodeagent.servershell.restarts.revert_timer": "RevertTimer.expires=poll_expired RevertTimer.follow=update Trial=RevertTimer",
+    "nodeagent.servershell.restarts.running": (
+        "RevisionTracker.awaited=waiting_revision RevisionTracker.conclude=start_if_allowed "
+        "RevisionTracker.consider=due_revision RevisionTracker.lost=lost_message "
+        "RevisionTracker.part=application_excerpt RevisionTracker.remark=status_note "
+        "RevisionTracker.reverted=revert_message RevisionTracker.to_keep=record_to_save "
+        "RevisionTracker.trial=revert_timer RevisionTracker.wanted=desired_content "
+        "Running=RevisionTracker"
+    ),
+    "nodeagent.servershell.restarts.scheduler": (
+        "Scheduler.answered=on_response Scheduler.check_line=check_contact "
+        "Scheduler.peers_answered=on_peer_reports Scheduler.stocked=on_stock_changed"
+    ),
+    "nodeagent.servershell.routing": "Router.read=decode_request Router.received=on_frame",
     "nodeagent.servershell.shell": "Place=AgentEnv open_book=open_cache",
-    "nodeagent.servershell.standbys.active_roles": "Home=WorkerSummary homes=summarize_workers",
-    "nodeagent.servershell.upgrades.upgrade": "Progress.wanted=desired_version TRIAL_S=PROBATION_S Trial=Probation judged=evaluate_probation",
-    "nodeagent.servershell.workers.node": "Node.heard=handle_outputs Node.look=check_responsive Node.trouble=exit_problem",
-    "nodeagent.servershell.workers.node_set": "Crew=WorkerSet WorkerSet.heard=handle_event WorkerSet.look=check_responsive",
-    "nodeagent.supervision.control_group": "place=ensure",
-    "nodeagent.supervision.exits": "ASKED=REQUESTED SAID_BYTES=OUTPUT_BYTES place=history_path",
-    "nodeagent.supervision.log_index": "beside=index_path",
-    "nodeagent.supervision.log_writer": "LOOK_MS=RENAME_CHECK_MS Writer.said_bytes=output_bytes",
-    "nodeagent.supervision.machine": "Machine.wanted=desired Wanted=DesiredState",
-    "nodeagent.supervision.output": "last_words=latest_run_lines",
-    "nodeagent.supervision.supervisor": "Keeper=ProcessSupervisor",
+    "nodeagent.servershell.standbys.active_roles": (
+        "Home=WorkerSummary carry_out=apply_legacy_decisions follow=record_active homes=summarize_workers "
+        "state=instance_state withdraw=withdraw_grant write=write_grant"
+    ),
+    "nodeagent.servershell.standbys.votes": (
+        "Stored=StoredVotes Votes.from_address=on_contact_reports "
+        "Votes.from_coordinator=on_coordinator_reports "
+        "Votes.from_older_coordinator=apply_legacy_decisions Votes.from_server=on_server_reports "
+        "Votes.held=held_sets Votes.invited=join_sets"
+    ),
+    "nodeagent.servershell.upgrades.compatibility_mode": (
+        "CompatibilityMode.follow=update CompatibilityMode.sharing=roles_sharing_folder "
+        "Mode=CompatibilityMode"
+    ),
+    "nodeagent.servershell.upgrades.installation": (
+        "Installation.installed=installed_version Installation.tidy=clean_up "
+        "SideBySide.installed=installed_version SideBySide.tidy=clean_up"
+    ),
+    "nodeagent.servershell.upgrades.upgrade": (
+        "Progress.wanted=desired_version Reach=Reachability TRIAL_S=PROBATION_S Trial=Probation "
+        "judged=evaluate_probation reported=adjust_ack turn_s=stagger_s unready=describe_unready"
+    ),
+    "nodeagent.servershell.workers.dormancy": (
+        "Dormancy.disconnected=on_disconnected Dormancy.exited=on_exited Dormancy.follow=set_revision "
+        "Dormancy.reported=on_report is_untroubled=is_healthy"
+    ),
+    "nodeagent.servershell.workers.node": (
+        "Node.configured=on_configured Node.greeted=on_hello Node.heard=handle_outputs "
+        "Node.linked=on_connected Node.look=check_responsive Node.older=is_legacy Node.reached=level_for "
+        "Node.trouble=exit_problem Node.unlinked=on_disconnected"
+    ),
+    "nodeagent.servershell.workers.node_folder": "leave_links=create_downgrade_links take_along=migrate_legacy_data",
+    "nodeagent.servershell.workers.node_refresh": "Refresh.held=next_to_stop is_ours=has_only_builtin_roles",
+    "nodeagent.servershell.workers.node_set": (
+        "Crew=WorkerSet Steered=ReconcileResult WorkerSet.follow=set_revision "
+        "WorkerSet.heard=handle_event WorkerSet.look=check_responsive WorkerSet.rest=set_suspended "
+        "WorkerSet.steer=converge"
+    ),
+    "nodeagent.servershell.workers.worker_excerpts": "Excerpts.of_site=for_site Excerpts.of_worker=for_worker",
+    "nodeagent.supervision.accounts": "hand_over=chown_directory open_path=make_traversable",
+    "nodeagent.supervision.active_state": "Followed=ActiveEntry",
+    "nodeagent.supervision.child_setup": "heed_signals=reset_ignored_signals permits=can_set_bounds",
+    "nodeagent.supervision.control_group": "limit=set_limits place=ensure",
+    "nodeagent.supervision.exits": (
+        "ASKED=REQUESTED SAID_BYTES=OUTPUT_BYTES begun=with_start ended=with_exit of_status=split_status "
+        "place=history_path"
+    ),
+    "nodeagent.supervision.instance_data": "Data=InstanceData Marked=MarkerFile",
+    "nodeagent.supervision.job_folder": "Folder.listening=listen interrupted=mark_interrupted",
+    "nodeagent.supervision.log_index": "IndexEntry.begins=is_run_start Piece=IndexEntry beside=index_path",
+    "nodeagent.supervision.log_writer": "LOOK_MS=RENAME_CHECK_MS Writer.begin=begin_run Writer.said_bytes=output_bytes older=rotated_path",
+    "nodeagent.supervision.machine": "Machine.wanted=desired Renewed=ParamsChanged Want=SetDesired Wanted=DesiredState",
+    "nodeagent.supervision.machine_errors": "refusal=classify",
+    "nodeagent.supervision.orphans": "ask=signal_all end=kill_all mark=marker_variables recorded=recorded_processes",
+    "nodeagent.supervision.output": (
+        "appended=open_append begin=begin_run catch_up=flush last_words=latest_run_lines "
+        "of_latest_run=latest_run_tail piped=open_pipe"
+    ),
+    "nodeagent.supervision.ready_marks": "Marks.show=publish",
+    "nodeagent.supervision.role_errors": "unexpected=describe_unexpected",
+    "nodeagent.supervision.server_time": "KeptClock=PersistentClock",
+    "nodeagent.supervision.shared_data": "borrowed=find_shared hand_over=move_out point=replace_link rescue=move_out_of_removed",
+    "nodeagent.supervision.stop_order": "first=first_to_stop",
+    "nodeagent.supervision.supervisor": (
+        "Keeper=ProcessSupervisor ProcessSupervisor.until=wait_for_state ProcessSupervisor.want=set_desired"
+    ),
 }

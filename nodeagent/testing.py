@@ -224,7 +224,7 @@ class Node:
         with self._ack_changed:
             self._ack = None
         # The portal waits for the event loop, which needs the lock in `_on_ack`, so the lock must be free here.
-        self._portal.call(self._host.take, view, [wanted])
+        self._portal.call(self._host.configure, view, [wanted])
         ack = self._wait_for_result()
         if ack.outcome is messages.Outcome.REFUSED:
             raise role.RoleRefusedError(ack.code, ack.detail)
@@ -254,7 +254,7 @@ class Node:
 
     def _context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
         self._starts += 1
-        state = self.layout.state / wanted.identity
+        state = self.layout.state / wanted.state_name
         state.mkdir(mode=0o700, exist_ok=True)
         return role.Context(
             role=wanted.name,

@@ -99,7 +99,7 @@ async def serve(path: str) -> None:
     server stops when the input ends.
     """
     revision = 1
-    window = view_socket.Window(lambda: (view(revision), b"{}"))
+    window = view_socket.LocalViewServer(lambda: (view(revision), b"{}"))
     reader = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(reader), sys.stdin

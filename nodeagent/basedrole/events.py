@@ -2,7 +2,7 @@
 
 The role host carries out the state machine's outputs in order, and runs at most one operation per role at a time.
 It responds to each `Start`, `Apply` and `Stop` with exactly one input. After `RoleStarted` and `RoleAppliedHot`,
-it also sends the role's health as `Reported`.
+it also sends the role's health as `HealthReported`.
 """
 
 from collections.abc import Callable
@@ -33,14 +33,14 @@ class DesiredRole(msgspec.Struct, frozen=True):
     """The values of those references."""
 
     @property
-    def identity(self) -> names.RoleName:
+    def state_name(self) -> names.RoleName:
         """The name of the role's state directory."""
         return expansion.identity(self.name, self.type, self.params)
 
     @property
     def restart_key(self) -> tuple[str, ...]:
         """The role's type, server, site, address and data. Changing any of them requires a restart of the role."""
-        return (self.type, self.server, self.site, self.address, self.identity)
+        return (self.type, self.server, self.site, self.address, self.state_name)
 
     @property
     def start_after(self) -> tuple[str, ...]:
@@ -57,7 +57,7 @@ class DesiredRole(msgspec.Struct, frozen=True):
         return artifact_references.from_params(self.type, self.params)
 
 
-class GivenUp(msgspec.Struct, frozen=True):
+class CrashLoop(msgspec.Struct, frozen=True):
     """Reports that the worker process crashed repeatedly with the current configuration. Its roles therefore fall
     back to their last good parameters.
     """
@@ -71,7 +71,7 @@ class Configured(msgspec.Struct, frozen=True):
 
     view: role.View
     roles: tuple[DesiredRole, ...]
-    given_up: GivenUp | None = None
+    given_up: CrashLoop | None = None
     awaiting: dict[names.RoleName, str] = msgspec.field(default_factory=dict)
     """Maps each role that cannot start yet to a code that says whether the server lacks its artifacts or its
     secrets.
@@ -80,7 +80,7 @@ class Configured(msgspec.Struct, frozen=True):
     """The addresses of the active instances, for earlier parameters that refer to other roles than `roles` do."""
 
 
-class Awaiting(msgspec.Struct, frozen=True):
+class AwaitingChanged(msgspec.Struct, frozen=True):
     """An input that reports the arrival of artifacts or secrets. `roles` lists the roles that still lack an
     artifact or a secret.
     """
@@ -88,14 +88,14 @@ class Awaiting(msgspec.Struct, frozen=True):
     roles: dict[names.RoleName, str]
 
 
-class Recalled(msgspec.Struct, frozen=True):
+class LastGoodLoaded(msgspec.Struct, frozen=True):
     """An input with the last good parameters that an earlier worker process stored on disk. The role host sends
     this input before the first configuration.
     """
 
     roles: tuple[DesiredRole, ...]
     latest: tuple[DesiredRole, ...] = ()
-    """The `latest` parameters of the roles that have them; see `Remember`."""
+    """The `latest` parameters of the roles that have them; see `SaveLastGood`."""
 
 
 class Retry(msgspec.Struct, frozen=True):
@@ -178,7 +178,7 @@ class RoleStopped(msgspec.Struct, frozen=True):
     name: names.RoleName
 
 
-class Reported(msgspec.Struct, frozen=True):
+class HealthReported(msgspec.Struct, frozen=True):
     """An input with a role's current health. Either the role announced a change, or the role host polled the role."""
 
     name: names.RoleName
@@ -193,9 +193,9 @@ RoleInput = (
     | RoleFailed
     | RoleCancelled
     | RoleStopped
-    | Reported
+    | HealthReported
 )
-Input = Configured | Awaiting | Recalled | Retry | Restart | StopAll | Tick | RoleInput
+Input = Configured | AwaitingChanged | LastGoodLoaded | Retry | Restart | StopAll | Tick | RoleInput
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -231,7 +231,7 @@ class Cancel(msgspec.Struct, frozen=True):
     name: names.RoleName
 
 
-class Tell(msgspec.Struct, frozen=True):
+class NotifyConfigured(msgspec.Struct, frozen=True):
     """An output that tells the role host to pass a new configuration to the role's `configured` method. The host
     does not respond to this output.
     """
@@ -240,7 +240,7 @@ class Tell(msgspec.Struct, frozen=True):
     view: role.View
 
 
-class Remember(msgspec.Struct, frozen=True):
+class SaveLastGood(msgspec.Struct, frozen=True):
     """An output that tells the role host to store a role's last good parameters on disk, so that they survive a
     restart of the worker process. The host does not respond to this output.
     """
@@ -252,7 +252,7 @@ class Remember(msgspec.Struct, frozen=True):
 
 
 class StoredRole(DesiredRole, frozen=True, omit_defaults=True):
-    """The content of a `Remember` output, as stored on disk."""
+    """The content of a `SaveLastGood` output, as stored on disk."""
 
     latest: DesiredRole | None = None
 
@@ -269,5 +269,5 @@ class AllStopped(msgspec.Struct, frozen=True):
     """All roles of the worker process have stopped."""
 
 
-RoleOutput = Start | Apply | Stop | Cancel | Tell | Remember
+RoleOutput = Start | Apply | Stop | Cancel | NotifyConfigured | SaveLastGood
 Output = RoleOutput | Acked | AllStopped

@@ -16,7 +16,7 @@ from nodeagent.basedrole import events
 _FAILOVER = ("standby", "synced", "promote", "position")
 
 
-def updated(
+def with_references(
     earlier: events.DesiredRole, wanted: events.DesiredRole, addresses: Mapping[str, str]
 ) -> events.DesiredRole:
     """Return the parameters `earlier` with the references and the membership of `wanted`. `addresses` supplies the

@@ -147,7 +147,7 @@ class Follower:
         if not any(self._reads_document(placed.type) for placed in roles):
             self.verifier.take_excerpt(frame.digest, self._excerpt.data)
 
-    def follow(self, active: active_references.Active) -> tuple[Output, ...]:
+    def set_active(self, active: active_references.Active) -> tuple[Output, ...]:
         """Record the active instance of each program with standbys. Then reconfigure the roles whose parameters
         refer to those programs.
         """

@@ -1,7 +1,7 @@
 """The role host, which starts, changes and stops the roles of a worker process as the state machine `lifecycle`
 directs.
 
-The host runs in one event loop and uses no sockets. Its owner calls `take` with each configuration and receives
+The host runs in one event loop and uses no sockets. Its owner calls `configure` with each configuration and receives
 acknowledgements through `on_ack`. All inputs pass through one queue, so the state machine is never entered
 concurrently.
 """
@@ -56,21 +56,21 @@ class Host:
         self._lacking: dict[names.RoleName, str] = {}
         self._inbox: deque[events.Input] = deque()
         self._dirty: set[names.RoleName] = set()
-        self._lanes: dict[names.RoleName, role_runner.Lane] = {}
+        self._lanes: dict[names.RoleName, role_runner.RoleRunner] = {}
         self._wake = anyio.Event()
         self._stopped = anyio.Event()
 
-    def take(
+    def configure(
         self,
         view: role.View,
         roles: Iterable[events.DesiredRole],
-        given_up: events.GivenUp | None = None,
+        given_up: events.CrashLoop | None = None,
         addresses: dict[str, str] | None = None,
     ) -> None:
         """Queue a configuration that the server has accepted. `roles` lists all roles of this worker process."""
         self._view = view
         wanted = tuple(map(_normalize, roles))
-        awaiting = start_gate.awaiting(self.releases, self._secrets, wanted)
+        awaiting = start_gate.blocked_roles(self.releases, self._secrets, wanted)
         self._awaiting, self._lacking = tuple(item for item in wanted if item.name in awaiting), awaiting
         self._awaiting_since = self._clock.monotonic()
         self._put(events.Configured(view, wanted, given_up, awaiting, addresses or {}))
@@ -105,7 +105,7 @@ class Host:
         )
 
     @property
-    def draining(self) -> tuple[str, ...]:
+    def draining_roles(self) -> tuple[str, ...]:
         """The roles that are in a long stop."""
         return tuple(slot.name for slot in self._machine.slots.values() if slot.draining_s)
 
@@ -116,7 +116,7 @@ class Host:
 
     async def run(self) -> None:
         """Process inputs and run the roles until the host is stopped or cancelled."""
-        self._recall()
+        self._load_last_good()
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._poll_health)
@@ -131,9 +131,9 @@ class Host:
         self._wake = anyio.Event()
         while self._inbox or self._dirty:
             while self._dirty:
-                self._lane(self._dirty.pop(), tasks).poll_health()
+                self._runner_for(self._dirty.pop(), tasks).poll_health()
             if self._inbox:
-                self._take(self._inbox.popleft(), tasks)
+                self._handle_input(self._inbox.popleft(), tasks)
 
     async def _poll_health(self) -> None:
         """Poll the health of the roles periodically. A poll that finds no change wakes no other task, so that even
@@ -171,15 +171,15 @@ class Host:
         delay_s = start_gate.poll_interval_s(now - self._awaiting_since)
         with anyio.move_on_after(delay_s if deadline is None else min(delay_s, max(0.0, deadline - now))):
             await self._wake.wait()
-        awaiting = start_gate.awaiting(self.releases, self._secrets, self._awaiting)
+        awaiting = start_gate.blocked_roles(self.releases, self._secrets, self._awaiting)
         if awaiting != self._lacking:
             self._lacking = awaiting
             self._awaiting = tuple(item for item in self._awaiting if item.name in awaiting)
-            self._inbox.append(events.Awaiting(awaiting))
+            self._inbox.append(events.AwaitingChanged(awaiting))
         if self._inbox or (deadline is not None and self._clock.monotonic() >= deadline):
             self._inbox.append(events.Tick())
 
-    def _take(self, event: events.Input, tasks: anyio.abc.TaskGroup) -> None:
+    def _handle_input(self, event: events.Input, tasks: anyio.abc.TaskGroup) -> None:
         for output in self._machine.handle(event, self._clock.monotonic()):
             match output:
                 case events.Acked(ack=ack):
@@ -187,22 +187,22 @@ class Host:
                 case events.AllStopped():
                     self._stopped.set()
                 case _:
-                    self._lane(output.name, tasks).put(output)
+                    self._runner_for(output.name, tasks).put(output)
         if isinstance(event, events.Restart):
             event.on_acknowledged()
 
-    def _lane(self, name: names.RoleName, tasks: anyio.abc.TaskGroup) -> role_runner.Lane:
+    def _runner_for(self, name: names.RoleName, tasks: anyio.abc.TaskGroup) -> role_runner.RoleRunner:
         if name not in self._lanes:
-            surroundings = role_runner.Surroundings(
+            surroundings = role_runner.SharedServices(
                 catalogue=self._catalogue,
                 contexts=self._contexts,
                 view=lambda: self._view,
                 memory=self._memory,
                 tasks=tasks,
                 answer=self._put,
-                changed=self._changed,
+                changed=self._on_role_changed,
             )
-            self._lanes[name] = role_runner.Lane(name, surroundings)
+            self._lanes[name] = role_runner.RoleRunner(name, surroundings)
             tasks.start_soon(self._lanes[name].run)
         return self._lanes[name]
 
@@ -210,11 +210,11 @@ class Host:
         self._inbox.append(event)
         self._wake.set()
 
-    def _changed(self, name: names.RoleName) -> None:
+    def _on_role_changed(self, name: names.RoleName) -> None:
         self._dirty.add(name)
         self._wake.set()
 
-    def _recall(self) -> None:
+    def _load_last_good(self) -> None:
         if self._memory is None:
             return
         recalled, latest = [], []
@@ -225,7 +225,7 @@ class Host:
                     latest.append(msgspec.json.decode(data, type=events.StoredRole).latest)
             except (OSError, msgspec.DecodeError):
                 log.crashed("cannot read the last good parameters", file=name)
-        self._inbox.appendleft(events.Recalled(tuple(recalled), tuple(filter(None, latest))))
+        self._inbox.appendleft(events.LastGoodLoaded(tuple(recalled), tuple(filter(None, latest))))
 
 
 def _normalize(wanted: events.DesiredRole) -> events.DesiredRole:

@@ -28,7 +28,7 @@ class Machine:
     """The state machine for all roles of one worker process."""
 
     def __init__(self) -> None:
-        self.slots: dict[names.RoleName, role_state.Slot] = {}
+        self.slots: dict[names.RoleName, role_state.RoleMachine] = {}
         self._outages: dict[names.RoleName, outage.Outage] = {}
         self._view: role.View | None = None
         self._recalled: dict[names.RoleName, events.DesiredRole] = {}
@@ -46,26 +46,26 @@ class Machine:
 
     def handle(self, event: events.Input, now: float) -> tuple[events.Output, ...]:
         """Handle one input; the caller must perform the outputs in order."""
-        outputs = self._order_stops(self._take(event, now))
-        self.slots = {name: slot for name, slot in self.slots.items() if not slot.gone}
+        outputs = self._order_stops(self._dispatch(event, now))
+        self.slots = {name: slot for name, slot in self.slots.items() if not slot.is_gone}
         if self._ending:
             self._outages = {}
             return (*self._report_draining(), *outputs) if self.slots else (*outputs, events.AllStopped())
         return (*self._report(now), *outputs)
 
-    def _take(self, event: events.Input, now: float) -> Iterable[events.Output]:
+    def _dispatch(self, event: events.Input, now: float) -> Iterable[events.Output]:
         match event:
             case events.Configured():
                 return self._configure(event, now)
-            case events.Recalled(roles=roles, latest=latest):
+            case events.LastGoodLoaded(roles=roles, latest=latest):
                 self._latest = {one.name: one for one in latest}
                 self._recalled = {good.name: good for good in roles}
                 return ()
-            case events.Awaiting(roles=waiting):
+            case events.AwaitingChanged(roles=waiting):
                 return [
                     output
                     for item in self.slots.values()
-                    for output in item.supplied(waiting.get(item.name, ""), now)
+                    for output in item.set_awaiting(waiting.get(item.name, ""), now)
                 ]
             case events.Retry():
                 return [output for item in self.slots.values() for output in item.retry(now)]
@@ -97,7 +97,7 @@ class Machine:
             for name, slot in self.slots.items()
             if slot.running is not None and (slot.desired is None or slot.phase is role_state.Phase.STOPPING)
         }
-        free = stop_order.first(stopping)
+        free = stop_order.first_to_stop(stopping)
         self._delayed_stops = [
             output for output in candidates if isinstance(output, events.Stop) and output.name not in free
         ]
@@ -109,14 +109,16 @@ class Machine:
         self._view = event.view
         wanted = {wanted_role.name: wanted_role for wanted_role in event.roles}
         for name in wanted.keys() - self.slots.keys():
-            self.slots[name] = role_state.Slot(name, self._recalled.get(name), self._latest.get(name))
+            self.slots[name] = role_state.RoleMachine(name, self._recalled.get(name), self._latest.get(name))
         outputs: list[events.Output] = []
         for name, slot in sorted(self.slots.items()):
             slot.addresses = event.addresses
             outputs += slot.note_confirmation(wanted.get(name), is_unconfirmed=event.view.is_unconfirmed)
-            outputs += slot.want(wanted.get(name), event.given_up, now, awaits=event.awaiting.get(name, ""))
+            outputs += slot.set_desired(
+                wanted.get(name), event.given_up, now, awaits=event.awaiting.get(name, "")
+            )
             if slot.phase in (role_state.Phase.STARTING, role_state.Phase.UP, role_state.Phase.APPLYING):
-                outputs.append(events.Tell(name, event.view))
+                outputs.append(events.NotifyConfigured(name, event.view))
         return outputs
 
     def _report(self, now: float) -> tuple[events.Acked, ...]:
@@ -144,7 +146,7 @@ class Machine:
         self._reported = ack
         return (events.Acked(ack),)
 
-    def _ack(self, slot: role_state.Slot, now: float) -> messages.RoleAck:
+    def _ack(self, slot: role_state.RoleMachine, now: float) -> messages.RoleAck:
         ack, current = slot.ack(), self._outages[slot.name]
         current.observe(slot.phase, ack, now)
         return msgspec.structs.replace(ack, outage=current.kind) if current.kind else ack

@@ -23,7 +23,7 @@ log = logs.Log("basedrole.lane")
 START_TIMEOUT_S = limits.READY_TIMEOUT_S
 CLEAN_UP_S = 1.0
 REMEMBERED = "last-good"
-Queued = events.Start | events.Apply | events.Stop | events.Tell | events.Remember
+Queued = events.Start | events.Apply | events.Stop | events.NotifyConfigured | events.SaveLastGood
 
 
 class Hooks(msgspec.Struct, frozen=True):
@@ -35,7 +35,7 @@ class Hooks(msgspec.Struct, frozen=True):
     stopping: Callable[[], str]
 
 
-class Surroundings(msgspec.Struct, frozen=True):
+class SharedServices(msgspec.Struct, frozen=True):
     """The services that all roles of a worker process share."""
 
     catalogue: role.Catalogue
@@ -47,7 +47,7 @@ class Surroundings(msgspec.Struct, frozen=True):
     changed: Callable[[names.RoleName], None]
 
 
-class Life:
+class RoleInstance:
     """One instance of a role and its background tasks."""
 
     def __init__(self, instance: role.Role, long_stop_s: float = 0.0) -> None:
@@ -66,13 +66,13 @@ class Life:
         return limits.NODE_STOP_TIMEOUT_S + max(0.0, self.long_stop_s - limits.SHORT_STOP_S)
 
 
-class Lane:
+class RoleRunner:
     """Queues the operations of one role (start, change and stop), and runs them one at a time."""
 
-    def __init__(self, name: names.RoleName, around: Surroundings) -> None:
+    def __init__(self, name: names.RoleName, around: SharedServices) -> None:
         self.name = name
         self._around = around
-        self._life: Life | None = None
+        self._life: RoleInstance | None = None
         self._queue: deque[Queued] = deque()
         self._operation = anyio.CancelScope()
         """The cancel scope of the latest `Start` or `Apply` operation, which may still be queued."""
@@ -89,7 +89,11 @@ class Lane:
             return
         if isinstance(operation, events.Start | events.Apply):
             self._operation = anyio.CancelScope()
-        if self._queue and isinstance(operation, events.Tell) and isinstance(self._queue[-1], events.Tell):
+        if (
+            self._queue
+            and isinstance(operation, events.NotifyConfigured)
+            and isinstance(self._queue[-1], events.NotifyConfigured)
+        ):
             self._queue.pop()
         self._queue.append(operation)
         self._wake.set()
@@ -112,7 +116,7 @@ class Lane:
         if report != self._last_report:
             self._last_report = report
             masked = msgspec.structs.replace(report, detail=self._masker.mask_text(str(report.detail)))
-            self._around.answer(events.Reported(self.name, masked))
+            self._around.answer(events.HealthReported(self.name, masked))
 
     async def postpones_restart(self) -> str:
         """Return why the running role postpones a planned restart, or an empty string. Only programs can do that."""
@@ -135,17 +139,17 @@ class Lane:
     async def _perform(self, operation: Queued) -> None:
         match operation:
             case events.Start(wanted=wanted):
-                self._answer(await self._attempt(lambda: self._start(wanted), wanted))
+                self._report_result(await self._attempt(lambda: self._start(wanted), wanted))
             case events.Apply(old=old, new=new):
-                self._answer(await self._attempt(lambda: self._apply(old, new), new))
+                self._report_result(await self._attempt(lambda: self._apply(old, new), new))
             case events.Stop(why=reason):
                 self._around.answer(await self._stop(reason))
-            case events.Tell(view=view):
+            case events.NotifyConfigured(view=view):
                 await self._send_view(view)
-            case events.Remember(good=good, latest=latest):
-                await self._remember(events.StoredRole(**msgspec.structs.asdict(good), latest=latest))
+            case events.SaveLastGood(good=good, latest=latest):
+                await self._save_last_good(events.StoredRole(**msgspec.structs.asdict(good), latest=latest))
 
-    def _answer(self, answer: events.RoleInput) -> None:
+    def _report_result(self, answer: events.RoleInput) -> None:
         if isinstance(answer, events.RoleRefused | events.RoleFailed):
             answer = msgspec.structs.replace(answer, detail=self._masker.mask_text(str(answer.detail)))
         self._around.answer(answer)
@@ -207,7 +211,7 @@ class Lane:
             is_temporary = error.code in machine_errors.TRIED_AGAIN
             return events.RoleRefused(self.name, error.code, error.detail, is_temporary)
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
-            if (refusal := machine_errors.refusal(error)) is not None:
+            if (refusal := machine_errors.classify(error)) is not None:
                 return events.RoleRefused(self.name, *refusal, passes=True)
             log.crashed("a role raised an exception", role=self.name)
             return events.RoleFailed(self.name, "exception", _describe_exception(error))
@@ -215,7 +219,7 @@ class Lane:
     async def _start(self, wanted: events.DesiredRole) -> events.RoleInput:
         params = self._params(wanted)
         instance = self._around.catalogue[wanted.type].load()()
-        life = Life(instance, wanted.long_stop_s)
+        life = RoleInstance(instance, wanted.long_stop_s)
         hooks = Hooks(
             view=self._around.view,
             changed=lambda: self._around.changed(self.name),
@@ -231,7 +235,7 @@ class Lane:
             cancelled = self._operation.cancel_called
             life.stopping = "change" if cancelled else ""
             with anyio.move_on_after(life.stop_limit_s if cancelled else CLEAN_UP_S, shield=True):
-                await self._end(life)
+                await self._end_instance(life)
             raise
         self._life = life
         return events.RoleStarted(self.name, self._patience_s(wanted))
@@ -254,13 +258,13 @@ class Lane:
         if life is not None:
             life.stopping = reason
             with anyio.move_on_after(life.stop_limit_s) as scope:
-                await self._end(life)
+                await self._end_instance(life)
             if scope.cancelled_caught:
                 detail = f"the role did not stop within {life.stop_limit_s:g} s"
                 return events.RoleFailed(self.name, "stop_timeout", detail)
         return events.RoleStopped(self.name)
 
-    async def _end(self, life: Life) -> None:
+    async def _end_instance(self, life: RoleInstance) -> None:
         life.over = True
         try:
             await life.instance.stop()
@@ -280,9 +284,9 @@ class Lane:
                 await self._life.instance.configured(view)
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             log.crashed("a role raised an exception on a new configuration", role=self.name)
-            self._answer(events.RoleFailed(self.name, "exception", _describe_exception(error)))
+            self._report_result(events.RoleFailed(self.name, "exception", _describe_exception(error)))
 
-    async def _remember(self, good: events.StoredRole) -> None:
+    async def _save_last_good(self, good: events.StoredRole) -> None:
         memory = self._around.memory
         if memory is None:
             return
@@ -294,13 +298,13 @@ class Lane:
                 "cannot store the last good parameters", role=self.name, reason=redaction.reason(problem)
             )
 
-    def _background(self, life: Life, function: Callable[[], Awaitable[None]]) -> None:
+    def _background(self, life: RoleInstance, function: Callable[[], Awaitable[None]]) -> None:
         scope = anyio.CancelScope()
         life.scopes.add(scope)
-        self._around.tasks.start_soon(self._guard, life, scope, function)
+        self._around.tasks.start_soon(self._run_background, life, scope, function)
 
-    async def _guard(
-        self, life: Life, scope: anyio.CancelScope, function: Callable[[], Awaitable[None]]
+    async def _run_background(
+        self, life: RoleInstance, scope: anyio.CancelScope, function: Callable[[], Awaitable[None]]
     ) -> None:
         try:
             with scope:
@@ -308,7 +312,7 @@ class Lane:
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             log.crashed("a background task of a role raised an exception", role=self.name)
             if not life.over:
-                self._answer(events.RoleFailed(self.name, "exception", _describe_exception(error)))
+                self._report_result(events.RoleFailed(self.name, "exception", _describe_exception(error)))
         finally:
             life.scopes.discard(scope)
             if life.over and not life.scopes:
@@ -330,4 +334,6 @@ class Lane:
 
 
 def _describe_exception(error: Exception) -> str:
-    return f"the role {role_errors.unexpected(error)} (the log of its worker process has the details)"
+    return (
+        f"the role {role_errors.describe_unexpected(error)} (the log of its worker process has the details)"
+    )

@@ -78,7 +78,7 @@ TABLE: Mapping[Phase, Mapping[type[events.RoleInput], Action]] = {
     },
     Phase.UP: {
         events.RoleFailed: Action.BROKEN,
-        events.Reported: Action.HEALTH,
+        events.HealthReported: Action.HEALTH,
     },
     Phase.APPLYING: {
         events.RoleAppliedHot: Action.RUNS,
@@ -86,7 +86,7 @@ TABLE: Mapping[Phase, Mapping[type[events.RoleInput], Action]] = {
         events.RoleRefused: Action.KEEP,
         events.RoleCancelled: Action.UNCHANGED,
         events.RoleFailed: Action.BROKEN,
-        events.Reported: Action.HEALTH,
+        events.HealthReported: Action.HEALTH,
     },
     Phase.STOPPING: {
         events.RoleStopped: Action.GONE,
@@ -98,7 +98,7 @@ progress, and is ignored.
 """
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class Rejection(msgspec.Struct, frozen=True):
     """The reason why a role is not running with the parameters that the configuration specifies."""
 
     outcome: messages.Outcome
@@ -106,7 +106,7 @@ class Verdict(msgspec.Struct, frozen=True):
     detail: str
 
 
-class Slot:
+class RoleMachine:
     """The state machine of one role: its wanted, running and last good parameters, and the operation in progress."""
 
     def __init__(
@@ -126,7 +126,7 @@ class Slot:
         self._unconfirmed: tuple[events.DesiredRole, ...] = ()
         self._trying: events.DesiredRole | None = None
         self._rejected: tuple[events.DesiredRole, ...] = ()
-        self._verdict: Verdict | None = None
+        self._verdict: Rejection | None = None
         self._report = GONE
         self._awaits = ""
         """What the server still lacks for the wanted parameters (artifacts or secrets), as a key of `AWAITED`.
@@ -147,7 +147,7 @@ class Slot:
         return min((time for time in times if time is not None), default=None)
 
     @property
-    def gone(self) -> bool:
+    def is_gone(self) -> bool:
         """Whether the role is neither wanted nor running."""
         return self.phase is Phase.DOWN and self.desired is None
 
@@ -162,7 +162,7 @@ class Slot:
     def note_confirmation(
         self, wanted: events.DesiredRole | None, *, is_unconfirmed: bool
     ) -> tuple[events.RoleOutput, ...]:
-        """Record whether the revision with the parameters `wanted` is unconfirmed. Call this method before `want`."""
+        """Record whether the revision with the parameters `wanted` is unconfirmed. Call this method before `set_desired`."""
         in_use = (self.running, self._trying, self.desired)
         self._unconfirmed = tuple(one for one in self._unconfirmed if one in in_use)
         if is_unconfirmed:
@@ -173,10 +173,10 @@ class Slot:
             return self._remember_healthy()
         return ()
 
-    def want(
+    def set_desired(
         self,
         wanted: events.DesiredRole | None,
-        given_up: events.GivenUp | None,
+        given_up: events.CrashLoop | None,
         now: float,
         *,
         awaits: str = "",
@@ -184,7 +184,7 @@ class Slot:
         """Set the parameters with which the role should run. None means that the role must stop.
 
         `awaits` is set if the server still lacks artifacts or secrets for the new parameters. The role then keeps
-        running with its previous parameters until `supplied` reports that nothing is missing.
+        running with its previous parameters until `set_awaiting` reports that nothing is missing.
         """
         self._awaits = awaits
         obsolete = self._trying is not None and wanted not in (self.desired, self._trying)
@@ -192,23 +192,23 @@ class Slot:
             self._rejected, self._verdict = (), None
             self._attempts, self._retry_at = 0, None
         self.desired = wanted
-        self.good = self.good and self._updated(self.good)
-        self._latest = self._latest and self._updated(self._latest)
+        self.good = self.good and self._with_references(self.good)
+        self._latest = self._latest and self._with_references(self._latest)
         if wanted is not None and given_up is not None and self.good not in (None, wanted):
             self._reject(wanted, messages.Outcome.FAILED, given_up.code, given_up.detail)
-        return (events.Cancel(self.name),) if obsolete else self._steer(now)
+        return (events.Cancel(self.name),) if obsolete else self._reconcile(now)
 
     def stop(self, now: float, *, is_pause: bool) -> tuple[events.RoleOutput, ...]:
         """Stop the role; see `events.StopAll`."""
         saved = self._keep_good() if is_pause and self.phase is Phase.UP else ()
-        return (*saved, *self.want(None, None, now))
+        return (*saved, *self.set_desired(None, None, now))
 
-    def supplied(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
+    def set_awaiting(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
         """Record whether the role is still waiting for artifacts or secrets. `awaits` is a code for what is
         missing, and is empty once everything has arrived. The role then switches to its new parameters.
         """
         awaited, self._awaits = self._awaits, awaits
-        return self._steer(now) if awaited and not awaits else ()
+        return self._reconcile(now) if awaited and not awaits else ()
 
     def retry(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Try again to use the parameters that were rejected. If the role is running but has failed, restart it."""
@@ -220,13 +220,13 @@ class Slot:
             assert self.running is not None
             self.phase, self._trying = Phase.APPLYING, self.running
             return (events.Apply(self.name, self.running, self.running),)
-        return self._steer(now)
+        return self._reconcile(now)
 
     def restart(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Restart the role. If the role is already starting or stopping, no additional restart is scheduled."""
         self._rejected, self._retry_at, self._attempts = (), None, 0
         self._restart_requested = self.phase in {Phase.UP, Phase.APPLYING}
-        return self._steer(now)
+        return self._reconcile(now)
 
     def tick(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Handle the role's expired timers. There are three timers:
@@ -235,16 +235,16 @@ class Slot:
         - The retry timer tries rejected or failed parameters again.
         - The stability timer records the running parameters as good, so that the role can later fall back to them.
         """
-        if _due(self._ready_by, now):
+        if _is_due(self._ready_by, now):
             self._ready_by, self._overdue = None, True
             if self.phase is Phase.UP and self._is_client_with_new_secrets():
                 return self._fall_back("ready_timeout", f"not healthy within {self._patience_s:g} s", now)
-        if _due(self._retry_at, now):
+        if _is_due(self._retry_at, now):
             self._rejected, self._retry_at = (), None
-            return self._steer(now)
-        if _due(self._good_at, now):
+            return self._reconcile(now)
+        if _is_due(self._good_at, now):
             self._good_at, self._attempts = None, 0
-            return self._remember()
+            return self._update_last_good()
         return ()
 
     def handle(self, event: events.RoleInput, now: float) -> tuple[events.RoleOutput, ...]:
@@ -260,7 +260,7 @@ class Slot:
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
                 self.phase, self._trying = Phase.DOWN if self.running is None else Phase.UP, None
             case Action.KEEP:
-                self._keep(event, now)
+                self._keep_running(event, now)
             case Action.NOT_STARTED:
                 self._reject_trying(event)
                 self.phase = Phase.DOWN
@@ -271,7 +271,7 @@ class Slot:
                 self.phase, self.running, self._earlier, self._report = Phase.DOWN, None, None, GONE
             case Action.HEALTH:
                 return self._handle_report(event, now)
-        return self._steer(now)
+        return self._reconcile(now)
 
     def ack(self) -> messages.RoleAck:
         """Return the role's acknowledgement, which reports its progress with the parameters that the configuration
@@ -339,7 +339,7 @@ class Slot:
         which = "last good" if self.running in (self.good, self._with_new_secrets(self.good)) else "previous"
         return f"the {which} parameters are {'being stopped' if self.phase is Phase.STOPPING else 'running'}"
 
-    def _steer(self, now: float) -> tuple[events.RoleOutput, ...]:
+    def _reconcile(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Start the next operation that brings the role closer to its wanted parameters. No operation starts while
         another is in progress.
         """
@@ -372,7 +372,7 @@ class Slot:
         """Return what the running role uses for as long as the wanted parameters are rejected or lack a download."""
         if self.running is None or not (self._awaits or self.desired in self._rejected):
             return None
-        running = self._updated(self.running)
+        running = self._with_references(self.running)
         return self._with_new_secrets(running) or running
 
     def _with_new_secrets(self, earlier: events.DesiredRole | None) -> events.DesiredRole | None:
@@ -382,8 +382,12 @@ class Slot:
         renewed = fallback.with_secrets(earlier, self.desired)
         return None if renewed in (earlier, self.desired, *self._rejected) else renewed
 
-    def _updated(self, earlier: events.DesiredRole) -> events.DesiredRole:
-        return earlier if self.desired is None else fallback.updated(earlier, self.desired, self.addresses)
+    def _with_references(self, earlier: events.DesiredRole) -> events.DesiredRole:
+        return (
+            earlier
+            if self.desired is None
+            else fallback.with_references(earlier, self.desired, self.addresses)
+        )
 
     def _from_down(self, now: float) -> tuple[events.RoleOutput, ...]:
         if self.desired is None:
@@ -421,7 +425,7 @@ class Slot:
         self.phase, self._trying, self._restart_requested = Phase.STOPPING, None, False
         return (events.Stop(self.name, reason),)
 
-    def _keep(self, event: events.RoleInput, now: float) -> None:
+    def _keep_running(self, event: events.RoleInput, now: float) -> None:
         """Handle the rejection of new parameters by leaving the role running with its current parameters. If a
         problem of this machine caused the rejection, schedule a retry.
         """
@@ -441,10 +445,10 @@ class Slot:
     def _reject(self, blamed: events.DesiredRole, outcome: messages.Outcome, code: str, detail: str) -> None:
         self._rejected = (*self._rejected, blamed)
         if blamed == self.desired:
-            self._verdict = Verdict(outcome, code, detail)
+            self._verdict = Rejection(outcome, code, detail)
 
     def _handle_report(self, event: events.RoleInput, now: float) -> tuple[events.RoleOutput, ...]:
-        assert isinstance(event, events.Reported)
+        assert isinstance(event, events.HealthReported)
         self._report = report = event.report
         if report.code != role.EARLIER_RUN:
             self._earlier = None
@@ -482,7 +486,7 @@ class Slot:
         if not is_healthy or self.running in self._unconfirmed:
             return ()
         if self.good is None:
-            return self._remember() if self._uses_downloads() else ()
+            return self._update_last_good() if self._uses_downloads() else ()
         self._latest = self.running if self.running != self.good and self._uses_downloads() else None
         return self._store() if self._latest != self._remembered[1] else ()
 
@@ -505,16 +509,16 @@ class Slot:
         yet.
         """
         if self._report.health is role.Health.HEALTHY:
-            return self._remember()
+            return self._update_last_good()
         if self._report.health is not role.Health.FAILED and self.running not in self._unconfirmed:
-            self.good = self.good or (self.running and self._updated(self.running))
+            self.good = self.good or (self.running and self._with_references(self.running))
         return ()
 
-    def _remember(self) -> tuple[events.RoleOutput, ...]:
+    def _update_last_good(self) -> tuple[events.RoleOutput, ...]:
         assert self.running is not None
         if self.running in self._unconfirmed:
             return ()
-        self.good, self._latest = self._updated(self.running), None
+        self.good, self._latest = self._with_references(self.running), None
         return self._store()
 
     def _store(self) -> tuple[events.RoleOutput, ...]:
@@ -522,7 +526,7 @@ class Slot:
         if self._remembered == (self.good, self._latest):
             return ()
         self._remembered = self.good, self._latest
-        return (events.Remember(self.name, self.good, self._latest),)
+        return (events.SaveLastGood(self.name, self.good, self._latest),)
 
     def _set_timers(self, now: float) -> None:
         """Start or cancel the role's two timers. One limits how long the role may take to become healthy. The other
@@ -542,5 +546,5 @@ class Slot:
                 self._ready_by = now + self._patience_s
 
 
-def _due(time: float | None, now: float) -> bool:
+def _is_due(time: float | None, now: float) -> bool:
     return time is not None and now >= time

@@ -18,7 +18,7 @@ def poll_interval_s(waited_s: float) -> float:
     return min(MAX_POLL_INTERVAL_S, max(POLL_INTERVAL_S, waited_s / 10))
 
 
-def awaiting(
+def blocked_roles(
     releases: pathlib.Path | None, secrets: secret_cache.Cache | None, roles: Iterable[events.DesiredRole]
 ) -> dict[names.RoleName, str]:
     """Return the roles that cannot start yet, each with a code that says whether it lacks artifacts or secrets.

@@ -31,7 +31,7 @@ class _Buffer(ctypes.Structure):
     _fields_ = (("data", ctypes.c_char_p), ("size", ctypes.c_size_t), ("position", ctypes.c_size_t))
 
 
-class _Decompressed:
+class _ZstdReader:
     """Reads a zstd file with the C library, which any version of Python can call."""
 
     def __init__(self, file: IO[bytes], library: ctypes.CDLL) -> None:
@@ -56,7 +56,7 @@ class _Decompressed:
                 self._input = _Buffer(data, len(data), 0)
 
 
-def _decompressed(
+def _open_decompressed(
     file: IO[bytes],
     inner: zipfile.ZipFile,
     scratch: pathlib.Path,
@@ -66,7 +66,7 @@ def _decompressed(
     if json.loads(inner.read(install.INDEX)).get("python"):
         name = f"python/{platform.machine()}/lib/{LIBRARY}"
         library = inner.extract(name, scratch) if name in inner.namelist() else LIBRARY
-        return _Decompressed(file, ctypes.CDLL(library)), EOFError
+        return _ZstdReader(file, ctypes.CDLL(library)), EOFError
     folder = f"lib/{install.this_platform()}/"
     members = [name for name in inner.namelist() if name.startswith(folder)]
     inner.extractall(scratch, members)  # noqa: S202 a part of this very program
@@ -84,7 +84,7 @@ def _contents(
     scratch = prefix / "versions" / ".zstd"  # /tmp may forbid the loading of libraries
     with path.open("rb") as file:
         try:
-            stream, damage = _decompressed(file, inner, scratch, install)
+            stream, damage = _open_decompressed(file, inner, scratch, install)
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
         yield from _members(stream, (damage, EOFError, tarfile.TarError))

@@ -38,14 +38,14 @@ def _printable(data: bytes) -> str:
     return "".join(character for character in data.decode(errors="replace") if character.isprintable())
 
 
-def _written(address: Address) -> str:
+def _format_address(address: Address) -> str:
     return f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
 
 
 def _open_tunnel(
     connection: socket.socket, stream: IO[bytes], address: Address, proxy: urllib.parse.SplitResult
 ) -> None:
-    lines = [f"CONNECT {_written(address)} HTTP/1.1", f"Host: {_written(address)}"]
+    lines = [f"CONNECT {_format_address(address)} HTTP/1.1", f"Host: {_format_address(address)}"]
     if proxy.username:
         credentials = urllib.parse.unquote_to_bytes(f"{proxy.username}:{proxy.password or ''}")
         lines.append(f"Proxy-Authorization: Basic {base64.b64encode(credentials).decode()}")
@@ -110,7 +110,7 @@ def fetch(token: str, addresses: list[Address], output: IO[bytes], size: int) ->
         time.sleep(0 if attempts % len(routes) else PAUSE_S)
 
 
-def _verified(token: str, addresses: list[Address], head: io.BytesIO, size: int, digest: str) -> bytes:
+def _fetch_verified(token: str, addresses: list[Address], head: io.BytesIO, size: int, digest: str) -> bytes:
     start = head.tell()
     fetch(token, addresses, head, start + size)
     data = head.getvalue()[start:]
@@ -140,9 +140,9 @@ def main(token: str, addresses: list[Address], pinned: dict[str, Any]) -> None:
     environment = {PROXY: given.proxy.strip()}
     os.environ.update(environment)
     head, install = io.BytesIO(), types.ModuleType("install")
-    index = _verified(token, addresses, head, pinned["size"], pinned["digest"])
+    index = _fetch_verified(token, addresses, head, pinned["size"], pinned["digest"])
     release = json.loads(index)
-    exec(_verified(token, addresses, head, *release["files"][0][1:]), vars(install))  # noqa: S102 the verified installer
+    exec(_fetch_verified(token, addresses, head, *release["files"][0][1:]), vars(install))  # noqa: S102 the verified installer
     with install.reporting():
         options = install.parse(release, arguments)
         again = [token, addresses, globals().get("r", b"").decode(), environment]  # `r` is this script
@@ -150,7 +150,7 @@ def main(token: str, addresses: list[Address], pinned: dict[str, Any]) -> None:
         files = _files(token, addresses, index, options.prefix / f"download-{pinned['digest'][:12]}")
         install.install_once(index, files, options)
         if pinned["joins"]:
-            install.join(options, [f"--at={_written(address)}" for address in addresses], token)
+            install.join(options, [f"--at={_format_address(address)}" for address in addresses], token)
         del os.environ[PROXY]  # an agent would pass it on to programs
         install.start(options)
     sys.exit(0)

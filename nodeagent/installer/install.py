@@ -96,7 +96,7 @@ def check(release: dict[str, Any]) -> None:
         glibc = ""
     is_standard = sys.implementation.name == "cpython" and not getattr(sys, "abiflags", "")
     is_standard = is_standard and sys.maxsize > 2**32
-    has_glibc = bool(glibc) and _numbers(glibc) >= _numbers(release["glibc"])
+    has_glibc = bool(glibc) and _major_minor(glibc) >= _major_minor(release["glibc"])
     if release.get("python"):
         is_served = f"{platform.machine()}-{release['python']}" in release["platforms"]
         is_served = is_served and sys.version_info >= (3, 9) and sys.maxsize > 2**32
@@ -113,7 +113,7 @@ def check(release: dict[str, Any]) -> None:
         )
 
 
-def _numbers(version: str) -> list[int]:
+def _major_minor(version: str) -> list[int]:
     return [int(part) for part in version.split(".")[:2]]
 
 
@@ -365,7 +365,7 @@ def _launcher(folder: pathlib.Path) -> dict[str, Any]:
     return runpy.run_path(str(folder / "release" / "launcher.py"))
 
 
-def _use(folder: pathlib.Path) -> None:
+def _activate(folder: pathlib.Path) -> None:
     """Make a version the installed one. A running server agent switches to it, with the launcher's protection."""
     launcher, prefix = _launcher(folder), folder.parent.parent
     lock = launcher["lock"](prefix)
@@ -424,7 +424,7 @@ def start(options: argparse.Namespace) -> None:
         if "--local-address" in earlier:
             words, has_systemd = [*words, *earlier[earlier.index("--local-address") :][:2]], False
         os.kill(agent, signal.SIGTERM)
-        _wait(lambda: not _runs(agent), "the earlier server agent did not stop")
+        _wait(lambda: not _is_running(agent), "the earlier server agent did not stop")
     if has_systemd:
         if _run(command, "server", "install", "--now", "--unit", unit or options.unit, *directory):
             raise InstallError("the service was not started")
@@ -453,7 +453,7 @@ def _local_address(options: argparse.Namespace) -> list[str]:
     return ["--local-address", options.local_address] if options.local_address else []
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         return bool(pathlib.Path(f"/proc/{pid}/cmdline").read_bytes())
     except OSError:
@@ -554,7 +554,7 @@ def install(index: bytes, contents: Iterable[IO[bytes]], options: argparse.Names
         folder = place(index, contents, options.prefix, [] if options.stage else _server_python(options))
         if options.stage:
             return
-        _use(folder)
+        _activate(folder)
     _link(options.prefix)
     if _agent_in(options.dir):
         start(options)
@@ -564,7 +564,7 @@ def install_once(index: bytes, contents: Iterable[IO[bytes]], options: argparse.
     """Install the release for a new server, unless an earlier run or the user has installed one."""
     with changing(options.prefix):
         if not (options.prefix / "installed").exists():
-            _use(place(index, contents, options.prefix, _server_python(options)))
+            _activate(place(index, contents, options.prefix, _server_python(options)))
         else:
             check_role_types(_current_python(options.prefix)[0].parent.parent, _server_python(options))
     _link(options.prefix)

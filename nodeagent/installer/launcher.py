@@ -172,7 +172,7 @@ def _feed_watchdog() -> None:
             manager.sendto(b"WATCHDOG=1", socket.MSG_DONTWAIT, address)
 
 
-def _try(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
+def _run_on_probation(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
     """Run an agent that is on probation. Return its exit code, and the cause if the probation has failed."""
     try:
         agent = _Agent(command, is_on_probation=True)
@@ -215,7 +215,7 @@ def supervise(prefix: pathlib.Path, arguments: list[str]) -> int:
     if starts < STARTS:
         with contextlib.suppress(OSError):  # a full disk must not keep the server down
             write(prefix, {**state, "trial": {**state["trial"], "starts": starts + 1, "started": False}})
-        code, cause = _try(prefix, _command(prefix, state["current"], arguments))
+        code, cause = _run_on_probation(prefix, _command(prefix, state["current"], arguments))
     if not cause:
         return code
     journal = os.fstat(2)

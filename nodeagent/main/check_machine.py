@@ -51,7 +51,7 @@ class CheckOptions(msgspec.Struct, frozen=True):
     local_address: str | None = None
 
 
-class Row(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """The result of one check."""
 
     what: str
@@ -60,24 +60,24 @@ class Row(msgspec.Struct, frozen=True):
     hint: str = ""
 
 
-def run_checks(request: CheckOptions, clock: effects.Clock) -> tuple[Row, ...]:
+def run_checks(request: CheckOptions, clock: effects.Clock) -> tuple[CheckResult, ...]:
     """Check this machine's address, ports, clock, directory, disk and open-file limit, and return one row per
     check. A failed check does not stop the others.
     """
-    rows = [*_check_address(request.address), *_clocks(request, clock), _directory(request.root)]
-    return (*rows, _space(request.root), *_disk(request.root), _descriptors())
+    rows = [*_check_address(request.address), *_check_clocks(request, clock), _check_directory(request.root)]
+    return (*rows, _check_space(request.root), *_check_disk(request.root), _check_descriptors())
 
 
-def exit_code(rows: tuple[Row, ...]) -> int:
+def exit_code(rows: tuple[CheckResult, ...]) -> int:
     """Return 1 if any check failed, and 0 otherwise."""
     return int(any(row.state == FAIL for row in rows))
 
 
-def as_json(rows: tuple[Row, ...]) -> str:
+def as_json(rows: tuple[CheckResult, ...]) -> str:
     return msgspec.json.encode({"ok": not exit_code(rows), "checks": rows}).decode()
 
 
-def as_table(rows: tuple[Row, ...]) -> str:
+def as_table(rows: tuple[CheckResult, ...]) -> str:
     """Format the results as a table, with a hint below each warning or failure."""
     width = max(len(row.what) for row in rows)
     lines = []
@@ -91,10 +91,10 @@ def as_table(rows: tuple[Row, ...]) -> str:
 # --- address and ports ------------------------------------------------------------------------------------------------
 
 
-def _check_address(address: str | None) -> list[Row]:
+def _check_address(address: str | None) -> list[CheckResult]:
     if address is None:
         return [
-            Row(
+            CheckResult(
                 "address",
                 WARN,
                 "no address was given, so the ports were not checked",
@@ -103,30 +103,30 @@ def _check_address(address: str | None) -> list[Row]:
         ]
     if not endpoints.is_address(address) or _try_bind(address, 0) is not None:
         hint = "list the addresses of this machine with `ip address`"
-        return [Row("address", FAIL, f"{address} is not an address of this machine", hint)]
+        return [CheckResult("address", FAIL, f"{address} is not an address of this machine", hint)]
     if address in {"0.0.0.0", "::"}:  # noqa: S104 it is refused
         hint = "pass the specific address at which other servers will reach this machine"
-        return [Row("address", FAIL, f"{address} is the wildcard address", hint)]
+        return [CheckResult("address", FAIL, f"{address} is the wildcard address", hint)]
     loopback = address.startswith("127.") or address == "::1"
-    address_row = Row("address", OK, f"{address} is an address of this machine")
+    address_row = CheckResult("address", OK, f"{address} is an address of this machine")
     if loopback:
-        address_row = Row(
+        address_row = CheckResult(
             "address",
             WARN,
             f"{address} can only be reached from this machine",
             "unless this is a test, pass an address that other servers can reach",
         )
-    return [address_row, *(_port(address, port, owner) for port, owner in PORTS.items())]
+    return [address_row, *(_check_port(address, port, owner) for port, owner in PORTS.items())]
 
 
-def _port(address: str, port: int, owner: str) -> Row:
+def _check_port(address: str, port: int, owner: str) -> CheckResult:
     error = _try_bind(address, port)
     if error is None:
-        return Row(f"port {port}", OK, f"available for {owner}")
+        return CheckResult(f"port {port}", OK, f"available for {owner}")
     if error.errno == errno.EADDRINUSE:
         hint = f"find the process that uses the port with `ss -lptn 'sport = :{port}'`"
-        return Row(f"port {port}", FAIL, f"already in use, but needed for {owner}", hint)
-    return Row(
+        return CheckResult(f"port {port}", FAIL, f"already in use, but needed for {owner}", hint)
+    return CheckResult(
         f"port {port}",
         FAIL,
         f"cannot be opened: {(error.strerror or str(error)).lower()}",
@@ -148,18 +148,20 @@ def _try_bind(address: str, port: int) -> OSError | None:
 # --- clock --------------------------------------------------------------------------------------------------------------
 
 
-def _clocks(request: CheckOptions, clock: effects.Clock) -> list[Row]:
+def _check_clocks(request: CheckOptions, clock: effects.Clock) -> list[CheckResult]:
     wall = clock.wall()
-    rows = [Row("clock", OK, time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(wall)))]
+    rows = [CheckResult("clock", OK, time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(wall)))]
     if wall < SANE_S:
         hint = "set the clock, and keep it synchronized with chrony or systemd-timesyncd"
-        rows = [Row("clock", FAIL, f"the clock is wrong: {rows[0].detail}", hint)]
+        rows = [CheckResult("clock", FAIL, f"the clock is wrong: {rows[0].detail}", hint)]
     if request.at is not None:
         rows.append(_compare_clocks(request.at, request.local_address, clock))
     return rows
 
 
-def _compare_clocks(place: join_client.ServerAddress, local_address: str | None, clock: effects.Clock) -> Row:
+def _compare_clocks(
+    place: join_client.ServerAddress, local_address: str | None, clock: effects.Clock
+) -> CheckResult:
     """Compare this machine's clock with the clock of a server. The server's identity is not verified."""
     name = f"clock of {place}"
     try:
@@ -167,7 +169,7 @@ def _compare_clocks(place: join_client.ServerAddress, local_address: str | None,
         with join_client.JoinConnection(place, local_address) as connection:
             skew_s = connection.greeting.wall - (before + clock.wall()) / 2
     except errors.TiercastError as error:
-        return Row(
+        return CheckResult(
             name,
             FAIL,
             error.message,
@@ -176,7 +178,7 @@ def _compare_clocks(place: join_client.ServerAddress, local_address: str | None,
     detail = f"{abs(skew_s):.1f} s {'ahead of' if skew_s > 0 else 'behind'} this machine"
     hint = "keep both clocks synchronized with chrony or systemd-timesyncd"
     state = FAIL if abs(skew_s) > SKEW_FAIL_S else WARN if abs(skew_s) > SKEW_WARN_S else OK
-    return Row(name, state, detail, hint)
+    return CheckResult(name, state, detail, hint)
 
 
 # --- disk and descriptors -----------------------------------------------------------------------------------------------
@@ -189,37 +191,37 @@ def _nearest_existing(root: pathlib.Path) -> pathlib.Path:
     return root
 
 
-def _directory(root: pathlib.Path) -> Row:
+def _check_directory(root: pathlib.Path) -> CheckResult:
     try:
         settings.Layout(root).check()
     except errors.UsageError as error:
-        return Row("directory", FAIL, error.message, error.hint)
-    return Row("directory", OK, str(root))
+        return CheckResult("directory", FAIL, error.message, error.hint)
+    return CheckResult("directory", OK, str(root))
 
 
-def _space(root: pathlib.Path) -> Row:
+def _check_space(root: pathlib.Path) -> CheckResult:
     place = _nearest_existing(root)
     free = shutil.disk_usage(place).free
     detail = f"{free / 2**30:.1f} GiB free at {place}"
     hint = "a server needs about 100 MiB for its configuration cache and logs; a coordinator needs a few GiB for its store"
-    return Row(
+    return CheckResult(
         "disk space", FAIL if free < FREE_FAIL_BYTES else WARN if free < FREE_WARN_BYTES else OK, detail, hint
     )
 
 
-def _disk(root: pathlib.Path) -> list[Row]:
+def _check_disk(root: pathlib.Path) -> list[CheckResult]:
     place = _nearest_existing(root)
     kind = _file_system(place)
-    rows = [Row("file system", OK, f"{kind} at {place}")]
+    rows = [CheckResult("file system", OK, f"{kind} at {place}")]
     if kind in _IN_MEMORY:
         hint = "the server would lose its identity at every reboot; choose another directory with --dir"
-        rows = [Row("file system", FAIL, f"{kind} at {place}: in memory only", hint)]
+        rows = [CheckResult("file system", FAIL, f"{kind} at {place}: in memory only", hint)]
     try:
         took_ms = _fsync_ms(place)
     except OSError as error:
         return [
             *rows,
-            Row(
+            CheckResult(
                 "fsync",
                 FAIL,
                 f"failed in {place}: {redaction.reason(error)}",
@@ -228,7 +230,7 @@ def _disk(root: pathlib.Path) -> list[Row]:
         ]
     hint = "the coordinator waits for three disk syncs in each apply, so a slow disk makes every change slow"
     state = FAIL if took_ms > FSYNC_FAIL_MS else WARN if took_ms > FSYNC_WARN_MS else OK
-    return [*rows, Row("fsync", state, f"{took_ms:.1f} ms (median of {FSYNCS})", hint)]
+    return [*rows, CheckResult("fsync", state, f"{took_ms:.1f} ms (median of {FSYNCS})", hint)]
 
 
 def _fsync_ms(place: pathlib.Path) -> float:
@@ -261,7 +263,7 @@ def _file_system(place: pathlib.Path) -> str:
     return kind
 
 
-def _descriptors() -> Row:
+def _check_descriptors() -> CheckResult:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit_text = "unlimited" if soft == resource.RLIM_INFINITY else str(soft)
     hint = (
@@ -269,4 +271,4 @@ def _descriptors() -> Row:
     )
     enough = soft == resource.RLIM_INFINITY or soft >= DESCRIPTORS_WARN
     state = OK if enough else WARN if soft >= DESCRIPTORS_FAIL else FAIL
-    return Row("descriptors", state, f"{limit_text} per process", hint)
+    return CheckResult("descriptors", state, f"{limit_text} per process", hint)

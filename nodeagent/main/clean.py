@@ -36,7 +36,7 @@ class _Status(msgspec.Struct):
     nodes: tuple[_Node, ...]
 
 
-def kept(layout: settings.Layout) -> dict[str, pathlib.Path]:
+def data_directories(layout: settings.Layout) -> dict[str, pathlib.Path]:
     """Return the data directory of each role that has run a program on this server, by role name. Tiercast's own
     roles are omitted.
     """
@@ -52,7 +52,7 @@ def _is_of_program(folder: pathlib.Path) -> bool:
     return is_handed_over or safe_files.exists(folder / "files" / folder.name, folder)
 
 
-def running(status: bytes) -> frozenset[str]:
+def running_roles(status: bytes) -> frozenset[str]:
     """Return the roles that the server runs or is about to run, by their names and identities."""
     answer = msgspec.json.decode(status, type=_Status)
     from_worker_names = {role for node in answer.nodes for role in node.node.partition("@")[0].split("+")}
@@ -67,7 +67,7 @@ def size_bytes(folder: pathlib.Path) -> int:
         return sum(status.st_size for status in entries if status and not stat.S_ISDIR(status.st_mode))
 
 
-def describe(size: float) -> str:
+def format_size(size: float) -> str:
     """Format a size in bytes with a binary unit."""
     for unit in _UNITS:
         if size < 1024 or unit == _UNITS[-1]:
@@ -80,19 +80,19 @@ def table(layout: settings.Layout, present: frozenset[str]) -> str:
     """Return a table of the data that removed roles have left on this server. `present` names the roles that still
     run here.
     """
-    leftovers = {role: path for role, path in kept(layout).items() if role not in present}
+    leftovers = {role: path for role, path in data_directories(layout).items() if role not in present}
     if not leftovers:
         return "no removed role has left data on this server"
     renamed = {identity: name for name, identity in _identities(layout).items() if name != identity}
     return "\n".join(
-        f"{renamed.get(role, role):<24}{describe(size_bytes(path)):>12}  {path}"
+        f"{renamed.get(role, role):<24}{format_size(size_bytes(path)):>12}  {path}"
         for role, path in leftovers.items()
     )
 
 
 def _identities(layout: settings.Layout) -> dict[str, str]:
     """Return the state directory for each name under which it is known: its own, and that of its last role."""
-    folders = kept(layout)
+    folders = data_directories(layout)
     last = {
         name: identity
         for identity, name in state_links.last_names(layout.state).items()
@@ -108,7 +108,7 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     if the role has no data, `InUseError` if the data is in use, and `click.Abort` if the user declines.
     """
     identity = _identities(layout).get(role, role)
-    folder = kept(layout).get(identity)
+    folder = data_directories(layout).get(identity)
     if folder is None and role not in present:
         hint = "run `tiercast server clean` to list the data of removed roles"
         raise errors.NotFoundError(f"this server has no data for a role named {role[:64]!r}", hint=hint)
@@ -120,7 +120,7 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     if folder.is_symlink():
         hint = "delete the link and the data behind it yourself"
         raise errors.RefusedError(f"{folder} is a link to {folder.readlink()}", hint=hint)
-    shared = shared_data.borrowed(layout.state, identity)
+    shared = shared_data.find_shared(layout.state, identity)
     if use := next(
         _other_uses(layout, folder, present, {link for links in shared.values() for link in links}), ""
     ):
@@ -131,11 +131,13 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     users = wording.listing(sorted({link.parent.name for links in shared.values() for link in links}))
     exception = f", except for {wording.listing(shared)}, which it shared with {users}" if shared else ""
     if not sure:
-        click.confirm(f"permanently delete {folder} ({describe(size_bytes(folder))}){exception}?", abort=True)
-    shared_data.hand_over(layout.state, identity, present)
-    size = describe(size_bytes(folder))
+        click.confirm(
+            f"permanently delete {folder} ({format_size(size_bytes(folder))}){exception}?", abort=True
+        )
+    shared_data.move_out(layout.state, identity, present)
+    size = format_size(size_bytes(folder))
     safe_files.remove_tree(folder, layout.state)
-    for link in state_links.leading_to(layout.state, identity):
+    for link in state_links.links_to(layout.state, identity):
         link.unlink()
     # A new standby group takes this record as a sign that the role has data.
     for name in {identity, role}:
@@ -149,7 +151,7 @@ def _other_uses(
     """Yield a message for each reference that a running role still has to `folder`. A reference is a parameter that
     mentions the folder, or a symbolic link into the folder. The links in `shared` are ignored.
     """
-    paths = (folder, *state_links.leading_to(layout.state, folder.name))
+    paths = (folder, *state_links.links_to(layout.state, folder.name))
     spellings = "|".join(re.escape(text) for path in paths for text in (str(path), f"../{path.name}"))
     mention = re.compile(rf"(?:{spellings})(?![\w.-])")
     for role in sorted(present):

@@ -175,7 +175,7 @@ def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
     """
     from nodeagent.main import install_service, stop_server  # noqa: PLC0415 as above
 
-    if on_shutdown and not install_service.shuts_down(install_service.MACHINE):
+    if on_shutdown and not install_service.is_shutting_down(install_service.MACHINE):
         return
     _result, layout = _settings(directory)
     if stop_server.stop(layout, lambda line: click.echo(line, err=True), wait=not no_wait) or on_shutdown:
@@ -210,7 +210,7 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
     """
     from nodeagent.main import clean as cleaning  # noqa: PLC0415 as above
 
-    present = cleaning.running(ask_server(directory, "status"))
+    present = cleaning.running_roles(ask_server(directory, "status"))
     _result, layout = _settings(directory)
     if role is None:
         click.echo(cleaning.table(layout, present))

@@ -56,7 +56,7 @@ def request(layout: settings.Layout, verb: str, data: bytes = b"") -> bytes:
     return answer
 
 
-def wait_for_end(
+def wait_for_exit(
     layout: settings.Layout, within_s: float, on_draining: Callable[[str], None] = lambda _role: None
 ) -> None:
     """Wait until no server agent uses the directory. Raises `TimedOutError` if the agent is still running after

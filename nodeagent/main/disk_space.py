@@ -11,18 +11,18 @@ from collections.abc import Iterator
 from coordinator import errors
 
 
-def cause(problem: BaseException) -> OSError | None:
+def exhaustion_cause(problem: BaseException) -> OSError | None:
     """Return the `OSError` that reports an exhausted resource such as disk space, or None if `problem` is not such
     an error. Exception groups are searched too.
     """
     if isinstance(problem, BaseExceptionGroup):
-        return next(filter(None, map(cause, problem.exceptions)), None)
+        return next(filter(None, map(exhaustion_cause, problem.exceptions)), None)
     return problem if isinstance(problem, OSError) and errors.lacking(problem) else None
 
 
-def full(problem: BaseException) -> bool:
+def is_full(problem: BaseException) -> bool:
     """Return whether the error is caused by a full disk."""
-    error = cause(problem)
+    error = exhaustion_cause(problem)
     return error is not None and errors.lacking(error) == "disk_full"
 
 
@@ -34,12 +34,12 @@ def translate_full_disk(directory: pathlib.Path, again: str) -> Iterator[None]:
     try:
         yield
     except (OSError, BaseExceptionGroup) as problem:
-        if not full(problem):
+        if not is_full(problem):
             raise
-        raise missing(directory, again) from problem
+        raise no_space_error(directory, again) from problem
 
 
-def missing(directory: pathlib.Path, again: str) -> errors.NoSpaceError:
+def no_space_error(directory: pathlib.Path, again: str) -> errors.NoSpaceError:
     return errors.NoSpaceError(
         f"the disk that holds {directory} is full", hint=f"free some space, then {again}"
     )

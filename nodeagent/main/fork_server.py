@@ -22,7 +22,7 @@ from nodeagent.main import immortal, preload
 from nodeagent.supervision import fork_client, fork_protocol, process_title
 
 
-def branch_off(directory: str) -> list[str] | None:
+def fork_from_agent(directory: str) -> list[str] | None:
     """Load the common code, and fork this process, which has not yet become the server agent. The child runs the fork
     server.
 
@@ -36,7 +36,7 @@ def branch_off(directory: str) -> list[str] | None:
         return None  # the agent starts a fork server when it needs one
     if pid:
         remote.close()
-        fork_client.hand_over(pid, control, stays=immortal.is_supported())
+        fork_client.adopt_server(pid, control, stays=immortal.is_supported())
         return None
     control.close()
     with remote:

@@ -59,7 +59,7 @@ def run(
         )
     rows = tuple(messages.Row(server, False, acks[server]) for server in bundle.servers if server in acks)
     signed = statements.sign(
-        identity, bundle_file.RECEIPT, _fitting(bundles.Receipt(rows, _job_reports(layout)))
+        identity, bundle_file.RECEIPT, _encode_within_limit(bundles.Receipt(rows, _job_reports(layout)))
     )
     try:
         receipt.write_bytes(bundle_file.RECEIPT_MAGIC + signed)
@@ -91,7 +91,7 @@ def _job_reports(layout: settings.Layout) -> bundle_forwarder.JobReports:
     return reports
 
 
-def _fitting(receipt: bundles.Receipt) -> bytes:
+def _encode_within_limit(receipt: bundles.Receipt) -> bytes:
     """Encode a receipt. If it is too large, leave out the job reports of some servers, the largest first."""
     sizes = {server: len(msgspec.msgpack.encode(report)) for server, report in receipt.jobs.items()}
     excess_bytes = len(msgspec.msgpack.encode(receipt)) - CONTENT_BYTES

@@ -25,7 +25,7 @@ from nodeagent.supervision import control_group
 SYSTEMCTL_S = 400.0  # longer than the unit's TimeoutStartSec
 
 
-class Machine(msgspec.Struct, frozen=True):
+class Systemd(msgspec.Struct, frozen=True):
     """Access to this machine's systemd: its unit directory and its `systemctl` command."""
 
     booted: pathlib.Path = pathlib.Path("/run/systemd/system")
@@ -52,7 +52,7 @@ class Machine(msgspec.Struct, frozen=True):
             )
         return process.stdout
 
-    def says(self, *words: str) -> str:
+    def query(self, *words: str) -> str:
         """Run `systemctl` and return its output, ignoring its exit code."""
         return self._run(words).stdout.strip()
 
@@ -68,13 +68,13 @@ class Machine(msgspec.Struct, frozen=True):
     def version(self) -> int:
         """Return the version of systemd, or 0 if it is unknown."""
         try:
-            match = re.match(r"systemd (\d+)", self.says("--version"))
+            match = re.match(r"systemd (\d+)", self.query("--version"))
         except errors.NotFoundError:
             return 0
         return int(match[1]) if match else 0
 
 
-MACHINE = Machine()
+MACHINE = Systemd()
 
 
 class InstallOptions(msgspec.Struct, frozen=True):
@@ -87,7 +87,7 @@ class InstallOptions(msgspec.Struct, frozen=True):
     dry_run: bool = False
 
 
-def install(machine: Machine, wanted: InstallOptions, user: str | None) -> Iterator[str]:
+def install(machine: Systemd, wanted: InstallOptions, user: str | None) -> Iterator[str]:
     """Install the unit, and yield lines that report the progress. Raises `NotFoundError` if the server or systemd
     is missing, `InUseError` if the server or the unit's name is already in use, and `NotAllowedError`,
     `UsageError` or `RefusedError` if the unit cannot be installed as requested.
@@ -97,26 +97,26 @@ def install(machine: Machine, wanted: InstallOptions, user: str | None) -> Itera
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass its directory with --dir"
         raise errors.NotFoundError(f"no server found in {root}", hint=hint)
     has_launcher = release.running_folder() is not None
-    unit = systemd_unit.Unit(program(), str(root), _owner(root, user), machine.version(), has_launcher)
+    unit = systemd_unit.Unit(command_path(), str(root), _owner(root, user), machine.version(), has_launcher)
     _check_free(machine, wanted)
     programs = machine.units / control_group.programs_unit(wanted.name)
     if os.path.lexists(programs) and not _is_programs_unit(programs):
         raise _foreign_unit_error(programs)
     if wanted.dry_run:
-        yield systemd_unit.text(unit).rstrip("\n")
+        yield systemd_unit.render(unit).rstrip("\n")
         return
     check_rights(machine)
     bare = wanted.name.removesuffix(".service")
-    running = machine.says("is-active", wanted.name) == "active"
+    running = machine.query("is-active", wanted.name) == "active"
     holder = lock.holder(root)
     if wanted.now and holder is not None and not running:
         hint = f"stop the server with `kill {holder}`, which leaves its programs running, and run this command again"
         raise errors.InUseError(
             f"the server is already running outside systemd, as process {holder}", hint=hint
         )
-    _write(path, systemd_unit.text(unit))
+    _write(path, systemd_unit.render(unit))
     yield f"wrote    {path}: {unit.program} runs the server in {root} as {unit.user}"
-    _write(programs, systemd_unit.programs_text(unit))
+    _write(programs, systemd_unit.render_programs_unit(unit))
     yield f"wrote    {programs}: stops the programs at shutdown, even without the server agent"
     machine.call("daemon-reload")
     machine.call("enable", wanted.name)
@@ -130,7 +130,7 @@ def install(machine: Machine, wanted: InstallOptions, user: str | None) -> Itera
         yield f"next     systemctl {'restart' if running else 'start'} {bare}"
 
 
-def uninstall(machine: Machine, wanted: InstallOptions) -> Iterator[str]:
+def uninstall(machine: Systemd, wanted: InstallOptions) -> Iterator[str]:
     """Stop the server's systemd service and remove its unit. Yield lines that report the progress. Raises the same
     errors as `install`.
     """
@@ -158,7 +158,7 @@ def uninstall(machine: Machine, wanted: InstallOptions) -> Iterator[str]:
     yield f"next     stop the programs with `tiercast server stop --dir {wanted.layout.quoted_root}`"
 
 
-def remove_units(machine: Machine, name: str) -> None:
+def remove_units(machine: Systemd, name: str) -> None:
     """Stop a server's unit and its companion unit, and delete their files."""
     machine.call("stop", name)
     programs = machine.units / control_group.programs_unit(name)
@@ -169,18 +169,18 @@ def remove_units(machine: Machine, name: str) -> None:
     machine.call("daemon-reload")
 
 
-def served_directories(machine: Machine) -> dict[str, str]:
+def served_directories(machine: Systemd) -> dict[str, str]:
     """Return the server directory of each unit that Tiercast wrote, by the unit's name."""
     served = {path.name: _server_directory(path) for path in sorted(machine.units.glob("*.service"))}
     return {name: directory for name, directory in served.items() if directory is not None}
 
 
-def shuts_down(machine: Machine) -> bool:
+def is_shutting_down(machine: Systemd) -> bool:
     """Return whether the machine is shutting down or restarting."""
-    return machine.booted.is_dir() and machine.says("is-system-running") == "stopping"
+    return machine.booted.is_dir() and machine.query("is-system-running") == "stopping"
 
 
-def program() -> str:
+def command_path() -> str:
     """Return a path to the `tiercast` command that stays valid after an upgrade. Raises `NotFoundError` if the
     command is not installed there.
     """
@@ -219,7 +219,7 @@ def _owner(root: pathlib.Path, user: str | None) -> str:
     return account.pw_name
 
 
-def check_rights(machine: Machine) -> None:
+def check_rights(machine: Systemd) -> None:
     """Raise `NotFoundError` without systemd, and `NotAllowedError` unless this user may change units."""
     if not machine.booted.is_dir():
         hint = "configure your service manager to run `tiercast server run`; --dry-run prints the systemd unit as a reference"
@@ -230,7 +230,7 @@ def check_rights(machine: Machine) -> None:
         )
 
 
-def _check_free(machine: Machine, wanted: InstallOptions) -> None:
+def _check_free(machine: Systemd, wanted: InstallOptions) -> None:
     """Raise `InUseError` if the unit's name or the server's directory is already used by another unit."""
     path, root = machine.units / wanted.name, str(wanted.layout.root)
     served = _server_directory(path)
@@ -260,7 +260,7 @@ def _foreign_unit_error(path: pathlib.Path) -> errors.InUseError:
 def _server_directory(path: pathlib.Path) -> str | None:
     """Return the server directory that a unit file refers to, or None if Tiercast did not write the unit."""
     try:
-        return None if path.is_symlink() else systemd_unit.server_of(path.read_text(encoding="utf-8"))
+        return None if path.is_symlink() else systemd_unit.server_directory(path.read_text(encoding="utf-8"))
     except (OSError, UnicodeDecodeError):
         return None
 

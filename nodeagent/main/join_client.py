@@ -1,7 +1,7 @@
 """A blocking client that a machine without an identity uses to join the system through one of its servers.
 
 The client connects, sends a fixed preface that selects the join protocol, verifies the server's identity, sends at
-most one request, and disconnects. No request is sent until `JoinConnection.vouched` has verified the server.
+most one request, and disconnects. No request is sent until `JoinConnection.verify_server` has verified the server.
 """
 
 import contextlib
@@ -144,7 +144,7 @@ class JoinConnection:
     ) -> None:
         self._plain.close()
 
-    def vouched(self, pin: str) -> tuple[names.ClusterId, bytes]:
+    def verify_server(self, pin: str) -> tuple[names.ClusterId, bytes]:
         """Verify the server, and return its cluster id and CA certificate (PEM). Raises `IdentityError` if the
         server does not match `pin`, the CA fingerprint in the join token.
         """
@@ -154,7 +154,7 @@ class JoinConnection:
             hint = "check that the join token was created by this system after its last CA rotation, and that no other program listens at this address"
             raise errors.IdentityError(f"{self.endpoint}: {error.message}", hint=hint) from error
 
-    def ask(self, request: join_messages.Request) -> join_messages.Answer:
+    def send_request(self, request: join_messages.Request) -> join_messages.Answer:
         """Send the request and return the response. Raises `UnreachableError` if no response arrives; the request
         may still have been executed.
         """

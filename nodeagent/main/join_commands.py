@@ -105,7 +105,7 @@ def join(  # noqa: PLR0913 one parameter per option
         proxy=proxy_setting.parse(proxy),
         local_address=local_address,
     )
-    dependencies = join_server.Means(clock.SystemClock(), clock.SystemRandom(), time.sleep, _print)
+    dependencies = join_server.Dependencies(clock.SystemClock(), clock.SystemRandom(), time.sleep, _print)
     with disk_space.translate_full_disk(layout.root, "run the command again with the same join token"):
         joined = join_server.join(layout, wanted, dependencies)
     if output == "json":
@@ -149,7 +149,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
     from nodeagent.main import disk_space, leave_system  # noqa: PLC0415 as above
 
     layout = _layout(directory)
-    report = leave_system.rehearsed(layout)
+    report = leave_system.dry_run(layout)
     _print(
         f"server {report.name} will leave the system permanently; its name can then be given to another machine"
     )
@@ -169,7 +169,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
     with disk_space.translate_full_disk(layout.root, "run the command again"):
         leave_system.leave(layout, _print)
     click.echo(f"left  {report.name}")
-    for path in leave_system.kept(layout):
+    for path in leave_system.remaining_paths(layout):
         _print(f"  {path} was kept; delete it when you no longer need it")
 
 

@@ -55,7 +55,7 @@ class JoinOptions(msgspec.Struct, frozen=True):
     proxy: http_proxy.Proxy | None = None
 
 
-class Means(msgspec.Struct, frozen=True):
+class Dependencies(msgspec.Struct, frozen=True):
     """The clock, random source, sleep function and progress callback that `join` uses."""
 
     clock: effects.Clock
@@ -64,7 +64,7 @@ class Means(msgspec.Struct, frozen=True):
     tell: Callable[[str], None]
 
 
-class Joined(msgspec.Struct, frozen=True):
+class JoinResult(msgspec.Struct, frozen=True):
     server_id: names.ServerId
     name: str
     state: str
@@ -72,7 +72,7 @@ class Joined(msgspec.Struct, frozen=True):
     """Whether the server had already joined with this token."""
 
 
-def as_json(joined: Joined) -> str:
+def as_json(joined: JoinResult) -> str:
     """Format the result of `tiercast server join` as JSON, for `-o json`."""
     return msgspec.json.encode(joined).decode()
 
@@ -85,14 +85,14 @@ class _StandbyError(_TemporaryError):
     """A server of this system responded, but it could not reach an active coordinator."""
 
 
-def join(layout: settings.Layout, wanted: JoinOptions, means: Means) -> Joined:
+def join(layout: settings.Layout, wanted: JoinOptions, means: Dependencies) -> JoinResult:
     """Join this machine to the system, and create the server's directory.
 
     Raises `InUseError` if the directory is already in use, `IdentityError` if a server does not match the join
     token, `NoCoordinatorError` after the timeout, or the error with which the coordinator rejects the token.
     """
     layout.check()
-    before = _before(layout, wanted.line)
+    before = _earlier_result(layout, wanted.line)
     root = disk.DirectoryDisk(layout.root)
     if before is not None:
         root.remove(KEY_FILE)
@@ -101,7 +101,7 @@ def join(layout: settings.Layout, wanted: JoinOptions, means: Means) -> Joined:
     if key_pem is None:
         key_pem = certificates.new_key()
         root.write(KEY_FILE, key_pem)
-    place, cluster, grant = _granted(wanted, key_pem, means)
+    place, cluster, grant = _obtain_grant(wanted, key_pem, means)
     identity = authority.Identity(grant.server_id, cluster, key_pem, grant.certificate_pem, grant.ca_pem)
     others = tuple(item for item in wanted.places if item != place)
     addresses = ((place.address, place.port), *((item.address, item.port) for item in others), *grant.parents)
@@ -110,10 +110,10 @@ def join(layout: settings.Layout, wanted: JoinOptions, means: Means) -> Joined:
     root.write(LINE_FILE, wanted.line.id.encode())
     run_server.adopt(layout, bundle)
     root.remove(KEY_FILE)
-    return Joined(grant.server_id, grant.name, grant.state)
+    return JoinResult(grant.server_id, grant.name, grant.state)
 
 
-def _before(layout: settings.Layout, line: join_lines.JoinToken) -> Joined | None:
+def _earlier_result(layout: settings.Layout, line: join_lines.JoinToken) -> JoinResult | None:
     """Check whether an earlier join with the token `line` has already succeeded in this directory. Return the
     result of that join, or None if the directory is unused.
 
@@ -139,7 +139,7 @@ def _before(layout: settings.Layout, line: join_lines.JoinToken) -> Joined | Non
     trust, admission = root.read(authority.TRUST_FILE), root.read(authority.ADMISSION_FILE)
     keyring = signing.Keyring.from_trusted_bundle(trust or b"", identity.cluster)
     membership = _verify_membership(keyring, admission or b"", identity.server_id)
-    return Joined(identity.server_id, membership.name, membership.state.value, again=True)
+    return JoinResult(identity.server_id, membership.name, membership.state.value, again=True)
 
 
 def _verify_membership(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> objects.Admission:
@@ -152,8 +152,8 @@ def _verify_membership(keyring: signing.Keyring, raw: bytes, server_id: names.Se
     return signed.content
 
 
-def _granted(
-    wanted: JoinOptions, key_pem: bytes, dependencies: Means
+def _obtain_grant(
+    wanted: JoinOptions, key_pem: bytes, dependencies: Dependencies
 ) -> tuple[join_client.ServerAddress, names.ClusterId, join_messages.Grant]:
     """Send the join request to each address in turn, until one request succeeds or the timeout expires. Return that
     address, the cluster id and the new server's credentials. Raises the same errors as `join`.
@@ -207,9 +207,9 @@ def _request_grant(
     """
     try:
         with join_client.JoinConnection(place, wanted.local_address, wanted.proxy) as connection:
-            cluster, ca_pem = connection.vouched(wanted.line.pin)
+            cluster, ca_pem = connection.verify_server(wanted.line.pin)
             request, public = _request(wanted, key_pem, cluster, clock)
-            answer = connection.ask(request)
+            answer = connection.send_request(request)
     except errors.UnreachableError as problem:
         raise _TemporaryError(problem.message) from problem
     if answer.code:

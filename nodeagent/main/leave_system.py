@@ -69,15 +69,15 @@ class _Status(msgspec.Struct, frozen=True):
     turned_away: str = ""
 
 
-def rehearsed(layout: settings.Layout) -> join_messages.Left:
+def dry_run(layout: settings.Layout) -> join_messages.Left:
     """Ask the coordinator what would happen if this server left the system, without changing anything. Raises
     `NotFoundError`, `UnreachableError`, `NoCoordinatorError`, or the error with which the coordinator rejects the
     request.
     """
-    return begun(layout) or _ask_coordinator(layout, rehearse=True)
+    return saved_response(layout) or _ask_coordinator(layout, rehearse=True)
 
 
-def begun(layout: settings.Layout) -> join_messages.Left | None:
+def saved_response(layout: settings.Layout) -> join_messages.Left | None:
     """Return the coordinator's saved response if an earlier `tiercast server leave` was interrupted, and otherwise
     None. Raises `DamagedError` if the saved response cannot be read.
     """
@@ -97,7 +97,7 @@ def check_not_begun(layout: settings.Layout) -> None:
     """Check that no removal of this server was left unfinished. Raises `InUseError` if the server has left the
     system but its files are still here.
     """
-    if begun(layout) is not None:
+    if saved_response(layout) is not None:
         hint = f"finish the removal first with `tiercast server leave --dir {layout.quoted_root}`"
         raise errors.InUseError(
             f"the server in {layout.root} has left the system, but its files have not been deleted yet",
@@ -106,20 +106,20 @@ def check_not_begun(layout: settings.Layout) -> None:
 
 
 def leave(layout: settings.Layout, report: Callable[[str], None]) -> None:
-    """Remove this server. Raises the same errors as `rehearsed`, `TimedOutError` if a worker process does not
+    """Remove this server. Raises the same errors as `dry_run`, `TimedOutError` if a worker process does not
     stop, and `OSError` if a file cannot be deleted.
     """
-    if begun(layout) is None:
+    if saved_response(layout) is None:
         _deregister(layout, report)
     with contextlib.suppress(errors.UnreachableError, errors.NotFoundError, errors.DamagedError):
-        _local(layout, "stop")  # unless it had stopped by then, and a part of its identity was deleted
-    control_client.wait_for_end(layout, control_client.STOP_S)
+        _ask_agent(layout, "stop")  # unless it had stopped by then, and a part of its identity was deleted
+    control_client.wait_for_exit(layout, control_client.STOP_S)
     _delete(layout)
 
 
 def _deregister(layout: settings.Layout, report: Callable[[str], None]) -> None:
     report("stopping the worker processes")
-    _local(layout, "rest")
+    _ask_agent(layout, "rest")
     _wait_for_workers_to_stop(layout)
     report("notifying the coordinator")
     try:
@@ -185,7 +185,7 @@ def remove(place: pathlib.Path) -> None:
         place.unlink(missing_ok=True)
 
 
-def kept(layout: settings.Layout) -> list[pathlib.Path]:
+def remaining_paths(layout: settings.Layout) -> list[pathlib.Path]:
     """Return the paths that remain after leaving: the logs and the data of the server's roles."""
     return sorted(path for path in layout.root.iterdir() if path.name not in {lock.FILE, *staging.FOUND})
 
@@ -237,7 +237,7 @@ def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.T
     return kind(problem.detail, hint=problem.hint)
 
 
-def _local(layout: settings.Layout, verb: str) -> bytes:
+def _ask_agent(layout: settings.Layout, verb: str) -> bytes:
     code, answer = control_client.ask(layout, _identity(layout).cluster, verb)
     if code:
         raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
@@ -245,7 +245,7 @@ def _local(layout: settings.Layout, verb: str) -> bytes:
 
 
 def _status(layout: settings.Layout) -> _Status:
-    return msgspec.json.decode(_local(layout, "status"), type=_Status)
+    return msgspec.json.decode(_ask_agent(layout, "status"), type=_Status)
 
 
 def _wait_for_workers_to_stop(layout: settings.Layout) -> None:

@@ -100,7 +100,7 @@ class Node:
             tasks.start_soon(self._watch_driver)
             tasks.start_soon(reaping.run)
             tasks.start_soon(self._rotate_log)
-            self._follower.follow(active_state.read_followed(self._layout.root))
+            self._follower.set_active(active_state.read_followed(self._layout.root))
             tasks.start_soon(self._follow_active)
             self._driver.act(self._follower.begin(self._clock.monotonic()))
             self._driver.start()
@@ -157,7 +157,7 @@ class Node:
         if active == self._follower.active:
             return False
         self._given_up = ""  # crashes with other parameters do not count against these
-        self._driver.act(self._follower.follow(active))
+        self._driver.act(self._follower.set_active(active))
         return True
 
     async def _watch_driver(self) -> None:
@@ -191,25 +191,25 @@ class Node:
         elif self._referring.is_set():
             self._referring = anyio.Event()
         falls_back = self._given_up and view.version == self._spec.version
-        given_up = events.GivenUp("node_crash", self._given_up) if falls_back else None
-        self._host.take(view, roles, given_up, active_references.addresses(self._follower.active))
+        given_up = events.CrashLoop("node_crash", self._given_up) if falls_back else None
+        self._host.configure(view, roles, given_up, active_references.addresses(self._follower.active))
 
     def _on_ack(self, ack: acks.NodeAck) -> None:
         if self._is_leaving:
             return  # the last acknowledgement stands in for the dormant process
         facts = {"revision": str(ack.version), "reached": ack.level.label, "outcome": ack.outcome.value}
         _LOG.info("node acks", **facts)
-        self._marks.show(
+        self._marks.publish(
             (role_ack.role for role_ack in ack.roles if role_ack.level is messages.Level.READY),
-            ready_marks.Progress(ack.version, *self._host.dependents(), self._host.draining),
+            ready_marks.Progress(ack.version, *self._host.dependents(), self._host.draining_roles),
         )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 
     def _context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
-        state = state_links.create_directory(self._layout.state, wanted.identity)
+        state = state_links.create_directory(self._layout.state, wanted.state_name)
         log_path = str(self._layout.logs / f"{wanted.name}.log")
-        is_unchanged = wanted.identity not in self._started and hooks.view().version == self._spec.version
-        self._started.add(wanted.identity)
+        is_unchanged = wanted.state_name not in self._started and hooks.view().version == self._spec.version
+        self._started.add(wanted.state_name)
         return role.Context(
             role=wanted.name,
             server=wanted.server,
@@ -238,7 +238,7 @@ def main(path: str) -> int:
     trust record is damaged.
     """
     os.umask(0o077)  # all files created here are private to this user
-    child_setup.heed_signals()
+    child_setup.reset_ignored_signals()
     worker_spec = spec.read(path)
     reaping.become_subreaper(pathlib.Path(worker_spec.node_directory))
     logs.configure(form="json", facts={"server": worker_spec.server, "node": worker_spec.node})

@@ -57,7 +57,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def plan(
-    machine: install_service.Machine, layout: settings.Layout, unit: str = "", *, delete_data: bool
+    machine: install_service.Systemd, layout: settings.Layout, unit: str = "", *, delete_data: bool
 ) -> Plan:
     """Find what to remove. Raises `NotFoundError` if there is nothing, `NotAllowedError` without the rights, and
     `InUseError` if the user has named the `unit` of another server.
@@ -117,7 +117,7 @@ def describe(wanted: Plan) -> list[str]:
     return lines
 
 
-def carry_out(machine: install_service.Machine, wanted: Plan, report: Callable[[str], None]) -> None:
+def execute(machine: install_service.Systemd, wanted: Plan, report: Callable[[str], None]) -> None:
     """Remove what the plan lists. Raises the errors of `stop_server.stop`, `InUseError` if another process uses the
     installation, and `OSError` if a file cannot be deleted.
     """
@@ -156,7 +156,7 @@ def _delete_server(wanted: Plan, report: Callable[[str], None]) -> None:
         report(
             "next     unless this machine was a clone, revoke the server with `tiercast server expel NAME`"
         )
-    if kept := leave_system.kept(layout):
+    if kept := leave_system.remaining_paths(layout):
         names = (
             wording.listing(path.name for path in kept)
             if wanted.patterns
@@ -171,7 +171,7 @@ def _delete_server(wanted: Plan, report: Callable[[str], None]) -> None:
 def _delete_installation(prefix: pathlib.Path, report: Callable[[str], None]) -> None:
     pause, users = threading.Event(), list[str]()
     for _ in range(round(EXIT_S / POLL_INTERVAL_S)):
-        if not (users := _users(prefix)):
+        if not (users := _using_processes(prefix)):
             break
         pause.wait(POLL_INTERVAL_S)
     else:
@@ -192,7 +192,7 @@ def _delete_installation(prefix: pathlib.Path, report: Callable[[str], None]) ->
         report(f"kept     your own packages in {path}")
 
 
-def _users(prefix: pathlib.Path) -> list[str]:
+def _using_processes(prefix: pathlib.Path) -> list[str]:
     """Return the IDs of the other processes that have loaded a library from the installation."""
     users, versions = [], os.fsencode(f" {prefix.resolve()}/versions/")
     for stat in procfs.processes():

@@ -172,7 +172,7 @@ def run(
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     leave_system.check_not_begun(layout)
     os.umask(0o077)  # all files created here are private to this user
-    child_setup.heed_signals()
+    child_setup.reset_ignored_signals()
     if installation.is_launched():
         syscalls.signal_on_parent_exit(signal.SIGKILL)  # the service manager knows only the launcher
     # During probation, the log passes through a pipe, and the launcher copies it to its own standard error.
@@ -204,27 +204,27 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
             _warn_if_clock_behind(agent_setup)
             event_loop.run(functools.partial(_serve, layout, agent_setup, begun.set, manager, switching.set))
         except (OSError, BaseExceptionGroup) as problem:
-            resource_error = disk_space.cause(problem)
+            resource_error = disk_space.exhaustion_cause(problem)
             if resource_error is None or not (is_waiting or begun.is_set()):
                 raise
             shortage = _describe_shortage(resource_error)
         else:
             return installed.SWITCH if switching.is_set() else 0
         if begun.is_set() or not is_waiting:
-            remedy = "free some disk space" if disk_space.full(resource_error) else "fix the cause"
+            remedy = "free some disk space" if disk_space.is_full(resource_error) else "fix the cause"
             hint = (
                 f"{remedy}; the server agent will resume automatically, and its worker processes keep running"
             )
             _LOG.error(shortage, directory=str(layout.root), hint=hint)
         begun.clear()
         is_waiting = True
-        manager.alive(f"{shortage} ({layout.root}); the worker processes keep running")
-        pause.wait(min(ROOM_S, manager.pause_s))
+        manager.notify_alive(f"{shortage} ({layout.root}); the worker processes keep running")
+        pause.wait(min(ROOM_S, manager.watchdog_interval_s))
 
 
 def _describe_shortage(problem: OSError) -> str:
     """Describe the exhausted resource, for the log and the service manager."""
-    return "the disk is full" if disk_space.full(problem) else redaction.reason(problem)
+    return "the disk is full" if disk_space.is_full(problem) else redaction.reason(problem)
 
 
 def _warn_if_clock_behind(place: shell.AgentEnv) -> None:
@@ -250,21 +250,21 @@ async def _serve(
         membership = agent.machine.admission
         name = "" if membership is None else membership.name
         begun()
-        manager.ready()
+        manager.notify_ready()
         _LOG.info("server runs", server=name, accepted=str(agent.machine.content.version))
         sys.stderr.flush()
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_end_on_signal, layout, agent, tasks.cancel_scope, manager)
         tasks.start_soon(_keep_reserve, layout)
-        if manager.present:
+        if manager.is_present:
             tasks.start_soon(_report, agent, place.ground.clock, manager)
         await agent.run(ready)
         if agent.is_switching:
             switches()
         else:
             restart_notice.withdraw(layout)
-            manager.stopping("all worker processes have exited")
+            manager.notify_stopping("all worker processes have exited")
         tasks.cancel_scope.cancel()
 
 
@@ -284,11 +284,11 @@ async def _end_on_signal(
         async for _ in received:
             if manager.stop_nodes:
                 _LOG.info("stopping the worker processes, then the server agent")
-                manager.stopping("stopping the worker processes")
+                manager.notify_stopping("stopping the worker processes")
                 agent.stop()
                 continue
             _LOG.info("stopping the server agent; the worker processes keep running")
-            manager.stopping("the worker processes keep running")
+            manager.notify_stopping("the worker processes keep running")
             restart_notice.announce_exit(layout)
             scope.cancel()
             return
@@ -299,8 +299,8 @@ async def _report(agent: shell.ServerShell, clock_: effects.Clock, manager: serv
     hangs.
     """
     while True:
-        manager.alive(_status_line(agent.machine.status(clock_.monotonic())))
-        await ticks.sleep(manager.pause_s)
+        manager.notify_alive(_status_line(agent.machine.status(clock_.monotonic())))
+        await ticks.sleep(manager.watchdog_interval_s)
 
 
 def _status_line(result: server_status.Status) -> str:

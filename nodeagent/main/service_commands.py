@@ -23,14 +23,14 @@ _OPTIONS = (
 )
 
 
-def _shared(command: Callable[..., Any]) -> Callable[..., Any]:
+def _shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
     for option in _OPTIONS:
         command = option(command)
     return command
 
 
 @click.command()
-@_shared
+@_shared_options
 @click.option("--user", help="Run the server as this user (default: the owner of its directory).")
 @click.option("--now", is_flag=True, help="Also start or restart the service, and wait until it is ready.")
 @yes_option.accepted
@@ -48,7 +48,7 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
 
 
 @click.command()
-@_shared
+@_shared_options
 @click.option(
     "--purge",
     is_flag=True,
@@ -107,4 +107,4 @@ def _purge(layout: settings.Layout, unit: str, *, dry_run: bool, delete_data: bo
                 hint="confirm with --yes",
             )
         click.confirm("continue?", abort=True, err=True)
-    purge.carry_out(install_service.MACHINE, plan, click.echo)
+    purge.execute(install_service.MACHINE, plan, click.echo)

@@ -29,20 +29,20 @@ class Manager:
         self._status = ""
 
     @property
-    def present(self) -> bool:
+    def is_present(self) -> bool:
         """Whether there is a service manager to notify."""
         return bool(self._address)
 
     @property
-    def pause_s(self) -> float:
-        """The interval at which `alive` must be called, which is a third of the watchdog's timeout."""
+    def watchdog_interval_s(self) -> float:
+        """The interval at which `notify_alive` must be called, which is a third of the watchdog's timeout."""
         return min(REPORT_S, self._watchdog_s / 3) if self._watchdog_s else REPORT_S
 
-    def ready(self) -> None:
+    def notify_ready(self) -> None:
         """Tell the service manager that the server agent has finished starting."""
         self._notify("READY=1")
 
-    def alive(self, status: str) -> None:
+    def notify_alive(self, status: str) -> None:
         """Reset the service manager's watchdog, and set the line that `systemctl status` shows. Call this method
         from the server agent's main event loop, so that the watchdog fires if that loop hangs.
         """
@@ -50,7 +50,7 @@ class Manager:
         self._status = status
         self._notify(*changed, *(["WATCHDOG=1"] if self._watchdog_s else []))
 
-    def stopping(self, status: str) -> None:
+    def notify_stopping(self, status: str) -> None:
         """Tell the service manager that the server agent is stopping on request, and set the line that `systemctl
         status` shows.
         """

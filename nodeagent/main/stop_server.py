@@ -35,7 +35,7 @@ def stop(layout: settings.Layout, report: Callable[[str], None], *, wait: bool =
     report(
         f"stopping: waiting up to {control_client.STOP_S:.0f} s for the worker processes, then stopping the server agent"
     )
-    control_client.wait_for_end(
+    control_client.wait_for_exit(
         layout,
         control_client.STOP_S,
         lambda role: report(f"waiting for {role} as long as its stop.timeout allows"),
@@ -96,7 +96,7 @@ async def _stop_in_order(folders: Mapping[str, pathlib.Path], needs: dict[str, s
     """Stop each worker process after those that depend on it, with the time limits of the server agent."""
 
     async def stop_one(name: str) -> None:
-        await _wait_until(lambda: name in stop_order.first(needs), folders[name])
+        await _wait_until(lambda: name in stop_order.first_to_stop(needs), folders[name])
         await _stop_worker(folders[name])
         del needs[name]
 
@@ -119,6 +119,6 @@ async def _stop_worker(folder: pathlib.Path) -> None:
         process_tree.send(process, signal.SIGTERM)
         await _wait_until(lambda: not processes.alive(process), folder)
     if process is None or not processes.alive(process):
-        await orphans.ask(folder, None, signal.SIGTERM, limits.STOP_TIMEOUT_S)
+        await orphans.signal_all(folder, None, signal.SIGTERM, limits.STOP_TIMEOUT_S)
     with contextlib.suppress(OSError):  # the records cannot be deleted from a read-only disk
-        await anyio.to_thread.run_sync(orphans.end, folder)
+        await anyio.to_thread.run_sync(orphans.kill_all, folder)

@@ -73,14 +73,14 @@ def name(given: str) -> str:
     return f"{bare}.service"
 
 
-def server_of(text: str) -> str | None:
+def server_directory(text: str) -> str | None:
     """Return the server directory that a unit refers to, or None if Tiercast did not write the unit."""
     lines = text.splitlines()
     is_ours = len(lines) > 1 and lines[0] == MARK and lines[1].startswith(_SERVER)
     return lines[1].removeprefix(_SERVER) if is_ours else None
 
 
-def text(unit: Unit) -> str:
+def render(unit: Unit) -> str:
     """Return the complete text of the unit file."""
     program, directory = _quote(unit.program), _quote(unit.directory, dollar="$$")
     subgroup = "DelegateSubgroup=servershell\n" if unit.version >= SUBGROUP_SINCE else ""
@@ -89,11 +89,11 @@ def text(unit: Unit) -> str:
     return f"""{MARK}
 {_SERVER}{unit.directory}
 [Unit]
-Description=Tiercast server in {_percent(unit.directory)}
+Description=Tiercast server in {_escape_percent(unit.directory)}
 Wants=network-online.target{programs}
 After=network-online.target{programs}
 RequiresMountsFor={_quote(unit.directory)}
-ConditionPathIsDirectory={_percent(unit.directory)}/identity
+ConditionPathIsDirectory={_escape_percent(unit.directory)}/identity
 StartLimitIntervalSec=0
 
 [Service]
@@ -121,7 +121,7 @@ WantedBy=multi-user.target
 """
 
 
-def programs_text(unit: Unit) -> str:
+def render_programs_unit(unit: Unit) -> str:
     """Return the text of the companion unit, which stays active while the server agent is stopped, and therefore
     stops the programs at shutdown. If possible, it also holds their cgroups (see `nodeagent.supervision.control_group`).
     """
@@ -130,7 +130,7 @@ def programs_text(unit: Unit) -> str:
     return f"""{MARK}
 {_PROGRAMS}
 [Unit]
-Description=Programs of the Tiercast server in {_percent(unit.directory)}
+Description=Programs of the Tiercast server in {_escape_percent(unit.directory)}
 After=network-online.target
 RequiresMountsFor={_quote(unit.directory)}
 
@@ -149,12 +149,12 @@ def is_programs_text(text: str) -> bool:
     return text.splitlines()[:2] == [MARK, _PROGRAMS]
 
 
-def _percent(path: str) -> str:
+def _escape_percent(path: str) -> str:
     """Escape the `%` characters in a path, which systemd would otherwise read as specifiers."""
     return path.replace("%", "%%")
 
 
 def _quote(path: str, dollar: str = "$") -> str:
     """Quote one word of a line in the unit file, if the word needs quoting."""
-    escaped = _percent(path).replace("\\", "\\\\").replace('"', '\\"').replace("$", dollar)
+    escaped = _escape_percent(path).replace("\\", "\\\\").replace('"', '\\"').replace("$", dollar)
     return f'"{escaped}"' if re.search(r"[^A-Za-z0-9_./%$:@+-]", escaped) else escaped

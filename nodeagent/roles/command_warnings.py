@@ -23,23 +23,25 @@ _QUOTES = "\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"
 """The typographic quotes that word processors substitute for straight ones."""
 _ODD = ("\n~", "\n$", "=$", ":$")
 """A quick filter for commands. If the words of a command, joined with line breaks, contain none of these
-patterns, `of_command` has nothing to warn about.
+patterns, `for_command` has nothing to warn about.
 """
 _BY_SHELL = 'run the command through a shell, as in [sh, -c, "exec PROGRAM $HOME/data"]'
 
 
-def found(command: Sequence[str], environment: Mapping[str, str], directory: str) -> Iterator[role.Doubt]:
+def for_program(
+    command: Sequence[str], environment: Mapping[str, str], directory: str
+) -> Iterator[role.Doubt]:
     """Yield the warnings about a program's command and environment variables. Most roles have no warnings, so the
     detailed checks run only if a quick scan finds something suspicious.
     """
     program = command[0]
     bare = program[0] not in "/{" and ("/" in program or " " in program)
     if bare or _is_odd(command):
-        yield from of_command(("command",), command, directory)
+        yield from for_command(("command",), command, directory)
     if environment and (
         redaction.is_secret_name("\n".join(environment)) or not "".join(environment.values()).isascii()
     ):
-        yield from of_environment(environment)
+        yield from for_environment(environment)
 
 
 def _is_odd(command: Sequence[str]) -> bool:
@@ -49,7 +51,7 @@ def _is_odd(command: Sequence[str]) -> bool:
     return ("$" in text or "~" in text) and any(part in text for part in _ODD)
 
 
-def of_command(place: Place, words: Sequence[str], directory: str) -> Iterator[role.Doubt]:
+def for_command(place: Place, words: Sequence[str], directory: str) -> Iterator[role.Doubt]:
     """Yield a warning for each likely mistake in one command, such as shell syntax or a relative path. `place` is
     the command's path in the parameters, and `directory` is the role's working directory if the role sets one.
     """
@@ -71,7 +73,7 @@ def of_command(place: Place, words: Sequence[str], directory: str) -> Iterator[r
         yield from _check_quotes((*place, index), word)
 
 
-def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
+def for_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
     """Yield a warning for each variable that appears to contain a secret (file paths are exempt), and for each
     value in typographic quotes.
     """

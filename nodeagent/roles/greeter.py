@@ -34,7 +34,7 @@ class GreeterRole:
                 local_host=context.address, local_port=params.port, backlog=limits.LISTEN_BACKLOG
             )
         except OSError as error:
-            raise ports.refusal(error, context.address, params.port) from error
+            raise ports.listen_error(error, context.address, params.port) from error
         self._report = role.Report(role.Health.PROGRESSING, "starting", f"healthy after {params.delay}")
         context.background(self._serve)
         if durations.seconds(params.delay) > 0:

@@ -18,6 +18,6 @@ TYPE = role.RoleType(
     load=_load,
     reads_document=False,
     ports=greeter_params.ports,
-    hot=greeter_params.hot,
-    newer=greeter_params.newer,
+    hot=greeter_params.can_reload,
+    newer=greeter_params.unsupported_params,
 )

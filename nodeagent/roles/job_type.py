@@ -24,6 +24,6 @@ TYPE = msgspec.structs.replace(
     params=params.JobParams,
     load=_load,
     reads_document=False,
-    hot=params.hot,
+    hot=params.can_reload,
     doubts=params.find_warnings,
 )

@@ -31,7 +31,7 @@ def fill(text: str, values: Mapping[str, str]) -> str:
     return _KNOWN.sub(lambda match: values[match[1]] if _is_unescaped(match) else match[0], text)
 
 
-def named(text: str, kind: str) -> frozenset[str]:
+def names_of_kind(text: str, kind: str) -> frozenset[str]:
     """Return the `name` of each placeholder `{kind:name}` in `text` that has the given `kind`."""
     return frozenset(match[2] for match in _NAMED.finditer(text) if match[1] == kind and _is_unescaped(match))
 
@@ -52,7 +52,7 @@ def _is_unescaped(match: re.Match[str]) -> bool:
     return not (before == "{" and match.string[match.end() :][:1] == "}")
 
 
-def unknown(texts: Iterable[str]) -> tuple[str, ...]:
+def find_unknown(texts: Iterable[str]) -> tuple[str, ...]:
     """Return a sorted list of the words in braces that look like placeholders but are not known placeholders."""
     braced = [text for text in texts if "{" in text]
     if not braced:
@@ -66,7 +66,7 @@ def _unknown(text: str) -> frozenset[str]:
 
 
 @functools.lru_cache(1024)
-def near(word: str) -> str:
+def suggest(word: str) -> str:
     """Suggest the placeholder that is most similar to the unknown name `word`. Return an empty string if none is
     similar.
     """
@@ -74,10 +74,10 @@ def near(word: str) -> str:
 
 
 @functools.lru_cache(1024)
-def mistyped(word: str) -> str:
+def suggest_for_typo(word: str) -> str:
     """Suggest a placeholder for `word`, an unknown word in braces in one of a program's files. Return an empty
     string if there is no suggestion.
 
-    Unlike `near`, this function ignores words such as `{host}` that programs often use in their own templates.
+    Unlike `suggest`, this function ignores words such as `{host}` that programs often use in their own templates.
     """
-    return "" if word in _OTHERWISE or word in _OF_PROGRAMS else near(word)
+    return "" if word in _OTHERWISE or word in _OF_PROGRAMS else suggest(word)

@@ -13,7 +13,7 @@ from coordinator.support import redaction
 CODES = {errno.EADDRINUSE: "port_taken", errno.EADDRNOTAVAIL: "address_missing"}
 
 
-def refusal(error: OSError, address: str, port: int) -> role.RoleRefusedError:
+def listen_error(error: OSError, address: str, port: int) -> role.RoleRefusedError:
     """Convert an error from listening on a port into a `RoleRefusedError` with the code `port_taken`,
     `address_missing` or `cannot_listen`.
     """
@@ -25,7 +25,7 @@ _LISTENS = "0A"  # the state of a listening socket (proc(5): /proc/net/tcp, fiel
 _TABLE_BYTES = 2**16  # the kernel lists sockets that listen before all connections
 
 
-def elsewhere(address: str, port: int) -> str:
+def other_listening_address(address: str, port: int) -> str:
     """Return another local IPv4 address on which a program listens on this port, or an empty string if there is
     none.
     """

@@ -71,7 +71,7 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
         for name in ("interval", "timeout"):
             if durations.seconds(getattr(self, name)) < INTERVAL_MIN_S:
                 raise ValueError(f"{name} is too short: {getattr(self, name)} (minimum {INTERVAL_MIN_S:g}s)")
-        if self.restart_after is not None and not self.repeats:
+        if self.restart_after is not None and not self.is_repeatable:
             raise ValueError("restart_after requires a probe that can be repeated: tcp, exec or http")
         if self.address is not None and self.port is None:
             raise ValueError("address requires a tcp or http probe")
@@ -81,7 +81,7 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
             )
 
     @property
-    def repeats(self) -> bool:
+    def is_repeatable(self) -> bool:
         """Return whether the probe can be run repeatedly, which is true of `tcp`, `exec` and `http`."""
         return self.exec is not None or self.port is not None
 

@@ -61,7 +61,7 @@ class ProcessRole:
         """The supervisor of the program's process. It is None until the checks have passed, and for a one-off
         program that had already succeeded when the role started.
         """
-        self._activity: activity.Activity | None = None
+        self._activity: activity.ModeController | None = None
         """Switches the program between active and standby. None for a program without `standby`."""
         self._already_done = False
         self._start_failure = ""
@@ -88,7 +88,7 @@ class ProcessRole:
             return
         self._tree = process_tree.ProcessTree(context, params.stop)
         await self._tree.clean_up()
-        await own_address.before_port_check(self._program)
+        await own_address.wait_before_port_check(self._program)
         await startup.install(self._program)
         await server_order.wait_for_dependencies(
             self._program, durations.seconds(params.start_timeout), may_repeat=True
@@ -101,12 +101,12 @@ class ProcessRole:
         context.background(self._watch_drift)
         if params.standby is not None:
             instance = self._create_activity(mode_tracker.STOPPED)
-            await instance.inspect()
+            await instance.inspect_data()
             context.background(instance.run)
-            if not instance.first():
+            if not instance.enter_initial_mode():
                 return  # the program starts once the voters have chosen the active instance
         self._run_program()
-        if await self._supervisor.until(*STARTED) is machine.State.BACKOFF:
+        if await self._supervisor.wait_for_state(*STARTED) is machine.State.BACKOFF:
             raise role.RoleRefusedError("cannot_start", self._start_failure)
 
     async def apply(
@@ -124,14 +124,14 @@ class ProcessRole:
             wanted.check()
             await wanted.check_ports(taken=frozenset(process_params.ports(old)))
             await file_check.validate_files(wanted)
-            wanted.files.stage(wanted.texts())
+            wanted.files.stage(wanted.file_specs())
             if (
                 not self._is_running()
-                or not process_params.hot(old, new)
+                or not process_params.can_reload(old, new)
                 or self._standby_command_changed(old, new)
             ):
-                return role.RestartNeeded(", ".join(process_params.changed(old, new)))
-            if old.files != new.files or wanted.files.changed(wanted.texts()):
+                return role.RestartNeeded(", ".join(process_params.changed_names(old, new)))
+            if old.files != new.files or wanted.files.changed_names(wanted.file_specs()):
                 with anyio.CancelScope(shield=True):  # a reload must be completed or reverted
                     await self._reload(wanted, current)
         except OSError as error:
@@ -144,7 +144,7 @@ class ProcessRole:
             instance = self._create_activity(mode_tracker.ACTIVE)
             current.context.background(instance.run)
             if self._watch.machine.process is not None:
-                instance.spawned(self._watch.machine.process)
+                instance.on_spawned(self._watch.machine.process)
         elif new.standby is None and self._activity is not None:
             self._activity.detach()  # its lease is no longer renewed and would stop the program
             self._activity = None
@@ -165,20 +165,20 @@ class ProcessRole:
         """Stop the program, and return once all of its processes have exited."""
         context, began_s = self._program.context, anyio.current_time()
         if self._activity is not None:
-            self._activity.end()
+            self._activity.stop_following()
         if self._supervisor is not None:
             had_process = self._supervisor.process is not None
             self._request_stop(context.stopping() or exits.STOP)
-            await self._supervisor.until(machine.State.STOPPED)
+            await self._supervisor.wait_for_state(machine.State.STOPPED)
             if self._supervisor.over:  # the supervisor has failed and left the program as it was
                 await self._clean_up()
             elif not had_process and self._program.params.pre_start is not None:
                 await self._tree.clean_up()  # an interrupted `pre_start` may have left processes behind
             await self._tree.probes.close()
         if context.stopping() == exits.REQUEST:
-            finished.forget(self._program)
+            finished.clear_done(self._program)
         if self._activity is not None:
-            await self._activity.ended(anyio.current_time() - began_s)
+            await self._activity.on_stopped(anyio.current_time() - began_s)
         self._program.files.discard()
 
     async def postpones_restart(self) -> str:
@@ -231,13 +231,13 @@ class ProcessRole:
 
     # --- active or standby -----------------------------------------------------------------------------------------
 
-    def _create_activity(self, present: mode_tracker.Part) -> activity.Activity:
+    def _create_activity(self, present: mode_tracker.InstanceMode) -> activity.ModeController:
         context = self._program.context
         control = activity.ProgramControl(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed,
             lambda: self._watch.machine.report.health is role.Health.HEALTHY, self._probe_runner(),
         )  # fmt: skip
-        self._activity = activity.Activity(control, present)
+        self._activity = activity.ModeController(control, present)
         return self._activity
 
     def _standby_command_changed(
@@ -248,21 +248,21 @@ class ProcessRole:
         """
         return (
             self._activity is not None
-            and self._activity.present != mode_tracker.ACTIVE
+            and self._activity.current_mode != mode_tracker.ACTIVE
             and old.standby != new.standby
         )
 
     def _run_program(self) -> None:
         assert self._supervisor is not None
         self._desired = machine.DesiredState.RUNNING
-        self._supervisor.want(self._desired)
+        self._supervisor.set_desired(self._desired)
 
     async def _end_program(self, timeout_s: float) -> None:
         assert self._supervisor is not None
         self._set_stop_timeout(timeout_s)
         try:
             self._request_stop(exits.FAILOVER)
-            await self._supervisor.until(machine.State.STOPPED)
+            await self._supervisor.wait_for_state(machine.State.STOPPED)
         finally:
             self._set_stop_timeout(durations.seconds(self._program.params.stop.timeout))
 
@@ -285,9 +285,9 @@ class ProcessRole:
         If the `applied` command does not confirm the reload in time, restore the previous files and raise
         `RoleRefusedError` with the code `reload_not_taken`.
         """
-        assert wanted.params.reload is not None or wanted.texts() == previous.texts()
+        assert wanted.params.reload is not None or wanted.file_specs() == previous.file_specs()
         wanted.share_files()
-        wanted.files.swap(wanted.texts())
+        wanted.files.swap(wanted.file_specs())
         self._program = wanted  # it matches the files on disk
         if wanted.params.reload is None:
             return
@@ -298,13 +298,13 @@ class ProcessRole:
             return
         outcome = captured.Outcome(None, "")
         with anyio.move_on_after(RELOAD_TAKEN_S):
-            while not outcome.good:
+            while not outcome.is_success:
                 command = wanted.command(wanted.params.applied)
                 outcome = await captured.run(wanted.context.launcher, command, RELOAD_TAKEN_S)
-                await anyio.sleep(0 if outcome.good else RELOAD_PAUSE_S)
-        if not outcome.good:
-            previous.files.stage(previous.texts())
-            previous.files.swap(previous.texts())
+                await anyio.sleep(0 if outcome.is_success else RELOAD_PAUSE_S)
+        if not outcome.is_success:
+            previous.files.stage(previous.file_specs())
+            previous.files.swap(previous.file_specs())
             self._program = previous
             self._signal(wanted.params.reload)
             self._watch.handle(readiness.ReloadReverted())
@@ -321,7 +321,7 @@ class ProcessRole:
         while True:
             await ticks.sleep(DRIFT_INTERVAL_S)
             current = self._program
-            drifted = current.files.changed(current.texts())
+            drifted = current.files.changed_names(current.file_specs())
             if drifted and current.params.drift == "repair":
                 self._repair(current, drifted)
             elif drifted != self._drifted:
@@ -332,8 +332,8 @@ class ProcessRole:
         name = current.context.role
         _LOG.warning("restoring files that were modified on the server", role=name, files=", ".join(drifted))
         try:
-            current.files.stage(current.texts())
-            current.files.swap(current.texts())
+            current.files.stage(current.file_specs())
+            current.files.swap(current.file_specs())
         except OSError as error:
             _LOG.warning("cannot restore the modified files", role=name, reason=redaction.reason(error))
             return
@@ -393,7 +393,7 @@ class ProcessRole:
                 timeout_s = durations.seconds(current.params.start_timeout)
                 await startup.run_hook(current, current.params.pre_start, "pre_start", timeout_s)
             step = "the start"
-            await own_address.before_command(current, anyio.current_time() - began_s)
+            await own_address.wait_before_command(current, anyio.current_time() - began_s)
         if self._pre_start.cancel_called:
             self._record.end(self._stop_reason, None, f"{step} was cancelled")
             raise OSError(f"{step} was cancelled")
@@ -404,11 +404,11 @@ class ProcessRole:
         stopped.
         """
         self._watch.handle(readiness.Exited(ended.process))
-        unrequested = run_record.unasked(self._program.params, ended.status)
+        unrequested = run_record.classify_unrequested(self._program.params, ended.status)
         self._record.end(self._stop_reason if self._tree.stop_requested else unrequested, ended.status)
         if not self._tree.stop_requested:
             self._watch.handle(readiness.Crashed(machine.describe(ended.status), is_clean=ended.status == 0))
-        if self._activity is not None and self._activity.exited(
+        if self._activity is not None and self._activity.on_exited(
             ended.status, requested=self._tree.stop_requested, is_hung=self._stop_reason == exits.PROBE
         ):
             self._request_stop(exits.CRASH)  # a restart could give the standby an empty copy of the data
@@ -432,12 +432,12 @@ class ProcessRole:
         self._watch.handle(readiness.Stopping())
         if running is not None and self._program.context.launcher.alive(running):
             self._tree.begin_stop(running)
-        self._supervisor.want(self._desired)
+        self._supervisor.set_desired(self._desired)
 
     def _restart(self) -> None:
         """Restart the program because its probe has failed."""
         if self._activity is not None:
-            self._activity.hangs()
+            self._activity.on_hung()
         self._request_stop(exits.PROBE)
         self._run_program()
 
@@ -446,19 +446,19 @@ class ProcessRole:
         match notice:
             case machine.ReportUp(process=process):
                 if self._activity is not None:
-                    self._activity.spawned(process)
+                    self._activity.on_spawned(process)
                 with contextlib.suppress(OSError):  # on a full disk, the process is found by its other traces
                     orphans.record(pathlib.Path(context.node_directory), context.role, process)
                 if self._desired is machine.DesiredState.STOPPED:
                     self._tree.begin_stop(process)
                     return
-                standby = self._activity is not None and self._activity.present != mode_tracker.ACTIVE
+                standby = self._activity is not None and self._activity.current_mode != mode_tracker.ACTIVE
                 self._watch.handle(readiness.Spawned(process, standby))
             case machine.ReportDown(wanted=False, detail=detail, retry_in_s=retry_in_s):
                 self._record.end(exits.CRASH, None, detail)  # only has an effect if it could not be started
                 self._start_failure = detail
                 if self._activity is not None:
-                    self._activity.start_failed()
+                    self._activity.on_start_failed()
                 sentence = f"{detail}; restarting in {retry_in_s or 0.0:g} s"
                 self._watch.handle(
                     readiness.Idle(role.Report(role.Health.PROGRESSING, "restarting", sentence))
@@ -466,16 +466,18 @@ class ProcessRole:
             case machine.ReportDown():
                 pass
             case machine.CrashLooping(crashes=crashes, detail=detail):
-                sentence = describe_crash_loop(crashes, detail, self._quote(), daemonized=self._daemonized)
+                sentence = describe_crash_loop(
+                    crashes, detail, self._log_excerpt(), daemonized=self._daemonized
+                )
                 self._watch.handle(readiness.CrashLooping(sentence))
             case machine.Finished(status=0) if not self._daemonized:
-                finished.keep(self._program)
+                finished.mark_done(self._program)
                 self._watch.handle(readiness.Finished(None))
             case machine.Finished(status=status, detail=detail):
                 guess = DAEMONIZED if status == 0 else ""
-                self._watch.handle(readiness.Finished(detail + self._quote() + guess))
+                self._watch.handle(readiness.Finished(detail + self._log_excerpt() + guess))
 
-    def _quote(self) -> str:
+    def _log_excerpt(self) -> str:
         lines = self._record.last_lines()
         return f"; its log ends with: {lines[-1][-startup.TAIL_BYTES :]}" if lines else ""
 

@@ -125,7 +125,7 @@ class Voters(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """These servers do not vote."""
 
 
-def _described(text: str) -> msgspec.Meta:
+def _description(text: str) -> msgspec.Meta:
     return msgspec.Meta(description=text)
 
 
@@ -141,92 +141,94 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         ),
     ]
     environment: Annotated[
-        dict[str, str], _described("Environment variables in addition to those that Tiercast sets.")
+        dict[str, str], _description("Environment variables in addition to those that Tiercast sets.")
     ] = msgspec.field(default_factory=dict)
     directory: Annotated[
         str,
-        _described(
+        _description(
             "The working directory, as an absolute path. The default is the role's state directory, `{state}`."
         ),
     ] = ""
     files: Annotated[
         dict[str, str | File],
-        _described("The program's files by name. They are written to the directory `{files}`."),
+        _description("The program's files by name. They are written to the directory `{files}`."),
     ] = msgspec.field(default_factory=dict)
     artifacts: Annotated[
         dict[str, str],
-        _described(
+        _description(
             "Uploaded artifacts, such as `app: shop/2`. `{artifact:app}` is the read-only folder with the files."
         ),
     ] = msgspec.field(default_factory=dict)
     reload: Annotated[
         str | None,
-        _described(
+        _description(
             "The signal that makes the program reload its files. If set, a change of `files` needs no restart."
         ),
     ] = None
-    ready: Annotated[Ready, _described("The probe that determines when the program is ready.")] = Ready(
+    ready: Annotated[Ready, _description("The probe that determines when the program is ready.")] = Ready(
         after="1s"
     )
-    stop: Annotated[Stop, _described("How the program is stopped.")] = Stop()
+    stop: Annotated[Stop, _description("How the program is stopped.")] = Stop()
     stateful: Annotated[
         bool,
-        _described("If true, a change that moves the role to another server is rejected (rules D4 and D10)."),
+        _description(
+            "If true, a change that moves the role to another server is rejected (rules D4 and D10)."
+        ),
     ] = False
     identity: Annotated[
         Name | None,
-        _described(
+        _description(
             "The name under which the role's data is stored, in `state/<identity>/`. The default is the role's first name, which Tiercast keeps through a rename."
         ),
     ] = None
     group_identity: Annotated[
         Annotated[str, msgspec.Meta(min_length=1, max_length=200)] | None,
-        _described(
+        _description(
             "The first name of the role's standby group. Tiercast sets this parameter when the group is renamed."
         ),
     ] = None
-    check: Annotated[Words | None, _described("A command that validates new files before they are used.")] = (
-        None
-    )
+    check: Annotated[
+        Words | None, _description("A command that validates new files before they are used.")
+    ] = None
     applied: Annotated[
-        Words | None, _described("A command that exits with status 0 once a reload is complete.")
+        Words | None, _description("A command that exits with status 0 once a reload is complete.")
     ] = None
     health: Annotated[
         Ready | None,
-        _described("The probe that runs once the program is ready. The default is the `ready` probe."),
+        _description("The probe that runs once the program is ready. The default is the `ready` probe."),
     ] = None
     start_timeout: Annotated[
-        Duration, _described("How long the program may take to become ready after a start or a reload.")
+        Duration, _description("How long the program may take to become ready after a start or a reload.")
     ] = "5m"
     restart: Annotated[
         Literal["always", "on-failure", "never"],
-        _described("Whether the program is restarted after it exits without being asked to."),
+        _description("Whether the program is restarted after it exits without being asked to."),
     ] = "always"
     restart_when: Annotated[
         RestartWhen | None,
-        _described(
+        _description(
             "A check with which the program postpones a planned restart. This parameter requires `schema: tiercast/2`."
         ),
     ] = None
-    pre_start: Annotated[Words | None, _described("A command that runs before each start.")] = None
-    post_stop: Annotated[Words | None, _described("A command that runs after each exit.")] = None
+    pre_start: Annotated[Words | None, _description("A command that runs before each start.")] = None
+    post_stop: Annotated[Words | None, _description("A command that runs after each exit.")] = None
     start_after: Annotated[
         Words,
-        _described(
+        _description(
             "Roles on the same server that must be ready before this program starts. Those roles are stopped after this program."
         ),
     ] = ()
     user: Annotated[
         Account | None,
-        _described(
+        _description(
             "The user that runs the program. To switch to another user, the server agent must run as root."
         ),
     ] = None
     group: Annotated[
         Account | None,
-        _described("The group that runs the program. The default is the primary group of `user`."),
+        _description("The group that runs the program. The default is the primary group of `user`."),
     ] = None
-    umask: Annotated[Mode, _described("The file mode creation mask of the program.")] = "0077"
+    umask: Annotated[Mode, _description("The file mode creation mask of the program.")] = "0077"
     nice: Annotated[
         int,
         msgspec.Meta(
@@ -234,72 +236,72 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         ),
     ] = 0
     io_priority: Annotated[
-        Literal["idle", "low", "normal", "high"], _described("The disk I/O priority, as in ionice(1).")
+        Literal["idle", "low", "normal", "high"], _description("The disk I/O priority, as in ionice(1).")
     ] = "normal"
-    limits: Annotated[Limits, _described("Limits on the program's memory, CPU time and open files.")] = (
+    limits: Annotated[Limits, _description("Limits on the program's memory, CPU time and open files.")] = (
         Limits()
     )
     drift: Annotated[
         Literal["report", "repair"],
-        _described("Whether `files` that were modified on the server are reported or restored."),
+        _description("Whether `files` that were modified on the server are reported or restored."),
     ] = "report"
     secrets: Annotated[
         dict[str, secret_params.Secret],
-        _described(
+        _description(
             "The program's secrets by key. `{secret:KEY}` is the path of a file with the value, and `{secret_value:KEY}` "
             "is the value itself, in `files` and `environment`. This parameter requires `schema: tiercast/2`."
         ),
     ] = msgspec.field(default_factory=dict)
     keys: Annotated[
         tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=200)], ...],
-        _described(
+        _description(
             "The prefixes under which a program with its own `user` may read published keys, and write reported keys and outbox entries. This parameter requires `schema: tiercast/2`."
         ),
     ] = ()
 
     standby: Annotated[
         Words | None,
-        _described(
+        _description(
             "The command that runs instead of `command` while another instance is active. `{active}` is the address of the active instance."
         ),
     ] = None
     synced: Annotated[
         Words | None,
-        _described(
+        _description(
             "A command that exits with status 0 while the standby has all the data of the active instance."
         ),
     ] = None
     promote: Annotated[
         Words | None,
-        _described(
+        _description(
             "A command that makes a running standby active. Without this command, the program is restarted with `command`."
         ),
     ] = None
     position: Annotated[
         Words | None,
-        _described(
+        _description(
             "A command that prints the replication position of a running standby, or of an active instance after it has "
             "stopped. A switchover or move completes only if the standby has reached the old instance's position."
         ),
     ] = None
     standby_on: Annotated[
-        Text | None, _described("A second server, on which the role runs as a standby.")
+        Text | None, _description("A second server, on which the role runs as a standby.")
     ] = None
     lease: Annotated[
         Duration | None,
-        _described(
+        _description(
             "How long the active instance of a `group` keeps running without contact with a majority of the group's voters, before another instance takes over. `0s` means indefinitely. The default is 30s."
         ),
     ] = None
     voters: Annotated[
         Voters | None,
-        _described(
+        _description(
             "Which servers of the site vote on the lease of a `group`, besides the servers of its instances."
         ),
     ] = None
     data_directory: Annotated[
         Text | None,
-        _described(
+        _description(
             "The folder in which the program keeps its data, such as `{state}/data`. An instance with standbys keeps a "
             "marker there, by which a deleted folder or an old image is recognised."
         ),
@@ -362,12 +364,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             if not words:
                 raise ValueError(f"the {name} command must not be empty")
             known = (*placeholders.NAMES, "active") if name in WITH_ACTIVE else placeholders.NAMES
-            for placeholder in placeholders.unknown(words):
+            for placeholder in placeholders.find_unknown(words):
                 if placeholder not in known:
                     raise ValueError(
                         f"{name} contains the unknown placeholder {{{placeholder}}}; the placeholders are {', '.join(f'{{{n}}}' for n in known)}"
                     )
-        if self.health is not None and not self.health.repeats:
+        if self.health is not None and not self.health.is_repeatable:
             raise ValueError("the health probe must be a tcp, exec or http probe, because it runs repeatedly")
         if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
             raise ValueError(f"start_timeout is too long: {self.start_timeout} (limit 24h)")
@@ -408,7 +410,7 @@ QUIET = (
 """The parameters that affect only how Tiercast manages the program, and that the program itself does not see."""
 
 
-def hot(old: role.Params, new: role.Params) -> bool:
+def can_reload(old: role.Params, new: role.Params) -> bool:
     """Return whether a program can switch from the `old` to the `new` parameters without a restart.
 
     Two kinds of change need no restart:
@@ -418,7 +420,7 @@ def hot(old: role.Params, new: role.Params) -> bool:
     """
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)
-    visible = set(changed(old, new)).difference(QUIET)
+    visible = set(changed_names(old, new)).difference(QUIET)
     if new.reload is not None:
         visible.discard("files")
         if secret_params.differ_in_files_only(old.secrets, new.secrets, new.environment):
@@ -426,7 +428,7 @@ def hot(old: role.Params, new: role.Params) -> bool:
     return not visible
 
 
-def changed(old: ProcessParams, new: ProcessParams) -> tuple[str, ...]:
+def changed_names(old: ProcessParams, new: ProcessParams) -> tuple[str, ...]:
     """Return the names of the parameters that differ."""
     return tuple(name for name in old.__struct_fields__ if getattr(old, name) != getattr(new, name))
 
@@ -442,13 +444,13 @@ def ports(params: role.Params) -> tuple[int, ...]:
     )
 
 
-def stateful(params: role.Params) -> bool:
+def is_stateful(params: role.Params) -> bool:
     """Return whether the program keeps data: it is declared `stateful`, or it has a standby."""
     assert isinstance(params, ProcessParams)
     return params.stateful or params.standby is not None
 
 
-def patience_s(params: role.Params) -> float:
+def ready_timeout_s(params: role.Params) -> float:
     """Return how long the program may take to become ready."""
     assert isinstance(params, ProcessParams)
     return durations.seconds(params.start_timeout)
@@ -476,7 +478,7 @@ def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
         params.directory or (params.pre_start and "{state}") or ""
     )  # what `pre_start` makes is found there
     return (
-        *command_warnings.found(params.command, params.environment, directory),
+        *command_warnings.for_program(params.command, params.environment, directory),
         *_misspelled_placeholders(params),
         *probe_params.find_warnings("ready", params.ready),
         *probe_params.find_warnings("health", params.health),
@@ -486,22 +488,22 @@ def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
 
 def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
     """Return warnings for words in braces that look like misspelled placeholders."""
-    if not placeholders.unknown(text for _path, text in (*_arguments(params), *_templates(params))):
+    if not placeholders.find_unknown(text for _path, text in (*_arguments(params), *_templates(params))):
         return ()
     candidates = [
-        (path, placeholder, placeholders.near(placeholder), "")
+        (path, placeholder, placeholders.suggest(placeholder), "")
         for path, text in _arguments(params)
-        for placeholder in placeholders.unknown((text,))
+        for placeholder in placeholders.find_unknown((text,))
     ]
     candidates += [
         (
             path,
             placeholder,
-            placeholders.mistyped(placeholder),
+            placeholders.suggest_for_typo(placeholder),
             " If the braces are part of the file's content, set `placeholders: false`",
         )
         for path, text in _templates(params)
-        for placeholder in placeholders.unknown((text,))
+        for placeholder in placeholders.find_unknown((text,))
     ]
     return tuple(
         role.Doubt(
@@ -536,7 +538,7 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
             yield ("files", name, "text"), file.text
 
 
-def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
+def unsupported_params(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
     """Return the durations and sizes that a server with this protocol version does not accept."""
     is_too_long = protocol < features.LONG_STOP.since and long_stops.timeout_s("process", params)
     too_long = (f"stop.timeout={params['stop']['timeout']}",) if is_too_long else ()

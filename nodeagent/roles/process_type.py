@@ -26,7 +26,7 @@ async def _rehearse(params: role.Params, context: role.Context) -> str:
     from nodeagent.roles.programs import file_check  # noqa: PLC0415 as above
 
     assert isinstance(params, process_params.ProcessParams)
-    return await file_check.rehearse(params, context)
+    return await file_check.dry_run(params, context)
 
 
 def _program(params: role.Params, context: role.Context) -> effects.Command:
@@ -41,14 +41,14 @@ TYPE = role.RoleType(
     params=process_params.ProcessParams,
     load=_load,
     reads_document=False,
-    stateful=process_params.stateful,
+    stateful=process_params.is_stateful,
     ports=process_params.ports,
-    hot=process_params.hot,
+    hot=process_params.can_reload,
     check=_check,
     keeps_data=True,
-    patience_s=process_params.patience_s,
+    patience_s=process_params.ready_timeout_s,
     doubts=process_params.find_warnings,
-    newer=process_params.newer,
+    newer=process_params.unsupported_params,
     rehearse=_rehearse,
     cancellable=True,
     takes_secrets=True,

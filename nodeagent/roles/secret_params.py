@@ -35,7 +35,9 @@ def inserted_keys(text: str) -> frozenset[str]:
     """Return the keys of the secrets whose values a text inserts, in any encoding."""
     if "{secret" not in text:
         return frozenset()
-    return frozenset(key for kind in secret_references.INSERTED for key in placeholders.named(text, kind))
+    return frozenset(
+        key for kind in secret_references.INSERTED for key in placeholders.names_of_kind(text, kind)
+    )
 
 
 def encodings(value: bytes) -> dict[str, str]:

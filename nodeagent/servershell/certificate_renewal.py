@@ -44,7 +44,7 @@ is empty on success.
 """
 
 
-class Renewing:
+class Renewer:
     """Renews the server's certificate in the background. If the server runs without TLS, as in tests, nothing is
     renewed.
     """
@@ -64,7 +64,7 @@ class Renewing:
         self._own = ground.own if isinstance(ground.own, credentials.Credentials) else None
         self._ask = ask
         self._wake = anyio.Event()
-        self._shown = status.Papers()
+        self._shown = status.CertificateInfo()
         self._is_requested = (
             self._root.read(authority.NEXT_KEY_FILE) is not None
         )  # an earlier process began the renewal
@@ -83,11 +83,11 @@ class Renewing:
         if self._own is not None:
             trust = machine.content.trust.content
             self._own.trust(trust.roots, trust.revoked)
-            machine.shows(
+            machine.set_certificate_info(
                 self._certificate_details(self._own), ground.clock.monotonic()
             )  # so that the first ack contains it
 
-    def ask_now(self, *, new_key: bool) -> None:
+    def renew_now(self, *, new_key: bool) -> None:
         """Renew the certificate now instead of at half of its lifetime. If `new_key` is set, replace the private
         key too.
         """
@@ -105,7 +105,7 @@ class Renewing:
     async def run(self) -> None:
         """Renew the certificate whenever a renewal is due, until the task is cancelled."""
         while self._own is not None:
-            self._show(self._own)
+            self._apply_credentials(self._own)
             now = self._env.clock.monotonic()
             if not self._is_due(self._own):
                 self._due_at = None
@@ -113,7 +113,7 @@ class Renewing:
                 spread = 0.0 if self._is_requested else self._env.random.uniform(0.0, SPREAD_S)
                 self._due_at = now + spread
             elif now >= self._due_at:
-                await self._try(self._own)
+                await self._try_renewal(self._own)
                 continue
             self._wake = anyio.Event()
             if self._due_at is None:
@@ -130,21 +130,21 @@ class Renewing:
     def _needs_attention(self, own: credentials.Credentials) -> bool:
         return self._is_due(own) or self._certificate_details(own) != self._shown
 
-    def _show(self, own: credentials.Credentials) -> None:
+    def _apply_credentials(self, own: credentials.Credentials) -> None:
         """Apply the current trusted CAs and revocations to new TLS handshakes, and update the certificate details
         in the server's status.
         """
         trust = self._machine.content.trust.content
         own.trust(trust.roots, trust.revoked)
         self._shown = self._certificate_details(own)
-        self._driver.act(self._machine.shows(self._shown, self._env.clock.monotonic()))
+        self._driver.act(self._machine.set_certificate_info(self._shown, self._env.clock.monotonic()))
 
-    def _certificate_details(self, own: credentials.Credentials) -> status.Papers:
+    def _certificate_details(self, own: credentials.Credentials) -> status.CertificateInfo:
         identity, wall = own.identity, self._env.clock.wall()
         _begins, until, public = self._parse(identity)
         ahead_s = self._machine.subscriber.freshness.ahead_s(wall, self._env.clock.monotonic())
         minutes = round(ahead_s / SKEW_S) * round(SKEW_S / 60)
-        return status.Papers(signing.root_id(identity.ca_pem), public, until, until < wall, minutes)
+        return status.CertificateInfo(signing.root_id(identity.ca_pem), public, until, until < wall, minutes)
 
     def _parse(self, identity: authority.Identity) -> tuple[float, float, str]:
         """Return the start and the end of the certificate's validity, and the public key."""
@@ -166,7 +166,7 @@ class Renewing:
 
     # --- renewal -------------------------------------------------------------------------------------------------------
 
-    async def _try(self, own: credentials.Credentials) -> None:
+    async def _try_renewal(self, own: credentials.Credentials) -> None:
         try:
             await self._renew_once(own)
         except (errors.TiercastError, OSError) as problem:
@@ -197,8 +197,8 @@ class Renewing:
         answer = await self._send_request(request)
         identity = self._verify_response(answer, old, key)
         now = self._env.clock.monotonic()
-        self._driver.act(self._machine.takes((answer.trust, answer.admission), now))
-        await anyio.to_thread.run_sync(self._keep, identity)
+        self._driver.act(self._machine.accept_objects((answer.trust, answer.admission), now))
+        await anyio.to_thread.run_sync(self._save_identity, identity)
         reconnect = own.is_expired or old.ca_pem != identity.ca_pem
         own.renew(identity)
         if (
@@ -223,7 +223,7 @@ class Renewing:
             self._root.write(authority.NEXT_KEY_FILE, next_key)
         return old.key_pem if next_key is None else next_key
 
-    def _keep(self, identity: authority.Identity) -> None:
+    def _save_identity(self, identity: authority.Identity) -> None:
         identity.replace(self._root)
         if self._root.read(authority.NEXT_KEY_FILE) == identity.key_pem:
             self._root.remove(authority.NEXT_KEY_FILE)

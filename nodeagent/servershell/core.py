@@ -57,7 +57,7 @@ _OUTWARD = (
     hop.Note,
     requests.Answered,
     events.Renew,
-    events.Decided,
+    events.DecisionsReceived,
     events.AskPeers,
     events.AskPartners,
 )
@@ -99,7 +99,7 @@ class Shell:
         )
         self.verifier.patient = True
         self.verifier.enable_prefetch(lambda: self._state is objects.AdmissionState.PLACED)
-        self.revisions = running_set.RunningSet(me.server_id, self.verifier, floor)
+        self.revisions = running_set.RevisionTrackers(me.server_id, self.verifier, floor)
         self.running = self.revisions.default
         """The revision of the application `default`, which governs everything that is not a role."""
         self.workers.stock = self.running.stock
@@ -127,7 +127,7 @@ class Shell:
         self._reported: messages.AckState | None = None
         self._ack_due: float | None = None
         """Until when the next ack waits for the worker processes that have just been sent a revision."""
-        self._papers = status.Papers()
+        self._papers = status.CertificateInfo()
         self._downloads = events.Downloads({})
         self._now = 0.0
 
@@ -162,10 +162,10 @@ class Shell:
     def content_of(self, worker: names.NodeName) -> mirror.Content:
         """Return the revision that the application of a worker process runs."""
         item = self.nodes.get(worker)
-        return (self.running if item is None else self.revisions.of(item.application)).content
+        return (self.running if item is None else self.revisions.tracker_for(item.application)).content
 
     @property
-    def placed(self) -> bool:
+    def is_placed(self) -> bool:
         """Whether this server is listed in the configuration document that it runs."""
         return placement.is_placed(self.admission, self.expanded)
 
@@ -199,18 +199,18 @@ class Shell:
             if not outputs and self._is_beat_of_child(event):
                 return ()  # many arrive each second, and neither the ack nor a node depends on them
         if self.revisions.is_due(now):
-            outputs += self._changed(now)
-        if sum(one.deferral.asks_for_time(now) for one in self.revisions.by_name.values()):
+            outputs += self._on_content_changed(now)
+        if sum(one.deferral.poll_clock_due(now) for one in self.revisions.by_name.values()):
             outputs.append(events.ReadClock())
         if _is_routine(event, outputs):
             if self._is_at_rest and (isinstance(event, hop.FrameReceived) or events.ReadClock() in outputs):
                 return tuple(outputs)  # the time follows at once, and a tick within a heartbeat
         elif outputs or not (isinstance(event, hop.FrameReceived) and isinstance(event.frame, messages.Ack)):
             outputs += self._report_ack()  # accepted is reported before any process changes
-        outputs += self._steer(now)
+        outputs += self._reconcile(now)
         return (*outputs, *self._report_ack())
 
-    def booted(self, boot: int) -> tuple[Output, ...]:
+    def set_boot(self, boot: int) -> tuple[Output, ...]:
         """Switch to the increased boot counter `boot`, and resend the server's acknowledgement so that the parent
         no longer ignores it as outdated.
         """
@@ -219,7 +219,7 @@ class Shell:
         self._reported = None
         return self._report_ack()
 
-    def shows(self, papers: status.Papers, now: float) -> tuple[Output, ...]:
+    def set_certificate_info(self, papers: status.CertificateInfo, now: float) -> tuple[Output, ...]:
         """Record the details of the server's current certificate, such as its expiry. If the server's
         acknowledgement changes as a result, send the new acknowledgement to the parent.
         """
@@ -230,13 +230,13 @@ class Shell:
         """Reconnect to the parent after a certificate renewal; see `Subscriber.redial`."""
         return tuple(self._route_outputs(self.subscriber.redial(now), now))
 
-    def imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
+    def on_imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
         """Handle a revision that was imported from a bundle file. `outputs` are the result of verifying the bundle
         with the `verifier` state machine.
         """
         return (*self._route_outputs(outputs, now), *self._report_ack())
 
-    def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
+    def accept_objects(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
         """Verify and store the signed objects in a response from the coordinator, such as a membership record. The
         objects are handled as if a parent had sent them.
         """
@@ -252,7 +252,7 @@ class Shell:
         """
         return tuple(self._route_outputs(self.asks.answer(link, ask_id, code, data), now))
 
-    def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
+    def request_coordinator(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send a request to the coordinator on behalf of this server. The response arrives later as an `Answered`
         output with the same `number`, which must be positive.
         """
@@ -267,7 +267,7 @@ class Shell:
         return None if own is None else own.state
 
     @property
-    def prepared(self) -> bytes | None:
+    def prepared_body(self) -> bytes | None:
         """The document of the prepared revision, if it is stored here."""
         holding = self.verifier.holding
         return self.verifier.bodies.get(holding.digest) if holding.stage is prepared_body.Stage.HELD else None
@@ -280,7 +280,7 @@ class Shell:
     def _hop_input(self, event: hop.Input, now: float) -> list[Output]:
         match event:
             case hop.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(link):
-                return self._route_outputs(self.router.received(link, ask, now), now)
+                return self._route_outputs(self.router.on_frame(link, ask, now), now)
             case hop.FrameReceived(link, messages.Answer() as answer) if self.router.is_established(link):
                 return self._route_outputs(self.asks.on_response(link, answer), now)
             case hop.Tick():
@@ -293,16 +293,16 @@ class Shell:
                 return self._route_outputs(side.handle(event, now), now)
             case hop.Disconnected(link):
                 outputs = self._route_outputs(self.asks.on_disconnect(link), now)
-                return outputs + self._route_outputs(self._side(link).handle(event, now), now)
+                return outputs + self._route_outputs(self._link_owner(link).handle(event, now), now)
             case hop.FrameReceived(link):
-                return self._route_outputs(self._side(link).handle(event, now), now)
+                return self._route_outputs(self._link_owner(link).handle(event, now), now)
             case _:
                 return self._route_outputs(self.subscriber.handle(event, now), now)
 
     def _is_beat_of_child(self, event: hop.Input) -> bool:
         if not isinstance(event, hop.FrameReceived) or not isinstance(event.frame, messages.Heartbeat):
             return False
-        return self._side(event.link) is not self.subscriber
+        return self._link_owner(event.link) is not self.subscriber
 
     @property
     def _is_at_rest(self) -> bool:
@@ -315,7 +315,7 @@ class Shell:
             and {reported.code, *(one.code for one in reported.applications)} <= {"", messages.WINDOW_CLOSED}
         )
 
-    def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
+    def _link_owner(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
         if self.below.owns(link):
             return self.below
         return self.peers if self.peers.owns(link) else self.subscriber
@@ -324,9 +324,9 @@ class Shell:
         outputs: list[Output] = []
         for output in inner:
             if isinstance(output, hop.Store):
-                outputs += (*self._keep(), output)
+                outputs += (*self._save_running(), output)
             elif isinstance(output, requests.Answered) and output.id < 0:
-                outputs += self._route_outputs(self._scheduler.answered(output, now), now)
+                outputs += self._route_outputs(self._scheduler.on_response(output, now), now)
             elif isinstance(output, _OUTWARD):
                 outputs.append(output)
             elif isinstance(output, requests.RequestReceived):
@@ -340,7 +340,7 @@ class Shell:
     def _handle_internal(self, child_ack: _Inner, now: float) -> list[Output]:
         match child_ack:
             case object_verifier.Changed() | scheduler.Reconsider():
-                return self._changed(now)
+                return self._on_content_changed(now)
             case object_verifier.Refused(version, digest, refusal):
                 self._refused = (version, digest, refusal)
             case subscriber.HeartbeatReceived(raw):
@@ -362,7 +362,7 @@ class Shell:
 
     # --- configuration ---------------------------------------------------------------------------------------------
 
-    def _changed(self, now: float) -> list[Output]:
+    def _on_content_changed(self, now: float) -> list[Output]:
         """React to a newly stored signed object, such as the active revision, the trusted keys or a membership
         record. Update which revision the server runs, its worker processes and its list of parents.
         """
@@ -371,7 +371,7 @@ class Shell:
         self.workers.trust = self.content.trust.raw
         own = self.admission
         timer_starts = self.revisions.choose(own, now)
-        outputs: list[Output] = [*self._keep(), events.ContentChanged()]
+        outputs: list[Output] = [*self._save_running(), events.ContentChanged()]
         outputs += [events.UnconfirmedStarted(self.content.version)] if timer_starts else []
         expanded = self.expanded
         self._plan_workers(own)
@@ -382,7 +382,7 @@ class Shell:
         self.subscriber.use_streams_of(*placement.stream_parents(own, expanded))
         parents = placement.parents(own, expanded, self._joined)
         return outputs + self._route_outputs(
-            self.subscriber.set_parents(parents, now, unplaced=not self.placed), now
+            self.subscriber.set_parents(parents, now, unplaced=not self.is_placed), now
         )
 
     def _plan_workers(self, own: objects.Admission | None) -> None:
@@ -391,12 +391,12 @@ class Shell:
         owners = {planned.name: name for name, group in nodes.items() for planned in group}
         self.workers.plan((planned for group in nodes.values() for planned in group), owners)
         for name, one in revisions.by_name.items():
-            timezone = placement.timezone(own, revisions.documents.site(one.content.digest, own))
-            self.workers.follow(one.content.version, one.content.digest, timezone, name)
+            timezone = placement.timezone(own, revisions.documents.site_excerpt(one.content.digest, own))
+            self.workers.set_revision(one.content.version, one.content.digest, timezone, name)
 
-    def _keep(self) -> list[Output]:
-        record = self.revisions.to_keep()
-        return [] if record is None else [events.Keep(record)]
+    def _save_running(self) -> list[Output]:
+        record = self.revisions.record_to_save()
+        return [] if record is None else [events.SaveRunning(record)]
 
     # --- nodes -----------------------------------------------------------------------------------------------------
 
@@ -404,7 +404,7 @@ class Shell:
         match event:
             case events.Begin():
                 self.workers.began = True
-                return self._changed(now)
+                return self._on_content_changed(now)
             case events.Retry():
                 return self._retry(now)
             case events.Downloads():
@@ -418,8 +418,8 @@ class Shell:
             case events.StopNodes():
                 self.workers.stop()
                 return []
-            case events.Rest():
-                self.workers.rest(on=True)
+            case events.SuspendNodes():
+                self.workers.set_suspended(on=True)
                 return []
             case events.Refresh(everything):
                 self.workers.refresh.begin(self.nodes, everything=everything)
@@ -432,21 +432,21 @@ class Shell:
 
     def _restart_input(self, event: events.RestartInput, now: float) -> list[Output]:
         match event:
-            case events.Stocked():
-                return self._route_outputs(self._scheduler.stocked(event), now)
+            case events.StockChanged():
+                return self._route_outputs(self._scheduler.on_stock_changed(event), now)
             case events.PeersResponded():
-                return self._route_outputs(self._scheduler.peers_answered(event, now), now)
+                return self._route_outputs(self._scheduler.on_peer_reports(event, now), now)
             case events.PartnersResponded():
-                return self._route_outputs(self._scheduler.partners_answered(event, now), now)
+                return self._route_outputs(self._scheduler.on_partner_reports(event, now), now)
             case events.SiteLookedUp(revision, has_timed_out, application):
                 if application in self.revisions.by_name:
-                    self.revisions.of(application).adopt(revision, is_guess=has_timed_out)
-                return self._changed(now)
+                    self.revisions.tracker_for(application).adopt(revision, is_guess=has_timed_out)
+                return self._on_content_changed(now)
             case events.Upgrading():
                 return []  # only the ack changes
             case events.WallClock():
-                outputs = self._route_outputs(self._scheduler.check_line(now), now)
-                checked = self._scheduler.check_time(event, now, self._verdict(), self.role_acks)
+                outputs = self._route_outputs(self._scheduler.check_contact(now), now)
+                checked = self._scheduler.check_time(event, now, self._build_ack(), self.role_acks)
                 return outputs + self._route_outputs(checked, now)
 
     def _retry(self, now: float) -> list[Output]:
@@ -455,24 +455,26 @@ class Shell:
         """
         self.verifier.allow_refetch()
         self.retries += 1
-        self.workers.rest(on=False)
+        self.workers.set_suspended(on=False)
         self._refused = None
         outputs: list[Output] = []
         for item in self.nodes.values():
-            item.configured()
+            item.on_configured()
             if item.link is not None:
                 outputs += self._route_outputs(
                     self.asks.ask(_OWN, item.link, operations.RETRY.name, "", b"", now), now
                 )
         return outputs
 
-    def _steer(self, now: float) -> list[Output]:
+    def _reconcile(self, now: float) -> list[Output]:
         """Start or stop worker processes to match the accepted document, one step at a time. When no unwanted
         process is running any more, send the configuration to the wanted ones.
         """
         self.workers.waits = self.revisions.is_undecided
-        step, revisions = self.workers.steer(now), self.revisions.by_name
-        proceeding = (revisions.keys() if step.settled else step.proceeding) - self.workers.assessing
+        step, revisions = self.workers.converge(now), self.revisions.by_name
+        proceeding = (
+            revisions.keys() if step.settled else step.proceeding
+        ) - self.workers.assessing_applications
         offers = self._workers.publish(
             {name: one.content for name, one in revisions.items() if name in proceeding}
         )
@@ -482,11 +484,11 @@ class Shell:
 
     # --- requests --------------------------------------------------------------------------------------------------
 
-    def read(
+    def decode_request(
         self, operation: operations.Operation[operations.Request, Any], data: bytes
     ) -> operations.Request:
-        """Decode and verify a request that was passed to the caller; see `Router.read`."""
-        return self.router.read(operation, data)
+        """Decode and verify a request that was passed to the caller; see `Router.decode_request`."""
+        return self.router.decode_request(operation, data)
 
     def _handle_request(self, request: requests.RequestReceived, now: float) -> list[Output]:
         """Respond to a permitted request about the agent's own state. Any other request is passed to the caller."""
@@ -500,7 +502,7 @@ class Shell:
             case operations.OPEN_WINDOW.name:
                 revision = self._scheduler.open_window(self.content.version.generation)
                 response = operations.OPEN_WINDOW.encode_response(revision)
-                return self._respond(request, response, now) + self._changed(now)
+                return self._respond(request, response, now) + self._on_content_changed(now)
             case _:
                 return [request]
 
@@ -535,14 +537,14 @@ class Shell:
 
     def status(self, now: float) -> server_status.Status:
         """Return the status of this server."""
-        own, verdict, parent = self.admission, self._reported or self._verdict(), self.subscriber.parent
+        own, verdict, parent = self.admission, self._reported or self._build_ack(), self.subscriber.parent
         stale = self.subscriber.stale_since(now)
         state = "unknown" if own is None else own.state.value
         return server_status.Status(
             server="" if own is None else own.name,
             site="" if own is None else own.site,
             state="leaving"
-            if state == "placed" and not (self.placed or self.revisions.is_undecided)
+            if state == "placed" and not (self.is_placed or self.revisions.is_undecided)
             else state,
             accepted=str(self.revisions.oldest.version),
             digest=self.revisions.oldest.digest,
@@ -553,7 +555,7 @@ class Shell:
             parent="" if parent is None else f"{parent.server} {parent.address}:{parent.port}".strip(),
             turned_away="" if parent is not None else self.subscriber.turned_away,
             stale_since_s=None if stale is None else now - stale,
-            nodes=tuple(status.of_node(item) for _name, item in sorted(self.nodes.items())),
+            nodes=tuple(status.node_status(item) for _name, item in sorted(self.nodes.items())),
             certificate_until=self._papers.until,
             certificate_expired=self._papers.expired,
             public_key=self._papers.public_key,
@@ -563,12 +565,12 @@ class Shell:
 
     # --- the server's own ack --------------------------------------------------------------------------------------
 
-    def _verdict(self) -> messages.AckState:
+    def _build_ack(self) -> messages.AckState:
         # Only placed servers receive the coordinator's heartbeats.
         hears_beats = self._state is objects.AdmissionState.PLACED and self.subscriber.link is not None
         is_stale = hears_beats and self.subscriber.stale_since(self._now) is not None
-        server = server_ack.Server(
-            is_placed=self.placed,
+        server = server_ack.ServerFacts(
+            is_placed=self.is_placed,
             refused=self._refused,
             warning=acks.server_warning(self.verifier.last_rejection, self._papers, stale=is_stale),
             issuer=self._papers.issuer,
@@ -586,7 +588,7 @@ class Shell:
             self._ack_due = None
         if not self.workers.began or has_nothing or self._ack_due is not None:
             return ()
-        verdict = self._verdict()
+        verdict = self._build_ack()
         if verdict == self._reported:
             return ()
         earlier, self._reported = self._reported, verdict
@@ -612,7 +614,7 @@ def _is_routine(event: Input, outputs: list[Output]) -> bool:
         event.frame, messages.Heartbeat | messages.Ask | messages.Offer
     )
     return (isinstance(event, hop.Tick | events.WallClock) or (is_request and bool(outputs))) and all(
-        isinstance(one, events.Decided | events.ReadClock | requests.RequestReceived | hop.Store)
+        isinstance(one, events.DecisionsReceived | events.ReadClock | requests.RequestReceived | hop.Store)
         or (isinstance(one, hop.Send) and isinstance(one.frame, messages.Heartbeat))
         for one in outputs
     )

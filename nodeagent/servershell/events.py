@@ -54,7 +54,7 @@ class StopNodes(msgspec.Struct, frozen=True):
     """A request to stop every worker process, and then the server agent."""
 
 
-class Rest(msgspec.Struct, frozen=True):
+class SuspendNodes(msgspec.Struct, frozen=True):
     """A request to stop every worker process while the server agent keeps running. The processes stay stopped until
     a `Retry` request.
     """
@@ -110,7 +110,7 @@ class Downloads(msgspec.Struct, frozen=True):
     roles: Mapping[names.RoleName, Download]
 
 
-class Stocked(msgspec.Struct, frozen=True):
+class StockChanged(msgspec.Struct, frozen=True):
     """Which of the needed artifacts or releases (by digest) or secrets (by pin) are stored on this server."""
 
     kind: Literal["artifacts", "secrets", "releases"]
@@ -170,7 +170,7 @@ class ReplaceNode(msgspec.Struct, frozen=True):
     name: names.NodeName
 
 
-RestartInput = Stocked | Upgrading | PeersResponded | PartnersResponded | SiteLookedUp | WallClock
+RestartInput = StockChanged | Upgrading | PeersResponded | PartnersResponded | SiteLookedUp | WallClock
 NodeInput = (
     NodeAdopted
     | NodeStarted
@@ -179,7 +179,7 @@ NodeInput = (
     | Begin
     | Retry
     | StopNodes
-    | Rest
+    | SuspendNodes
     | Refresh
     | RestartNodes
     | ChangeAssessed
@@ -228,7 +228,7 @@ class NodeGone(msgspec.Struct, frozen=True):
 
 class RaiseBoot(msgspec.Struct, frozen=True):
     """An output that tells the caller to increase the server's boot counter above `known`, store it durably, and
-    call `Shell.booted` with the new value.
+    call `Shell.set_boot` with the new value.
     """
 
     known: int
@@ -263,7 +263,7 @@ class AskPartners(msgspec.Struct, frozen=True):
     application: str = applications.DEFAULT
 
 
-class Keep(msgspec.Struct, frozen=True):
+class SaveRunning(msgspec.Struct, frozen=True):
     """An output that tells the caller to record on disk which revision the server runs. The caller must finish this
     write before it carries out any later output.
     """
@@ -279,7 +279,7 @@ class Renew(msgspec.Struct, frozen=True):
     new_key: bool
 
 
-class Decided(msgspec.Struct, frozen=True):
+class DecisionsReceived(msgspec.Struct, frozen=True):
     """An output with the coordinator's decision on which program instances are active. The signature has already
     been verified. The caller must apply the decision, and respond to request `id` on the connection `link`.
     """
@@ -302,10 +302,10 @@ NodeOutput = (
     | RaiseBoot
     | UnconfirmedStarted
     | Renew
-    | Decided
+    | DecisionsReceived
     | AllStopped
     | ReadClock
     | AskPeers
     | AskPartners
-    | Keep
+    | SaveRunning
 )

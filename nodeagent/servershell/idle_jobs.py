@@ -62,7 +62,7 @@ class IdleJobs:
                     idle[item.name] = state = (item.process.process, item.planned, activity)
                     if before.get(item.name) == state:
                         self._attended.add(item.name)
-                        tasks.start_soon(self._attend, item)
+                        tasks.start_soon(self._stand_in, item)
                 before = dict(idle)
 
     def _is_candidate(self, item: node.Node) -> bool:
@@ -84,12 +84,12 @@ class IdleJobs:
             return None
         return [folder.record().status.runs[-1:] for folder in folders]
 
-    async def _attend(self, item: node.Node) -> None:
+    async def _stand_in(self, item: node.Node) -> None:
         """Take the place of a worker process, from before its exit until its successor has started the roles."""
         folders, state = self._folders(item), item.dormancy
         try:
             with contextlib.ExitStack() as stack:
-                pipes = [stack.enter_context(folder.listening()) for folder in folders]
+                pipes = [stack.enter_context(folder.listen()) for folder in folders]
                 if self._shell.nodes.get(item.name) is item:
                     self._feed(events.Idle(item.name))
                 while state.is_leaving:  # noqa: ASYNC110 the state machine has no way to signal

@@ -58,14 +58,14 @@ class Listeners:
         """Keep the listeners at the wanted addresses until cancelled. The task reports that it has started after
         its first attempt to listen.
         """
-        settled = await self._follow()
+        settled = await self._reconcile()
         task_status.started()
         while True:
             with anyio.move_on_after(math.inf if settled else RETRY_S):
                 await self._changed.wait()
-            settled = await self._follow()
+            settled = await self._reconcile()
 
-    async def _follow(self) -> bool:
+    async def _reconcile(self) -> bool:
         """Open and close listeners so that the server listens at exactly the wanted addresses. Return whether the
         server now listens at its current address.
 

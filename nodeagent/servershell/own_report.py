@@ -39,14 +39,14 @@ class OwnReport:
         )
         return {"": whole, **parts} if len(parts) > 1 else {"": whole}
 
-    def _progress_of(self, revision: running.Running, own: objects.Admission) -> rotation.Progress:
+    def _progress_of(self, revision: running.RevisionTracker, own: objects.Admission) -> rotation.Progress:
         nodes = [one for one in self._machine.nodes.values() if one.application == revision.application]
         acks = (ack for one in nodes if one.ack is not None for ack in one.ack.roles)
         progress = rotation.Progress(
             self._running_pins(nodes, revision.content.version),
             revision.desired_pins(own),
             has_failed=any(ack.outcome is not messages.Outcome.OK for ack in acks),
-            reason=revision.awaited[1],
+            reason=revision.waiting_revision[1],
         )
         return revision.deferral.progress(progress)
 
@@ -68,7 +68,7 @@ class OwnReport:
     async def package(self, peer: peers.PeerIdentity, admission: bytes, application: str) -> bytes:
         """Return an application's revision. Raises `NotAllowedError` unless the peer is assigned to a site."""
         streams.authorize(self._machine.content, peer, admission)
-        content = self._machine.revisions.of(application).content
+        content = self._machine.revisions.tracker_for(application).content
         if content.target is None or (body := self._machine.verifier.bodies.get(content.digest)) is None:
             raise errors.NotAllowedError("this server runs no revision")
         return await anyio.to_thread.run_sync(revision_package.pack, content, body)

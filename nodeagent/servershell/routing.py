@@ -14,11 +14,11 @@ from coordinator.propagation.protocol import messages, orders
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_refresh, node_set, replacement
 
-Output = requests.Output | events.NodeInput | events.Renew | events.Decided
+Output = requests.Output | events.NodeInput | events.Renew | events.DecisionsReceived
 
 _NODE_INPUTS: dict[object, events.NodeInput] = {
     operations.STOP: events.StopNodes(),
-    operations.REST: events.Rest(),
+    operations.REST: events.SuspendNodes(),
     operations.REFRESH: events.Refresh(everything=False),
     operations.REFRESH_ALL: events.Refresh(everything=True),
     operations.RETRY: events.Retry(),
@@ -46,7 +46,7 @@ class Router:
         """
         return link in self._local.children or link in self._peers.children or link == self._parent.link
 
-    def received(self, link: names.LinkId, frame: messages.Ask, now: float) -> list[Output]:
+    def on_frame(self, link: names.LinkId, frame: messages.Ask, now: float) -> list[Output]:
         """Handle one part of a request, and route the request once it is complete."""
         if link in self._peers.children and not self._peers.may_ask(link, frame.verb):
             return [requests.refusal(link, frame)]
@@ -59,7 +59,7 @@ class Router:
         """Send the response to a request."""
         return list(self.asks.answer(request.link, request.id, code, data))
 
-    def read(
+    def decode_request(
         self, operation: operations.Operation[operations.Request, Any], data: bytes
     ) -> operations.Request:
         """Decode a request, and verify it if the coordinator must sign it. Raises `TiercastError` if the request is
@@ -98,8 +98,16 @@ class Router:
         data = request.data
         try:
             if request.verb == operations.ACTIVITY.name:
-                return [events.Decided(request.link, request.id, self.read(operations.ACTIVITY, data))]
-            role = data.decode(errors="replace") if is_local else self.read(operations.RESTART, data).role
+                return [
+                    events.DecisionsReceived(
+                        request.link, request.id, self.decode_request(operations.ACTIVITY, data)
+                    )
+                ]
+            role = (
+                data.decode(errors="replace")
+                if is_local
+                else self.decode_request(operations.RESTART, data).role
+            )
         except errors.TiercastError as refused:
             return self.respond(request, refused.code)
         worker = next((worker for worker in self._workers.nodes.values() if role in worker.roles), None)

@@ -23,7 +23,7 @@ _NO_EPOCH = names.Epoch(0, 0)
 _Nodes = Mapping[names.NodeName, node.Node]
 
 
-class Server(msgspec.Struct, frozen=True, kw_only=True):
+class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     """What is true of the server as a whole."""
 
     is_placed: bool
@@ -36,7 +36,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     desired_version: str
 
 
-def build(revisions: running_set.RunningSet, nodes: _Nodes, server: Server) -> messages.AckState:
+def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: ServerFacts) -> messages.AckState:
     """Return the server's ack, without its epoch."""
     if len(revisions.by_name) == 1:
         verdicts = {applications.DEFAULT: _verdict(revisions.default, nodes, server)}
@@ -56,8 +56,8 @@ def build(revisions: running_set.RunningSet, nodes: _Nodes, server: Server) -> m
 
 
 def _of_applications(
-    revisions: running_set.RunningSet, nodes: _Nodes, server: Server
-) -> dict[str, acks.Verdict]:
+    revisions: running_set.RevisionTrackers, nodes: _Nodes, server: ServerFacts
+) -> dict[str, acks.AckContent]:
     own: dict[str, dict[names.NodeName, node.Node]] = {name: {} for name in revisions.by_name}
     for name, item in nodes.items():
         own.get(item.application, own[applications.DEFAULT])[name] = item
@@ -70,12 +70,12 @@ def _of_applications(
     return {name: acks.with_starting_roles(verdict, own[name]) for name, verdict in verdicts.items()}
 
 
-def _verdict(revision: running.Running, nodes: _Nodes, server: Server) -> acks.Verdict:
+def _verdict(revision: running.RevisionTracker, nodes: _Nodes, server: ServerFacts) -> acks.AckContent:
     content, refused = revision.content, server.refused or revision.refused
     if refused is not None:
-        return _with_notes(acks.refused(*refused), revision, server)
+        return _with_notes(acks.rejection_ack(*refused), revision, server)
     if content.target is None:
-        return _with_notes(acks.without_document(revision.lost), revision, server)
+        return _with_notes(acks.without_document(revision.lost_message), revision, server)
     verdict = acks.roll_up(content.version, content.digest, nodes, placed=server.is_placed)
     roles = {role for item in nodes.values() for role in item.roles} if server.downloads else ()
     verdict = acks.with_downloads(
@@ -83,11 +83,13 @@ def _verdict(revision: running.Running, nodes: _Nodes, server: Server) -> acks.V
     )
     if server.progress is not None and server.is_placed and revision.application == applications.DEFAULT:
         reported = (ack for item in nodes.values() if item.ack is not None for ack in item.ack.roles)
-        verdict = upgrade.reported(verdict, server.progress, server.desired_version, reported)
+        verdict = upgrade.adjust_ack(verdict, server.progress, server.desired_version, reported)
     return _with_notes(verdict, revision, server)
 
 
-def _with_notes(verdict: acks.Verdict, revision: running.Running, server: Server) -> acks.Verdict:
+def _with_notes(
+    verdict: acks.AckContent, revision: running.RevisionTracker, server: ServerFacts
+) -> acks.AckContent:
     """Add the server's warning, and the reason why the application has reverted or waits."""
     code, detail = (verdict.code, verdict.detail) if verdict.code else server.warning
     if not code and revision.is_guess and verdict.outcome is messages.Outcome.OK:
@@ -96,7 +98,7 @@ def _with_notes(verdict: acks.Verdict, revision: running.Running, server: Server
             joining.describe_guess(revision.content.version.revision),
         )
     own_code = code
-    if revert_reason := revision.reverted:
+    if revert_reason := revision.revert_message:
         if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:
             revert_reason += f"; the unconfirmed version still runs: {detail}"
         code, detail = messages.REVERTED, revert_reason[: limits.DETAIL_CHARACTERS]
@@ -104,7 +106,7 @@ def _with_notes(verdict: acks.Verdict, revision: running.Running, server: Server
         code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
     if code not in messages.DEFERRING:
         return msgspec.structs.replace(verdict, code=code, detail=detail)
-    awaited, reason = revision.awaited
+    awaited, reason = revision.waiting_revision
     return msgspec.structs.replace(
         verdict, code=code, detail=detail, awaited_revision=awaited, wait_reason=reason, masked_code=own_code
     )

@@ -134,7 +134,7 @@ def load(place: AgentEnv, book: ledger.Ledger) -> tuple[mirror.Content, encoding
     return content, bodies, stored.accepted
 
 
-def _handles(
+def _bind_handler(
     operation: operations.Operation[operations.Request, operations.Response],
     handler: Callable[[operations.Request], Awaitable[operations.Response]],
 ) -> tuple[str, Callable[[Any], Awaitable[Any]]]:
@@ -154,13 +154,13 @@ class ServerShell:
         """Set up the agent inside the running event loop."""
         self._env = place
         self._layout, self._cache = place.layout, book
-        self._clock = server_time.KeptClock(place.layout.root, place.ground.clock)
+        self._clock = server_time.PersistentClock(place.layout.root, place.ground.clock)
         content, bodies, floor = load(place, self._cache)
         self._probation = probation.Probation(place.layout.root, place.identity.server_id)
         boot = self._cache.next_boot()
         self.machine = core.Shell(self._me(), content, bodies, boot, place.joined, floor)
         self._restore_running_revision()
-        self._mode = compatibility_mode.Mode(place.layout, content)
+        self._mode = compatibility_mode.CompatibilityMode(place.layout, content)
         self._timed = timed.Timed(self.machine)
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._cache)
         needs = server_needs.Tracker(place.layout.nodes, self.machine)
@@ -175,19 +175,19 @@ class ServerShell:
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
         self._writes = local_writes.LocalWrites(place.layout, self.machine, place.ground)
-        self._window = view_socket.Window(self._local_view, self._keys, self._writes)
+        self._window = view_socket.LocalViewServer(self._local_view, self._keys, self._writes)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
-        terms = exec_requests.AcceptedTerms(self.machine)
+        terms = exec_requests.ExecPolicyReader(self.machine)
         self._exec = exec_requests.ExecRequests(
-            place.layout, place.launcher, place.ground.random, terms, terms.running
+            place.layout, place.launcher, place.ground.random, terms, terms.running_role
         )
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
         self._upward = parent_requests.PendingRequests(self._ask)
-        self._renewing = certificate_renewal.Renewing(
+        self._renewing = certificate_renewal.Renewer(
             place.layout, place.ground, self.machine, self.driver, self._upward.ask
         )
-        self._bundle = imported_bundle.Imported(
+        self._bundle = imported_bundle.ImportedBundle(
             place.layout.root,
             self.machine,
             self.driver,
@@ -251,7 +251,7 @@ class ServerShell:
                 for directory in (
                     stale_directories
                 ):  # before anything starts: these programs may run elsewhere by this time
-                    await self._clear(directory)
+                    await self._stop_leftovers(directory)
                 self.driver.feed(events.Begin())
                 self._start_keys(tasks)
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
@@ -263,7 +263,7 @@ class ServerShell:
                 tasks.start_soon(self._site_revision.run)
                 tasks.start_soon(self._bundle.bundle_forwarder.run)
                 tasks.start_soon(self._releases.run)
-                tasks.start_soon(self._store_orders.keep)
+                tasks.start_soon(self._store_orders.supervise)
                 tasks.start_soon(self._watch_driver)
                 tasks.start_soon(self._failover.run)
                 tasks.start_soon(reaping.run)
@@ -286,7 +286,9 @@ class ServerShell:
         self._voters.close()
         await self.driver.close("ServerShell stops")
         await self._failover.votes.close()
-        await anyio.to_thread.run_sync(node_folder.leave_links, self._layout.nodes, self._layout.state)
+        await anyio.to_thread.run_sync(
+            node_folder.create_downgrade_links, self._layout.nodes, self._layout.state
+        )
 
     async def _keep_time(self) -> None:
         while True:
@@ -315,7 +317,7 @@ class ServerShell:
 
     def _ask(self, number: int, verb: str, data: bytes) -> None:
         now = self._env.ground.clock.monotonic()
-        self.driver.act(self.machine.ask(number, verb, data, now))
+        self.driver.act(self.machine.request_coordinator(number, verb, data, now))
 
     def _presented_identity(self) -> enrollment.PresentedIdentity:
         """Return this server's identity and CA certificates, which it presents to machines that want to join."""
@@ -327,7 +329,7 @@ class ServerShell:
         """Return the configuration as local programs see it: this server's view, and the whole document."""
         content = self.machine.running.content
         body = self.machine.verifier.bodies.get(content.digest) if content.target is not None else None
-        return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""
+        return local_view.build(self.machine.admission, content, self.machine.expanded), body or b""
 
     def _prepares_second_schema(self) -> bool:
         target = self.machine.content.target
@@ -336,22 +338,22 @@ class ServerShell:
             target is not None and prepared is not None and prepared.revision in target.content.second_schema
         )
 
-    async def _check(self, _request: None) -> prepared_body.PrepareStatus:
+    async def _check_prepared(self, _request: None) -> prepared_body.PrepareStatus:
         """Report this server's progress with the prepared revision. The report also lists any roles of the revision
         that cannot work on this server.
         """
-        own, body = self.machine.admission, self.machine.prepared
+        own, body = self.machine.admission, self.machine.prepared_body
         content = (
             self.machine.verifier.holding.status()
         )  # another revision may be prepared before the check is complete
-        if body is not None and (incomplete := await self._releases.of_prepared(content)) is not None:
+        if body is not None and (incomplete := await self._releases.check_prepared(content)) is not None:
             content = incomplete
         elif body is not None and own is not None:
             now = self.machine.expanded
             result = await anyio.to_thread.run_sync(
                 prepare_check.check_body, own.name, body, now, self._catalogue
             )
-            stage = rehearsal.Stage(
+            stage = rehearsal.CheckEnv(
                 own.name, self._layout, self._catalogue, self._env.launcher, self._prepares_second_schema()
             )
             result += await rehearsal.find_problems(
@@ -366,7 +368,7 @@ class ServerShell:
         is_second = (
             content.target is not None and content.version.revision in content.target.content.second_schema
         )
-        stage = rehearsal.Stage(server, self._layout, self._catalogue, self._env.launcher, is_second)
+        stage = rehearsal.CheckEnv(server, self._layout, self._catalogue, self._env.launcher, is_second)
         restarts = await restart_check.restarts_all_programs(stage, change.running, change.planned)
         self.driver.feed(events.ChangeAssessed(change.planned, restarts))
 
@@ -391,7 +393,7 @@ class ServerShell:
         machine_ = await anyio.to_thread.run_sync(own_metrics.measure, self._layout, now.nodes)
         facts = await self._machine_facts(None)
         return (
-            *own_metrics.families(now, histories, machine_),
+            *own_metrics.metric_families(now, histories, machine_),
             *machine_facts.metric_families([({}, facts)]),
         )
 
@@ -416,44 +418,46 @@ class ServerShell:
         """The handlers of the requests that need access to the machine, by operation."""
         return dict(
             (
-                _handles(operations.CHECK, self._check),
-                _handles(operations.TRACE, self._trace),
-                _handles(operations.PORTS, port_check.check),
-                _handles(operations.METRICS, self._metrics),
-                _handles(operations.MACHINE, self._machine_facts),
-                _handles(operations.COUNTS, self._counts),
-                _handles(operations.LOG, self._programs.log),
-                _handles(operations.EXITS, self._programs.exits),
-                _handles(operations.STORE, self._store_orders.carry_out),
-                _handles(operations.JOBS, self._jobs.report),
-                _handles(operations.JOB_START, self._jobs.start),
-                _handles(operations.JOB_RESULT, self._jobs.result),
-                _handles(operations.EXEC_TICKET, self._exec.ticket),
-                _handles(operations.EXEC_START, self._exec.start),
-                _handles(operations.EXEC_OPEN, self._exec.open),
-                _handles(operations.EXEC_READ, self._exec.read),
-                _handles(operations.EXEC_INPUT, self._exec.input),
-                _handles(operations.EXEC_RUN, self._exec.start),
-                _handles(operations.EXEC_PUT, self._exec.put),
-                _handles(operations.EXEC_PUT_PRIVATE, self._exec.put),
-                _handles(operations.EXEC_CONNECT, self._exec.connect),
-                _handles(operations.EXEC_WRITE, self._exec.write),
-                _handles(operations.IMPORT, self._import),
-                _handles(operations.PROMOTE, self._promote),
+                _bind_handler(operations.CHECK, self._check_prepared),
+                _bind_handler(operations.TRACE, self._trace),
+                _bind_handler(operations.PORTS, port_check.check),
+                _bind_handler(operations.METRICS, self._metrics),
+                _bind_handler(operations.MACHINE, self._machine_facts),
+                _bind_handler(operations.COUNTS, self._counts),
+                _bind_handler(operations.LOG, self._programs.log),
+                _bind_handler(operations.EXITS, self._programs.exits),
+                _bind_handler(operations.STORE, self._store_orders.execute),
+                _bind_handler(operations.JOBS, self._jobs.report),
+                _bind_handler(operations.JOB_START, self._jobs.start),
+                _bind_handler(operations.JOB_RESULT, self._jobs.result),
+                _bind_handler(operations.EXEC_TICKET, self._exec.issue_ticket),
+                _bind_handler(operations.EXEC_START, self._exec.start),
+                _bind_handler(operations.EXEC_OPEN, self._exec.open),
+                _bind_handler(operations.EXEC_READ, self._exec.read),
+                _bind_handler(operations.EXEC_INPUT, self._exec.input),
+                _bind_handler(operations.EXEC_RUN, self._exec.start),
+                _bind_handler(operations.EXEC_PUT, self._exec.put),
+                _bind_handler(operations.EXEC_PUT_PRIVATE, self._exec.put),
+                _bind_handler(operations.EXEC_CONNECT, self._exec.connect),
+                _bind_handler(operations.EXEC_WRITE, self._exec.write),
+                _bind_handler(operations.IMPORT, self._import),
+                _bind_handler(operations.PROMOTE, self._promote),
             )
         )
 
-    async def _respond(self, request: requests.RequestReceived | events.Decided) -> None:
+    async def _respond(self, request: requests.RequestReceived | events.DecisionsReceived) -> None:
         """Dispatch a request that needs I/O on this machine to its handler. The state machine performs no I/O, so
         it cannot answer such a request itself.
         """
-        if isinstance(request, events.Decided):
+        if isinstance(request, events.DecisionsReceived):
             answer = await self._failover.respond_to_coordinator(request.decisions)
             code, data = "", operations.ACTIVITY.encode_response(answer)
         else:
             operation = operations.TABLE[request.verb]
             try:
-                response = await self._handlers[request.verb](self.machine.read(operation, request.data))
+                response = await self._handlers[request.verb](
+                    self.machine.decode_request(operation, request.data)
+                )
                 code, data = "", operation.encode_response(response)
             except operations.FAILURES as error:
                 code, data = operations.failure(error)
@@ -533,7 +537,7 @@ class ServerShell:
             case events.AllStopped():
                 self._stopped.set()
             case events.Renew(new_key):
-                self._renewing.ask_now(new_key=new_key)
+                self._renewing.renew_now(new_key=new_key)
             case requests.Answered(number, code, data):
                 self._upward.on_response(number, code, data)
             case events.ContentChanged():
@@ -548,7 +552,7 @@ class ServerShell:
                 self._site_revision.notify()
                 self._follow_mode()
                 node_folder.note_names(self._layout.state, self._planned())
-            case events.Decided() | requests.RequestReceived():
+            case events.DecisionsReceived() | requests.RequestReceived():
                 self._tasks.start_soon(self._respond, output)
             case _:
                 self._perform_deferral_output(output)
@@ -571,7 +575,7 @@ class ServerShell:
         if isinstance(output, events.AskPartners):
             self._tasks.start_soon(self._ask_partners, output)
             return
-        assert isinstance(output, events.Keep), f"unknown output {output!r}"
+        assert isinstance(output, events.SaveRunning), f"unknown output {output!r}"
         try:
             self._cache.record_running(output.kept)
         except OSError as problem:
@@ -579,7 +583,7 @@ class ServerShell:
 
     async def _ask_peers(self, asking: events.AskPeers) -> None:
         request = asking.request
-        reported = await peer_replicas.ask(
+        reported = await peer_replicas.query_replicas(
             self._env.ground,
             asking.peers,
             counts_fallbacks=request.counts_fallbacks,
@@ -592,7 +596,7 @@ class ServerShell:
     async def _ask_partners(self, asking: events.AskPartners) -> None:
         own = self.machine.content.numbers.target
         application = asking.application if self.machine.revisions.documents.is_divided else ""
-        reports = await peer_replicas.progress(self._env.ground, asking.addresses, own, application)
+        reports = await peer_replicas.fetch_progress(self._env.ground, asking.addresses, own, application)
         self.driver.feed(events.PartnersResponded(reports, asking.application))
 
     def _store(self, output: events.RaiseBoot | events.UnconfirmedStarted) -> None:
@@ -602,7 +606,7 @@ class ServerShell:
         If the start time cannot be written, the unconfirmed revision is reverted when the server agent restarts.
         """
         if isinstance(output, events.RaiseBoot):
-            self.driver.act(self.machine.booted(self._cache.raise_boot(output.known + 1)))
+            self.driver.act(self.machine.set_boot(self._cache.raise_boot(output.known + 1)))
             return
         began = effective.ConfirmationStart(
             output.version, procfs.boot_id(), self._env.ground.clock.monotonic()
@@ -618,19 +622,21 @@ class ServerShell:
         async with self._worker_lock(name):
             await anyio.to_thread.run_sync(node_folder.remove, self._directory(name))
 
-    async def _clear(self, directory: pathlib.Path) -> None:
+    async def _stop_leftovers(self, directory: pathlib.Path) -> None:
         """After a worker has exited, ask its remaining processes to stop, and kill them after the timeout."""
-        request = set(orphans.recorded(directory))  # the kernel has signalled them when the node ended
-        await orphans.ask(directory, None, machine.SIGTERM, limits.STOP_TIMEOUT_S, request)
-        await anyio.to_thread.run_sync(orphans.end, directory)
+        request = set(
+            orphans.recorded_processes(directory)
+        )  # the kernel has signalled them when the node ended
+        await orphans.signal_all(directory, None, machine.SIGTERM, limits.STOP_TIMEOUT_S, request)
+        await anyio.to_thread.run_sync(orphans.kill_all, directory)
         if not self._mode.enabled:
-            await anyio.to_thread.run_sync(node_folder.take_along, directory, self._layout.state)
+            await anyio.to_thread.run_sync(node_folder.migrate_legacy_data, directory, self._layout.state)
 
     def _planned(self) -> list[topology.Node]:
         return [item.planned for item in self.machine.nodes.values() if item.planned is not None]
 
     def _follow_mode(self) -> None:
-        if restarting := self._mode.follow(self.machine.content, self._planned()):
+        if restarting := self._mode.update(self.machine.content, self._planned()):
             self._tasks.start_soon(self._restart, restarting)
 
     async def _restart(self, nodes: tuple[names.NodeName, ...]) -> None:
@@ -644,7 +650,7 @@ class ServerShell:
         if (node := planned.get(name)) is not None:
             roles = [placed.identity for placed in node.roles]
             on_server = {placed.identity for other in planned.values() for placed in other.roles}
-            sharing = [role for role in self._mode.sharing(node) if role in roles]
+            sharing = [role for role in self._mode.roles_sharing_folder(node) if role in roles]
             directories = (self._directory(name), self._layout.state)
             node_folder.note_names(self._layout.state, planned.values())
             await anyio.to_thread.run_sync(node_folder.prepare, *directories, roles, sharing, on_server)
@@ -662,7 +668,7 @@ class ServerShell:
         name, directory = wanted.name, self._directory(wanted.name)
         try:
             directory.mkdir(mode=0o700, exist_ok=True)
-            await anyio.to_thread.run_sync(orphans.end, directory)
+            await anyio.to_thread.run_sync(orphans.kill_all, directory)
             await self._prepare_folder(name)
             command = self._command(wanted, version)
             forks = self._fork_server_for(name)
@@ -708,7 +714,7 @@ class ServerShell:
         )
         return effects.Command(
             argv=fork_protocol.argv("node", str(spec_path)),
-            environment={**fork_protocol.ENVIRONMENT, **orphans.mark(directory)},
+            environment={**fork_protocol.ENVIRONMENT, **orphans.marker_variables(directory)},
             directory=str(directory),
             log_path=str(self._layout.logs / f"{wanted.name}.log"),
         )
@@ -728,7 +734,7 @@ class ServerShell:
         ended = await self._env.launcher.wait(process)
         _LOG.info("node ended", node=name, pid=process.pid, status=ended.status)
         async with self._worker_lock(name):
-            await self._clear(self._directory(name))
+            await self._stop_leftovers(self._directory(name))
             with contextlib.suppress(FileNotFoundError):
                 (self._directory(name) / PROCESS_FILE).unlink()
         self.driver.feed(events.NodeExited(name, ended))

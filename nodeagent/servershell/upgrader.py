@@ -33,7 +33,7 @@ class Upgrader:
         shell: core.Shell,
         sources: tuple[server_needs.Tracker, releases.Releases],
         clock: effects.Clock,
-        feed: Callable[[events.Upgrading | events.Stocked | events.Refresh], None],
+        feed: Callable[[events.Upgrading | events.StockChanged | events.Refresh], None],
     ) -> None:
         self._versions, self._shell, self._clock, self._feed = versions, shell, clock, feed
         self._tracker, self._artifacts = sources
@@ -47,8 +47,8 @@ class Upgrader:
         """The version whose role types were checked last, the time of the check, and the cause if it failed."""
         self._tidied_at = -math.inf
         self._retries = shell.retries
-        self._artifacts.fetch_too(())
-        shell.upgrade = upgrade.Progress(versions.platform, self._state, versions.installed())
+        self._artifacts.set_needed_versions(())
+        shell.upgrade = upgrade.Progress(versions.platform, self._state, versions.installed_version())
         self._protect_return()
 
     def _protect_return(self) -> None:
@@ -72,7 +72,9 @@ class Upgrader:
 
     def _report(self, detail: str = "", obstacle: str = "") -> None:
         versions = self._versions
-        progress = upgrade.Progress(versions.platform, self._state, versions.installed(), detail, obstacle)
+        progress = upgrade.Progress(
+            versions.platform, self._state, versions.installed_version(), detail, obstacle
+        )
         if progress != self._shell.upgrade:
             self._shell.upgrade = progress
             self._feed(events.Upgrading())
@@ -83,15 +85,17 @@ class Upgrader:
             self._state = state
             self._protect_return()
 
-    def _reach(self, since: float) -> upgrade.Reach:
+    def _reach(self, since: float) -> upgrade.Reachability:
         """Return what the server is in contact with. Only a heartbeat after the time `since` counts."""
         subscriber = self._shell.subscriber
         fresh, now = subscriber.freshness, self._clock.monotonic()
         if subscriber.link is None:
-            return upgrade.Reach.NOTHING
+            return upgrade.Reachability.NOTHING
         has_heartbeat = fresh.is_live and fresh.received is not None and fresh.received > since
         return (
-            upgrade.Reach.COORDINATOR if has_heartbeat and not fresh.is_quiet(now) else upgrade.Reach.PARENT
+            upgrade.Reachability.COORDINATOR
+            if has_heartbeat and not fresh.is_quiet(now)
+            else upgrade.Reachability.PARENT
         )
 
     async def _step(self) -> bool:
@@ -105,7 +109,7 @@ class Upgrader:
         )
         self._report_stock(by_version)
         if self._state.trial is not None:
-            workers = upgrade.unready(self._state.trial, shell.nodes)
+            workers = upgrade.describe_unready(self._state.trial, shell.nodes)
             self._workers_ready_at = now if workers else self._workers_ready_at
             state, lacking = upgrade.evaluate_probation(
                 self._state, workers, self._reach(self._workers_ready_at), now - self._began
@@ -125,7 +129,7 @@ class Upgrader:
     async def _install(self, needed: Mapping[str, Reference]) -> bool:
         """Download and install the needed releases, and return whether one is still missing."""
         missing = {version: one for version, one in needed.items() if not self._versions.has(version)}
-        self._artifacts.fetch_too(missing.values())
+        self._artifacts.set_needed_versions(missing.values())
         for version, reference in missing.items():
             files = self._artifacts.files(reference)
             if (
@@ -151,7 +155,7 @@ class Upgrader:
             if self._versions.has(version) or self._obstacle(one)
         )
         if settled != self._shell.running.stock.get("releases"):
-            self._feed(events.Stocked("releases", settled))
+            self._feed(events.StockChanged("releases", settled))
 
     def _obstacle(self, reference: Reference) -> str:
         version, download = release_labels.version(reference), self._artifacts.download(reference)
@@ -162,7 +166,7 @@ class Upgrader:
     async def _switch(self, needed: Mapping[str, Reference]) -> bool:
         """Begin the probation of the desired version if that is due. Return whether the server runs another version."""
         shell, now = self._shell, self._clock.monotonic()
-        progress = upgrade.Progress(self._versions.platform, self._state, self._versions.installed())
+        progress = upgrade.Progress(self._versions.platform, self._state, self._versions.installed_version())
         expanded, own = shell.expanded, shell.admission
         wanted, reach = progress.desired_version(expanded), self._reach(self._began)
         self._save(upgrade.after_failure(self._state, wanted, reach, now - self._began))
@@ -172,7 +176,7 @@ class Upgrader:
             if now - self._tidied_at > TIDY_S:
                 self._tidied_at = now
                 await anyio.to_thread.run_sync(
-                    self._versions.tidy, {self._own, self._state.previous, wanted, *needed}
+                    self._versions.clean_up, {self._own, self._state.previous, wanted, *needed}
                 )
             return False
         if not self._versions.has(wanted):
@@ -180,8 +184,8 @@ class Upgrader:
                 self._report(self._artifacts.download(reference).detail, self._obstacle(reference))
             return True
         if self._due[0] != wanted:  # an agent that has just started does not know yet what it can reach
-            settled_at = self._began + (0.0 if reach is upgrade.Reach.COORDINATOR else upgrade.TURN_S)
-            self._due = wanted, max(now + upgrade.turn_s(expanded, own.name), settled_at)
+            settled_at = self._began + (0.0 if reach is upgrade.Reachability.COORDINATOR else upgrade.TURN_S)
+            self._due = wanted, max(now + upgrade.stagger_s(expanded, own.name), settled_at)
         if now < self._due[1] or not (shell.workers.is_running and shell.workers.refresh.is_idle):
             self._report(f"waiting for its turn to start Tiercast {wanted}")
         elif await self._passes_check(wanted):

@@ -68,7 +68,7 @@ def _group(group: str) -> int:
         ) from None
 
 
-def hand_over(
+def chown_directory(
     folder: pathlib.Path, root: pathlib.Path, account: Account, state_dir: pathlib.Path | None = None
 ) -> None:
     """Make the program's user the owner of a role's directory, and make the parent directories up to the server's
@@ -95,7 +95,7 @@ def hand_over(
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
 
-def open_path(folder: pathlib.Path, root: pathlib.Path, state_dir: pathlib.Path | None = None) -> None:
+def make_traversable(folder: pathlib.Path, root: pathlib.Path, state_dir: pathlib.Path | None = None) -> None:
     """Make the directories from the server's `root` down to `folder` traversable, but not listable, for every user.
     `home` is the state directory, if `folder` is below it.
     """

@@ -113,7 +113,7 @@ class State(msgspec.Struct, frozen=True):
     """The file in memory in which the role host looks for renewals of the lease. Role hosts before 0.6.0 have none."""
 
 
-class Followed(msgspec.Struct, frozen=True):
+class ActiveEntry(msgspec.Struct, frozen=True):
     """An entry of `active.json`. Each entry names the active instance of one program with standbys. Role hosts read
     it as `active_references.ActiveInstance`, without the fencing number.
     """
@@ -219,14 +219,14 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
             yield state
 
 
-def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance | Followed]) -> None:
+def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance | ActiveEntry]) -> None:
     """Replace `active.json`, the server's list of active instances. The write is durable, because a server that
     restarts while offline relies on the file. Raises `OSError` on failure.
     """
     atomic_file.replace(server, FOLLOWED, msgspec.json.encode(active), durable=True)
 
 
-def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
+def note_followed(server: pathlib.Path, active: Mapping[str, ActiveEntry], *, complete: bool) -> None:
     """Merge `active` into `active.json`, the server's list of active instances. If `complete` is set, all other
     sets have been dissolved, and their entries apply only to a revision that still defines those sets. The write is durable. Raises `OSError` on failure.
 
@@ -234,11 +234,11 @@ def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, compl
     which older coordinators send, is always accepted.
     """
     try:
-        old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, Followed])
+        old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, ActiveEntry])
     except (FileNotFoundError, msgspec.DecodeError):
         old = {}
     new = (
-        {name: Followed(one.server, one.role, one.fence) for name, one in old.items()}
+        {name: ActiveEntry(one.server, one.role, one.fence) for name, one in old.items()}
         if complete
         else dict(old)
     )

@@ -27,7 +27,7 @@ _LIBC = ctypes.CDLL(None, use_errno=True)
 _RESET = sorted(signals.valid_signals() - {signals.SIGKILL, signals.SIGSTOP})
 
 
-def heed_signals() -> None:
+def reset_ignored_signals() -> None:
     """Prevent child processes from inheriting ignored signals. A process started by `nohup`, for example, ignores
     SIGHUP.
     """
@@ -90,7 +90,7 @@ def stat_directory(directory: str) -> os.stat_result | None:
         return None
 
 
-def permits(bounds: effects.Bounds) -> bool:
+def can_set_bounds(bounds: effects.Bounds) -> bool:
     """Return whether a child of this process may set the resource limits and the priority in `bounds`.
 
     The answer depends on capabilities and user namespaces, so the function starts a short-lived child process that

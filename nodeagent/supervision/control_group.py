@@ -51,7 +51,7 @@ def root() -> pathlib.Path | None:
     if own is None or not SYSTEMD.exists():
         return own
     companion = own.with_name(programs_unit(own.name))
-    return companion if _delegated(companion) and os.access(companion, os.W_OK) else own
+    return companion if _is_delegated(companion) and os.access(companion, os.W_OK) else own
 
 
 def _own_group() -> pathlib.Path | None:
@@ -75,7 +75,7 @@ def _own_group() -> pathlib.Path | None:
             if not SYSTEMD.exists():
                 return result if result.is_dir() else None
             return next(
-                (item for item in (result, *result.parents) if mount in item.parents and _delegated(item)),
+                (item for item in (result, *result.parents) if mount in item.parents and _is_delegated(item)),
                 None,
             )
     return None
@@ -117,7 +117,7 @@ def _systemd_version() -> int:
     return int(match[1]) if match else 0
 
 
-def _delegated(group: pathlib.Path) -> bool:
+def _is_delegated(group: pathlib.Path) -> bool:
     for name in _DELEGATED:
         with contextlib.suppress(OSError):
             if os.getxattr(group, name) == b"1":
@@ -175,7 +175,7 @@ def remove(directory: pathlib.Path, role: str | None) -> None:
             group.rmdir()
 
 
-def limit(group: pathlib.Path, memory_bytes: int | None, cpu_percent: int | None) -> str:
+def set_limits(group: pathlib.Path, memory_bytes: int | None, cpu_percent: int | None) -> str:
     """Set the limits of a cgroup. Return a description of the first limit that cannot be set, or an empty string."""
     wanted = {
         "memory": None if memory_bytes is None else ("memory.max", str(memory_bytes)),

@@ -51,19 +51,19 @@ def read(log: str) -> program_messages.History:
     return program_messages.History()
 
 
-def begun(known: program_messages.History, now: float) -> program_messages.History:
+def with_start(known: program_messages.History, now: float) -> program_messages.History:
     """Add a start at the time `now` to a program's history, and return the new history. If the previous run has no
     recorded exit, first add an exit with the reason `LOST`.
     """
     if known.began:
-        known = ended(known, program_messages.Exit(now, LOST))
+        known = with_exit(known, program_messages.Exit(now, LOST))
     restarts = dict(known.restarts)
     if known.exits and known.exits[-1].why not in NO_RESTART:
         restarts[known.exits[-1].why] = restarts.get(known.exits[-1].why, 0) + 1
     return program_messages.History(now, restarts, known.exits)
 
 
-def ended(known: program_messages.History, last: program_messages.Exit) -> program_messages.History:
+def with_exit(known: program_messages.History, last: program_messages.Exit) -> program_messages.History:
     """Add the exit `last` to a program's history, and return the new history. The entry also records how long the
     program had been running.
     """
@@ -72,7 +72,7 @@ def ended(known: program_messages.History, last: program_messages.Exit) -> progr
     return program_messages.History(0.0, known.restarts, (*known.exits, last)[-KEPT:])
 
 
-def of_status(status: int | None) -> tuple[int | None, str]:
+def split_status(status: int | None) -> tuple[int | None, str]:
     """Convert the status of a process that has ended into `(exit status, "")`, or into `(None, signal name)` if a
     signal killed the process.
     """

@@ -32,7 +32,7 @@ _FILE_BYTES = 8192
 _Record = TypeVar("_Record")
 
 
-class Marked(msgspec.Struct, frozen=True):
+class MarkerFile(msgspec.Struct, frozen=True):
     """The content of the marker file."""
 
     marker: standby.Marker
@@ -63,7 +63,7 @@ class Fingerprint(msgspec.Struct, frozen=True):
     digest: str
 
 
-class Data:
+class InstanceData:
     """The data of one instance. `directory` and `data_directory` are the role's parameters of those names without
     placeholders, or None to assume that the parameter has not changed.
     """
@@ -72,7 +72,7 @@ class Data:
         self._state = state
         self._is_recorded = data_directory is None
         if directory is None or data_directory is None:
-            marked = self._read_marker() or Marked(standby.Marker())
+            marked = self._read_marker() or MarkerFile(standby.Marker())
             directory = self._checked(marked.directory) if directory is None else directory
             data_directory = (
                 self._checked(marked.data_directory) if data_directory is None else data_directory
@@ -97,12 +97,12 @@ class Data:
             return recorded  # the data is gone
         return recorded
 
-    def _read_marker(self) -> Marked | None:
-        return _read(active_state.path_in(self._state, MARKER), self._state, Marked)
+    def _read_marker(self) -> MarkerFile | None:
+        return _read(active_state.path_in(self._state, MARKER), self._state, MarkerFile)
 
-    def _read_copy(self, folder: str) -> Marked | None:
+    def _read_copy(self, folder: str) -> MarkerFile | None:
         return (
-            _read(active_state.path_in(folder, data_files.MARKER_COPY), self._state, Marked)
+            _read(active_state.path_in(folder, data_files.MARKER_COPY), self._state, MarkerFile)
             if folder
             else None
         )
@@ -119,7 +119,7 @@ class Data:
                 raise safe_files.UnsafePathError(
                     f"the marker names {path.parent}, which belongs to another user"
                 )
-            folder.replace(path.name, msgspec.json.encode(Marked(marker)))
+            folder.replace(path.name, msgspec.json.encode(MarkerFile(marker)))
 
     def _is_filled(self, folder: pathlib.Path | str) -> bool:
         return bool(folder) and data_files.is_filled(active_state.path_in(folder), self._state)
@@ -197,7 +197,7 @@ class Data:
         """
         marked = self._read_marker()
         if marked is not None and marked.marker.id:
-            _write(self._state, MARKER, Marked(standby.Marker()))
+            _write(self._state, MARKER, MarkerFile(standby.Marker()))
 
     def mark(self, marker: standby.Marker, *, expects_files: bool = False) -> None:
         """Write the marker of a running program durably, unless it is already on disk. Raises `OSError` on failure,
@@ -209,19 +209,19 @@ class Data:
         old = (
             stored
             if stored is not None and expects_files and stored.marker.id == marker.id
-            else Marked(marker)
+            else MarkerFile(marker)
         )
         if self._data_directory:
-            if self._read_copy(self._data_directory) != Marked(marker):
+            if self._read_copy(self._data_directory) != MarkerFile(marker):
                 self._write_copy(marker)
             is_filled = old.is_data_filled or self._is_filled(self._data_directory)
-            marked = Marked(marker, self._directory, (False, False), self._data_directory, is_filled)
+            marked = MarkerFile(marker, self._directory, (False, False), self._data_directory, is_filled)
         else:
             filled = (
                 old.filled[0] or self._is_filled(self._state),
                 old.filled[1] or self._is_filled(self._directory),
             )
-            marked = Marked(marker, self._directory, filled)
+            marked = MarkerFile(marker, self._directory, filled)
         if marked != stored:
             _write(self._state, MARKER, marked)
 
@@ -251,7 +251,7 @@ class Data:
         sizes = (status.st_size for _path, status in self.scan())
         return sum(sizes) if is_exact else next(sizes, 0)
 
-    def _is_emptied(self, marked: Marked) -> bool:
+    def _is_emptied(self, marked: MarkerFile) -> bool:
         if self._data_directory:
             expected = [(marked.is_data_filled, self._data_directory)]
         else:

@@ -108,7 +108,7 @@ class Folder:
         self._disk.write(_OUTPUT + run, output)
 
     @contextlib.contextmanager
-    def listening(self) -> Iterator[int]:
+    def listen(self) -> Iterator[int]:
         """Yield a file descriptor that becomes readable when someone requests a run of the job."""
         self._disk.root.mkdir(mode=0o700, exist_ok=True)
         with contextlib.suppress(FileExistsError):
@@ -157,7 +157,7 @@ class Folder:
         """
         running = self._signal(b"")
         status = self.record().status
-        return status if running else msgspec.structs.replace(interrupted(status), next_run=0.0)
+        return status if running else msgspec.structs.replace(mark_interrupted(status), next_run=0.0)
 
     def result(self, run_id: str) -> job_messages.Result | None:
         """Return the state of a run, or None if the run is unknown."""
@@ -172,7 +172,7 @@ class Folder:
         return self._read(_OUTPUT + run_id).decode(errors="replace")
 
 
-def interrupted(status: job_messages.Status) -> job_messages.Status:
+def mark_interrupted(status: job_messages.Status) -> job_messages.Status:
     """Return a copy of a job's status in which every run that is still marked as running is marked as interrupted."""
     detail = "the machine or the worker process stopped during the run"
     runs = tuple(

@@ -72,7 +72,7 @@ class LinuxLauncher:
         setup = child_setup.prepare(
             command.bounds, starter, has_terminal=has_terminal, directory=command.directory
         )
-        opened = output.piped if self._bound else output.appended
+        opened = output.open_pipe if self._bound else output.open_append
         with contextlib.nullcontext(command.output) if is_attached else opened(command) as log:
             source = log if has_terminal else subprocess.DEVNULL
             return subprocess.Popen(
@@ -122,7 +122,7 @@ class LinuxLauncher:
         result = os.waitid(syscalls.P_PIDFD, descriptor, os.WEXITED)
         assert result is not None
         self._children.discard(process)
-        output.catch_up(self._logs.pop(process))
+        output.flush(self._logs.pop(process))
         exited = result.si_code == os.CLD_EXITED
         self._ended[process] = result.si_status if exited else -result.si_status
         while len(self._ended) > REMEMBERED_EXITS:

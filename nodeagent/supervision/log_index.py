@@ -22,7 +22,7 @@ HEAD = struct.Struct("<QQ")
 _AT_ONCE = 4096 * ENTRY.size
 
 
-class Piece(msgspec.Struct, frozen=True, gc=False):
+class IndexEntry(msgspec.Struct, frozen=True, gc=False):
     """An index entry for a chunk of program output that arrived at one time. An entry of size 0 marks a start of
     the program.
     """
@@ -33,7 +33,7 @@ class Piece(msgspec.Struct, frozen=True, gc=False):
     wall_ms: int
 
     @property
-    def begins(self) -> bool:
+    def is_run_start(self) -> bool:
         return not self.size
 
     def covers(self, offset: int) -> bool:
@@ -44,7 +44,7 @@ def index_path(log: pathlib.Path) -> pathlib.Path:
     return log.with_name(log.name + SUFFIX)
 
 
-class Index(Sequence[Piece]):
+class Index(Sequence[IndexEntry]):
     """The open index file of a program's log. Entries are read on demand, and an incomplete last entry is ignored."""
 
     def __init__(self, descriptor: int) -> None:
@@ -61,16 +61,16 @@ class Index(Sequence[Piece]):
         return self._count
 
     @overload
-    def __getitem__(self, index: int) -> Piece: ...
+    def __getitem__(self, index: int) -> IndexEntry: ...
     @overload
-    def __getitem__(self, index: slice) -> Sequence[Piece]: ...
-    def __getitem__(self, index: int | slice) -> Piece | Sequence[Piece]:
+    def __getitem__(self, index: slice) -> Sequence[IndexEntry]: ...
+    def __getitem__(self, index: int | slice) -> IndexEntry | Sequence[IndexEntry]:
         if isinstance(index, slice):
             return [self[number] for number in range(*index.indices(self._count))]
         if not 0 <= index < self._count:
             raise IndexError(index)
         data = os.pread(self._descriptor, ENTRY.size, HEAD.size + index * ENTRY.size)
-        return Piece(*ENTRY.unpack(data)) if len(data) == ENTRY.size else Piece(0, 0, 0)
+        return IndexEntry(*ENTRY.unpack(data)) if len(data) == ENTRY.size else IndexEntry(0, 0, 0)
 
     def when(self, offset: int) -> int | None:
         """Return when the byte at `offset` in the log was written, in milliseconds since 1970, or None if that is
@@ -83,7 +83,7 @@ class Index(Sequence[Piece]):
                 self._near = number
                 return self[number].wall_ms
         self._near = max(0, bisect.bisect_right(self, offset, key=lambda item: item.start) - 1)
-        piece = self[self._near] if self._count else Piece(0, 0, 0)
+        piece = self[self._near] if self._count else IndexEntry(0, 0, 0)
         return piece.wall_ms if piece.covers(offset) else None
 
     def since(self, wall_ms: int) -> int | None:
@@ -100,7 +100,8 @@ class Index(Sequence[Piece]):
             start = max(0, end - _AT_ONCE)
             block = os.pread(self._descriptor, end - start, HEAD.size + start)
             pieces = [
-                Piece(*item) for item in ENTRY.iter_unpack(block[: len(block) // ENTRY.size * ENTRY.size])
+                IndexEntry(*item)
+                for item in ENTRY.iter_unpack(block[: len(block) // ENTRY.size * ENTRY.size])
             ]
-            yield from (piece.start for piece in reversed(pieces) if piece.begins)
+            yield from (piece.start for piece in reversed(pieces) if piece.is_run_start)
             end = start

@@ -61,11 +61,11 @@ class _Log:
                 data += os.pread(part.text, min(size - len(data), part.size - index), index)
         return data
 
-    def when(self, position: int) -> int | None:
+    def time_at(self, position: int) -> int | None:
         part = next(item for item in reversed(self.parts) if position >= item.position)
         return part.index.when(position - part.position)
 
-    def since(self, wall_ms: int) -> int:
+    def position_since(self, wall_ms: int) -> int:
         """Return the position in the log from which to search for lines that were written at or after `wall_ms`."""
         for part in self.parts:
             if not len(part.index):
@@ -74,7 +74,7 @@ class _Log:
                 return part.position + start
         return self.end
 
-    def beginnings(self) -> Iterator[int]:
+    def run_starts(self) -> Iterator[int]:
         """Yield the log position at which each run of the program begins, starting with the latest run."""
         for part in reversed(self.parts):
             yield from (part.position + start for start in part.index.beginnings())
@@ -105,7 +105,7 @@ def _parts(path: pathlib.Path, open_files: contextlib.ExitStack) -> tuple[_Part,
         except FileNotFoundError:
             continue
         try:
-            older = _Part(log_writer.older(path), open_files)
+            older = _Part(log_writer.rotated_path(path), open_files)
         except FileNotFoundError:
             return (newer,)
         ends = older.position + older.size
@@ -133,14 +133,14 @@ def _span(log: _Log, wanted: program_messages.LogRange) -> tuple[int, int | None
         return _span_from_cursor(log, wanted.after)
     start, end, lost = log.begin, None, False
     if wanted.previous:
-        runs = log.beginnings()
+        runs = log.run_starts()
         end = next(runs, log.begin)
         begun = next(runs, None)
         start, lost = (log.begin, log.begin > 0) if begun is None else (begun, False)
         if start == end and begun is None:
             raise LookupError("the log contains no previous run of the program")
     if wanted.since:
-        start = max(start, log.since(int(wanted.since * 1000)))
+        start = max(start, log.position_since(int(wanted.since * 1000)))
     if wanted.tail >= 0:
         last = log.last_lines(wanted.tail, log.end if end is None else end)
         start, lost = max(start, last), lost and last <= start
@@ -161,13 +161,13 @@ def _page(
     last = log.end if end is None else min(end, log.end)
     data = log.read(start, min(PAGE_BYTES, last - start))
     if start + len(data) < last or (wanted.follow and end is None):
-        data = data[: _cut(data, full=len(data) == PAGE_BYTES)]
+        data = data[: _page_length(data, full=len(data) == PAGE_BYTES)]
     lines: list[program_messages.LogLine] = []
     position = start
     for raw in data.split(b"\n")[: PAGE_LINES + 1]:
         if position - start >= len(data) or len(lines) == PAGE_LINES:
             break
-        lines.append(_line(log.when(position), raw))
+        lines.append(_line(log.time_at(position), raw))
         position += len(raw) + 1
     position = min(position, start + len(data))
     selected = tuple(line for line in lines if line.at is None or line.at >= wanted.since)
@@ -175,7 +175,7 @@ def _page(
     return program_messages.LogPage(selected, next_cursor, more=position < last and bool(data), lost=lost)
 
 
-def _cut(data: bytes, *, full: bool) -> int:
+def _page_length(data: bytes, *, full: bool) -> int:
     """Return how many bytes of `data` to put into a page of the log, so that the page ends with a complete line.
 
     `full` means that `data` fills the whole page. If a full page contains no line break, the line is cut at a space

@@ -15,7 +15,7 @@ OLDER = ".1"
 RENAME_CHECK_MS = 1000  # interval of the check whether the file was renamed
 
 
-def older(log: pathlib.Path) -> pathlib.Path:
+def rotated_path(log: pathlib.Path) -> pathlib.Path:
     return log.with_name(log.name + OLDER)
 
 
@@ -51,7 +51,7 @@ class Writer:
         self._lost += self._append(data, wall_ms)
         self.output_bytes += len(data)
 
-    def begin(self, wall_ms: int) -> None:
+    def begin_run(self, wall_ms: int) -> None:
         """Record in the log's index that a new run of the program begins. If the log ends with an incomplete line,
         add a line break first.
         """
@@ -60,7 +60,7 @@ class Writer:
             self._prepare_write(1, wall_ms)
             if self._end and os.pread(self._text, 1, self._end - 1) not in {b"\n", b""}:
                 self._append(b"\n", wall_ms)
-            self._note(log_index.ENTRY.pack(self._end, 0, wall_ms))
+            self._append_index(log_index.ENTRY.pack(self._end, 0, wall_ms))
 
     def close(self) -> None:
         """Close the log and its index. The next write opens both files again."""
@@ -79,10 +79,10 @@ class Writer:
                 if end < self._end + written:  # another program has truncated it
                     self._reset_index(0, wall_ms)
                 self._end, rest = end, rest[written:]
-                self._note(log_index.ENTRY.pack(end - written, written, wall_ms))
+                self._append_index(log_index.ENTRY.pack(end - written, written, wall_ms))
         return len(rest)
 
-    def _note(self, entry: bytes) -> None:
+    def _append_index(self, entry: bytes) -> None:
         self._entries += os.write(self._times, entry)
 
     def _prepare_write(self, size: int, wall_ms: int) -> None:
@@ -114,7 +114,7 @@ class Writer:
         self._end, self._entries = os.fstat(self._text).st_size, os.fstat(self._times).st_size
         index = log_index.Index(self._times)
         self._position, self._birth = index.position, index.birth
-        last = index[len(index) - 1] if len(index) else log_index.Piece(0, 0, 0)
+        last = index[len(index) - 1] if len(index) else log_index.IndexEntry(0, 0, 0)
         torn = (self._entries - log_index.HEAD.size) % log_index.ENTRY.size
         if self._entries < log_index.HEAD.size or last.start + last.size > self._end:
             self._reset_index(0, wall_ms)
@@ -127,10 +127,10 @@ class Writer:
         """
         os.ftruncate(self._times, 0)
         self._position, self._birth, self._entries = position, birth, 0
-        self._note(log_index.HEAD.pack(position, birth))
+        self._append_index(log_index.HEAD.pack(position, birth))
 
     def _rotate(self) -> None:
-        position, birth, before = self._position + self._end, self._birth, older(self._path)
+        position, birth, before = self._position + self._end, self._birth, rotated_path(self._path)
         self._path.replace(before)
         log_index.index_path(self._path).replace(log_index.index_path(before))
         self.close()

@@ -109,7 +109,7 @@ TABLE: Mapping[State, Mapping[Event, Action]] = {
 }
 
 
-class Want(msgspec.Struct, frozen=True):
+class SetDesired(msgspec.Struct, frozen=True):
     """An input that changes the wanted state of the process."""
 
     wanted: DesiredState
@@ -135,13 +135,13 @@ class Exited(msgspec.Struct, frozen=True):
 
 class Adopted(msgspec.Struct, frozen=True):
     """An input that reports a process that is still running from before the supervisor restarted. The process is
-    kept running until a `Want` input says otherwise.
+    kept running until a `SetDesired` input says otherwise.
     """
 
     process: effects.ProcessId
 
 
-class Renewed(msgspec.Struct, frozen=True):
+class ParamsChanged(msgspec.Struct, frozen=True):
     """An input that reports that the process's parameters have changed. Earlier crashes no longer count, and a
     restart that is being delayed happens immediately.
     """
@@ -155,7 +155,7 @@ class Tick(msgspec.Struct, frozen=True):
     """Time has passed. The caller sends this input when the state machine's `deadline` is reached."""
 
 
-Input = Want | Started | SpawnFailed | Exited | Adopted | Renewed | Frozen | Tick
+Input = SetDesired | Started | SpawnFailed | Exited | Adopted | ParamsChanged | Frozen | Tick
 
 
 class Spawn(msgspec.Struct, frozen=True):
@@ -236,17 +236,17 @@ class Machine:
     def handle(self, event: Input, now: float) -> tuple[Output, ...]:
         """Handle one input; the caller must perform the outputs in order."""
         match event:
-            case Want(wanted=wanted):
+            case SetDesired(wanted=wanted):
                 self.desired = wanted
             case Exited(exit=ended) if ended.process != self.process:
                 return ()
             case Tick() if self.deadline is None or now < self.deadline:
                 return ()
-            case Renewed():
+            case ParamsChanged():
                 self._forget_crashes()
             case Started() | SpawnFailed() | Exited() | Adopted() | Frozen() | Tick():
                 pass
-        return self._perform(TABLE[self.state][_column(event)], event, now)
+        return self._perform(TABLE[self.state][_event_kind(event)], event, now)
 
     def _perform(self, action: Action, event: Input, now: float) -> tuple[Output, ...]:
         match action:
@@ -255,7 +255,7 @@ class Machine:
             case Action.SPAWN:
                 return self._spawn()
             case Action.TAKE:
-                return self._take(_process_of(event), adopted=isinstance(event, Adopted), now=now)
+                return self._track_process(_process_of(event), adopted=isinstance(event, Adopted), now=now)
             case Action.STRAY:
                 return self._kill_stray(_process_of(event))
             case Action.ASK:
@@ -273,7 +273,7 @@ class Machine:
         self._enter(State.STARTING, None)
         return (Spawn(),)
 
-    def _take(self, process: effects.ProcessId, *, adopted: bool, now: float) -> tuple[Output, ...]:
+    def _track_process(self, process: effects.ProcessId, *, adopted: bool, now: float) -> tuple[Output, ...]:
         if adopted:
             self.desired = DesiredState.RUNNING
         self.process = process
@@ -357,9 +357,9 @@ class Machine:
         self.state, self.deadline = state, deadline
 
 
-def _column(event: Input) -> Event:
+def _event_kind(event: Input) -> Event:
     match event:
-        case Want(wanted=wanted):
+        case SetDesired(wanted=wanted):
             return Event.WANT_RUN if wanted is DesiredState.RUNNING else Event.WANT_STOP
         case Started():
             return Event.STARTED
@@ -369,7 +369,7 @@ def _column(event: Input) -> Event:
             return Event.EXITED
         case Adopted():
             return Event.ADOPTED
-        case Renewed():
+        case ParamsChanged():
             return Event.RENEWED
         case Frozen():
             return Event.FROZEN

@@ -17,7 +17,7 @@ CODES = {
 TRIED_AGAIN = frozenset({*CODES.values(), role.SECRET_MISSING})
 
 
-def refusal(problem: BaseException) -> tuple[str, str] | None:
+def classify(problem: BaseException) -> tuple[str, str] | None:
     """Return the code and message of an error that the machine has caused, or None for any other error."""
     if isinstance(problem, MemoryError):
         return "no_memory", "the server is out of memory"

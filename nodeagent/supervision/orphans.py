@@ -9,8 +9,8 @@ No single method finds every process, so several methods are combined:
 - Any other process is found through its cgroup, through its parent, or because the worker process has adopted it as
   a subreaper.
 
-The server agent calls `end` before it starts a worker process and after that process has exited. A worker process
-calls `end` before it starts a program. Only processes that belong to the worker process in the given directory are
+The server agent calls `kill_all` before it starts a worker process and after that process has exited. A worker process
+calls `kill_all` before it starts a program. Only processes that belong to the worker process in the given directory are
 signalled.
 """
 
@@ -38,7 +38,7 @@ ASK_FIRST_S, ASK_SLOWEST_S = 0.02, 0.5  # between two searches, each of which re
 GONE_WITHIN_S = 0.5  # per round; the longest time that the caller waits
 
 
-def mark(directory: pathlib.Path, role: str = "") -> dict[str, str]:
+def marker_variables(directory: pathlib.Path, role: str = "") -> dict[str, str]:
     """Return the environment variables by which the processes of a role can be found later. Without `role`, return
     the variables for the worker process itself.
     """
@@ -55,7 +55,7 @@ def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> No
     atomic_file.replace(path.parent, path.name, msgspec.json.encode(process), durable=False)
 
 
-def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
+def recorded_processes(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
     """Return the main processes that `record` has stored for one role, or for all roles if `role` is None.
     Unreadable files are ignored, and so are the records in a copied directory.
     """
@@ -75,7 +75,7 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
     """
     result: set[effects.ProcessId] = set()
     workers: set[effects.ProcessId] = set()
-    for process in recorded(directory, role):
+    for process in recorded_processes(directory, role):
         if process.boot_id == procfs.boot_id():
             result.update(launcher.session_of(process))
     marks = {f"{MARK}={directory.resolve()}".encode()}
@@ -115,13 +115,13 @@ def _unmarked_orphans(
     """
     if not reaping.is_subreaper_of(directory) or not unmarked:
         return
-    leaders = {process.pid for process in recorded(directory)}
+    leaders = {process.pid for process in recorded_processes(directory)}
     programs = {path.stem for path in (directory / RECORDS).glob("*.json")}
     if role is None or programs <= {role}:
         yield from (process_tree.identify(stat) for stat in unmarked if stat.session not in leaders)
 
 
-async def ask(
+async def signal_all(
     directory: pathlib.Path,
     role: str | None,
     signal: int,
@@ -148,7 +148,7 @@ async def ask(
         await anyio.sleep(min(next(pauses), remaining_s))
 
 
-def end(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
+def kill_all(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
     """Kill all processes of the worker process or of one of its roles, and return the processes that were found."""
     ended: dict[effects.ProcessId, None] = {}
     for _ in range(launcher.SWEEPS):

@@ -2,7 +2,7 @@
 reads the pipe.
 
 Programs do not write to the log file directly, because a script that reopens `/dev/stderr` would truncate the file.
-A program never waits for the disk longer than one write takes, and never receives SIGPIPE. Once `catch_up` returns,
+A program never waits for the disk longer than one write takes, and never receives SIGPIPE. Once `flush` returns,
 the log contains everything that the program printed before its exit.
 
 Worker processes themselves write to their log files directly, because they must outlive the server agent. `rotate`
@@ -45,7 +45,7 @@ class _Log:
         secret.
         """
 
-    def take(self, pipe: int) -> bool | None:
+    def copy_chunk(self, pipe: int) -> bool | None:
         """Copy one chunk of output from a pipe to the log. Return True if data was read, None if no data is
         available, and False if all writers have closed the pipe. The caller must hold the log's lock.
         """
@@ -63,7 +63,7 @@ class _Log:
                 _LOG.crashed("cannot write a program's output to its log")
         return bool(data)
 
-    def held(self) -> bool:
+    def try_lock(self) -> bool:
         """Try to acquire the log's lock, and return whether that succeeded. The attempt times out if the thread
         that holds the lock is blocked on the disk.
         """
@@ -80,16 +80,16 @@ class _Reader:
         self._by_pipe: dict[int, _Log] = {}
         self._poll: select.epoll | None = None
 
-    def of(self, path: str) -> _Log:
+    def get_or_create(self, path: str) -> _Log:
         if path not in self._logs:
             self._logs[path] = _Log(pathlib.Path(path))
         return self._logs[path]
 
-    def known(self, path: str) -> _Log | None:
+    def get(self, path: str) -> _Log | None:
         return self._logs.get(path)
 
     def add(self, path: str, pipe: int) -> None:
-        log = self.of(path)
+        log = self.get_or_create(path)
         log.pipes.add(pipe)
         self._by_pipe[pipe] = log
         if self._poll is None:
@@ -105,7 +105,7 @@ class _Reader:
             for pipe, _ in poll.poll():
                 log = self._by_pipe[pipe]
                 with log.lock:
-                    if log.take(pipe) is not False:
+                    if log.copy_chunk(pipe) is not False:
                         continue
                     log.pipes.discard(pipe)
                     if not log.pipes:
@@ -119,7 +119,7 @@ _READER = _Reader()
 
 
 @contextlib.contextmanager
-def piped(command: effects.Command) -> Iterator[int]:
+def open_pipe(command: effects.Command) -> Iterator[int]:
     """Yield the file descriptor to which a program writes its output. Normally the descriptor is a pipe whose
     content is copied to the program's log. Raises `OSError` on failure.
     """
@@ -129,7 +129,7 @@ def piped(command: effects.Command) -> Iterator[int]:
 
 
 @contextlib.contextmanager
-def appended(command: effects.Command) -> Iterator[int]:
+def open_append(command: effects.Command) -> Iterator[int]:
     """Yield a file descriptor that appends directly to a command's log file. Use it instead of a pipe for a child
     process that must outlive this process. Raises `OSError` on failure.
     """
@@ -170,23 +170,23 @@ def _pipe(path: str) -> int:
     return both
 
 
-def begin(path: str) -> None:
+def begin_run(path: str) -> None:
     """Record in the log at `path` that a new run of the program begins."""
-    log = _READER.of(path)
-    if log.held():
+    log = _READER.get_or_create(path)
+    if log.try_lock():
         try:
-            log.writer.begin(_now_ms())
+            log.writer.begin_run(_now_ms())
             if not log.pipes:
                 log.writer.close()
         finally:
             log.lock.release()
 
 
-def note(path: str, text: str) -> None:
+def add_note(path: str, text: str) -> None:
     """Add a line from Tiercast to the log at `path`, after the output so far."""
-    catch_up(path)
-    log = _READER.of(path)
-    if log.held():
+    flush(path)
+    log = _READER.get_or_create(path)
+    if log.try_lock():
         try:
             log.writer.write(f"[{text}]\n".encode(), _now_ms())
             if not log.pipes:
@@ -195,16 +195,16 @@ def note(path: str, text: str) -> None:
             log.lock.release()
 
 
-def catch_up(path: str) -> None:
+def flush(path: str) -> None:
     """Write the output that is still in a program's pipes to the log at `path`, and return when it has been
     written.
     """
-    log = _READER.known(path)
-    if log is not None and log.held():
+    log = _READER.get(path)
+    if log is not None and log.try_lock():
         try:
             for pipe in log.pipes:
                 for _ in range(_CAUGHT_UP):
-                    if not log.take(pipe):
+                    if not log.copy_chunk(pipe):
                         break
         finally:
             log.lock.release()
@@ -231,7 +231,7 @@ def rotate(path: pathlib.Path, limit_bytes: int) -> bool:
     """
     with contextlib.suppress(FileNotFoundError):
         if is_full(path, limit_bytes):
-            before = log_writer.older(path)
+            before = log_writer.rotated_path(path)
             shutil.copyfile(path, before)
             before.chmod(0o600)
             os.truncate(path, 0)
@@ -244,22 +244,22 @@ def last_line(path: pathlib.Path, size_bytes: int) -> str:
     return next(iter(_lines(_end_of(path, size_bytes))[-1:]), "")
 
 
-def of_latest_run(path: str, size_bytes: int) -> tuple[bytes, int]:
+def latest_run_tail(path: str, size_bytes: int) -> tuple[bytes, int]:
     """Return the last `size_bytes` bytes that the program's latest run has printed, and the total number of bytes
     that the run has printed.
     """
-    printed_bytes = _READER.of(path).writer.output_bytes
+    printed_bytes = _READER.get_or_create(path).writer.output_bytes
     tail_bytes = min(printed_bytes, size_bytes)
     log_file = pathlib.Path(path)
     tail = _end_of(log_file, tail_bytes)
     if len(tail) < tail_bytes:  # it was rotated in between
-        tail = _end_of(log_writer.older(log_file), tail_bytes - len(tail)) + tail
+        tail = _end_of(log_writer.rotated_path(log_file), tail_bytes - len(tail)) + tail
     return tail, printed_bytes
 
 
 def latest_run_lines(path: str, size_bytes: int) -> list[str]:
     """Return the complete lines within the last `size_bytes` bytes that the program's latest run has printed."""
-    end, printed_bytes = of_latest_run(path, size_bytes)
+    end, printed_bytes = latest_run_tail(path, size_bytes)
     lines = _lines(end)
     return lines[1:] if printed_bytes >= size_bytes and len(lines) > 1 else lines
 

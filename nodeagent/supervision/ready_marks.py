@@ -46,7 +46,7 @@ class Marks:
         assert stat is not None
         self._own = msgspec.json.encode(effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
 
-    def show(self, roles: Iterable[str], progress: Progress) -> None:
+    def publish(self, roles: Iterable[str], progress: Progress) -> None:
         """Write a marker file for each of the ready `roles`, remove the marker files of all other roles, and write
         `progress`. If the disk is full, some marker files are missing.
 
@@ -87,13 +87,13 @@ def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
     return False
 
 
-def draining(nodes: pathlib.Path, needed: str = "") -> Iterator[str]:
+def draining_programs(nodes: pathlib.Path, needed: str = "") -> Iterator[str]:
     """Yield the programs that are in a long stop. If `needed` names a role, yield only those that depend on it."""
     for path in nodes.glob(f"*/{FOLDER}/{PROGRESS}"):
         progress = _read_progress(path)
         for role in progress.draining if progress else ():
             is_relevant = not needed or (progress and needed in progress.start_after.get(role, ()))
-            if is_relevant and any(map(_is_running, orphans.recorded(path.parents[1], role))):
+            if is_relevant and any(map(_is_running, orphans.recorded_processes(path.parents[1], role))):
                 yield role
 
 
@@ -111,7 +111,7 @@ def has_changing_dependent(nodes: pathlib.Path, role: str, version: names.Versio
             if (
                 role in dependencies
                 and undecided
-                and any(map(_is_running, orphans.recorded(path.parents[1], dependent)))
+                and any(map(_is_running, orphans.recorded_processes(path.parents[1], dependent)))
             ):
                 return True
     return False

@@ -3,7 +3,7 @@
 from coordinator.support import redaction
 
 
-def unexpected(error: BaseException) -> str:
+def describe_unexpected(error: BaseException) -> str:
     """Return `failed unexpectedly`, followed by the exception's own message if it has one."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

@@ -84,7 +84,7 @@ class ServerClock:
         return self._record
 
 
-class KeptClock(ServerClock):
+class PersistentClock(ServerClock):
     """The server agent's clock, which also maintains the file."""
 
     def __init__(self, server_directory: pathlib.Path, machine: effects.Clock) -> None:

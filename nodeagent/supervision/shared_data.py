@@ -2,7 +2,7 @@
 release 0.1.0.
 
 Each shared file is in the state directory of one role, its owner. The state directory of every other role has a
-symbolic link of the same name. Before the owner's directory is deleted, `hand_over` moves each linked file to
+symbolic link of the same name. Before the owner's directory is deleted, `move_out` moves each linked file to
 another role. A shared file is therefore deleted only together with the last role that uses it.
 
 A program can create such a link too. A link therefore counts only if it belongs to root, or to the user who owns the
@@ -49,7 +49,7 @@ def links_into(state: pathlib.Path, owner: str) -> dict[pathlib.Path, int]:
     return links
 
 
-def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
+def find_shared(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
     """Find the files in the state directory of the role `owner` that other roles share through symbolic links. Return
     the links by file name.
     """
@@ -60,14 +60,14 @@ def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
     return links
 
 
-def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
+def move_out(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
     """Move the shared files out of the state directory of the role `owner`, so that the directory can be deleted. A
     file is shared if another role has a symbolic link to it.
 
     Each file moves to one of the roles that link to it, preferably to a role in `running`. Raises `OSError` on
     failure.
     """
-    for name, links in borrowed(state, owner).items():
+    for name, links in find_shared(state, owner).items():
         source = state / owner / name
         new_owner, *others = sorted(links, key=lambda link: link.parent.name not in running)
         former = _absolute(source)
@@ -79,20 +79,20 @@ def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None
         else:
             source.replace(new_owner)
         for link in (source, *others):
-            point(link, new_owner)
+            replace_link(link, new_owner)
 
 
-def rescue(state: pathlib.Path, running: Collection[str]) -> None:
+def move_out_of_removed(state: pathlib.Path, running: Collection[str]) -> None:
     """Move shared files out of the directories of removed roles, if a role in `running` still uses those files.
     Raises `OSError` on failure.
     """
     targets = (link_target(path) for role in running for path in (state / role).glob("*"))
     owners = {target.parent.name for target in targets if target and target.parent.parent == state.resolve()}
     for owner in sorted(owners.difference(running)):
-        hand_over(state, owner, running)
+        move_out(state, owner, running)
 
 
-def point(link: pathlib.Path, target: pathlib.Path) -> None:
+def replace_link(link: pathlib.Path, target: pathlib.Path) -> None:
     """Create or replace a link atomically."""
     temporary = link.with_name(".link.new")
     temporary.unlink(missing_ok=True)

@@ -33,7 +33,7 @@ def identity_behind(path: pathlib.Path) -> str:
     return match[1] if match else ""
 
 
-def leading_to(state: pathlib.Path, identity: str) -> list[pathlib.Path]:
+def links_to(state: pathlib.Path, identity: str) -> list[pathlib.Path]:
     """Return the links to one state directory."""
     return [path for path in sorted(state.iterdir()) if identity_behind(path) == identity]
 
@@ -46,7 +46,7 @@ def last_names(state: pathlib.Path) -> dict[str, str]:
         return {}
 
 
-def follow(state: pathlib.Path, roles: Mapping[str, str]) -> None:
+def record_names(state: pathlib.Path, roles: Mapping[str, str]) -> None:
     """Record the names of the server's roles, which are given by identity, and link each new name if it is free. A
     failure is ignored, because no program needs the links.
     """
@@ -54,7 +54,7 @@ def follow(state: pathlib.Path, roles: Mapping[str, str]) -> None:
         known = last_names(state)
         changed = {identity: role for identity, role in roles.items() if known.get(identity) != role}
         for identity, role in changed.items():
-            for outdated in {*leading_to(state, identity)} - {state / role}:
+            for outdated in {*links_to(state, identity)} - {state / role}:
                 outdated.unlink()
             if identity_behind(link := state / role) not in {"", identity}:
                 link.unlink()

@@ -34,7 +34,7 @@ class Deadline:
         now = self._monotonic()
         if now >= min(self._looked_at + POLL_INTERVAL_S, self._ends_at):
             self._looked_at = now
-            for role in ready_marks.draining(self._nodes):
+            for role in ready_marks.draining_programs(self._nodes):
                 self.renew()
                 if role not in self._seen:
                     self._seen.add(role)

@@ -14,7 +14,7 @@ def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]
     return tuple(name for name in value if isinstance(name, str)) if isinstance(value, list | tuple) else ()
 
 
-def first(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
+def first_to_stop(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
     """Return the roles or worker processes that may stop first. A role or process may stop only after
     everything that depends on it has stopped.
 

@@ -38,7 +38,7 @@ async def _default_prepare() -> None:
 
 class ProcessSupervisor:
     """Supervises one process: starts, stops and restarts the process so that it stays in the wanted state.
-    Supervision lasts as long as the `run` method does, but `want` and `adopt` may be called earlier.
+    Supervision lasts as long as the `run` method does, but `set_desired` and `adopt` may be called earlier.
     """
 
     def __init__(  # noqa: PLR0913 its means and its callbacks, each by name
@@ -83,9 +83,9 @@ class ProcessSupervisor:
         """The supervised process, or None if it is not running."""
         return self._machine.process
 
-    def want(self, wanted: machine.DesiredState) -> None:
+    def set_desired(self, wanted: machine.DesiredState) -> None:
         """Request that the process be running or stopped. The method returns without waiting for the change."""
-        self._put(machine.Want(wanted))
+        self._put(machine.SetDesired(wanted))
 
     def set_stop_timeout(self, timeout_s: float) -> None:
         """Change how long the process has to exit after the next stop signal."""
@@ -100,7 +100,7 @@ class ProcessSupervisor:
         if self._machine.process is not None:
             self._launcher.kill(self._machine.process, signal, group=False)
 
-    async def until(self, *states: machine.State) -> machine.State:
+    async def wait_for_state(self, *states: machine.State) -> machine.State:
         """Wait until all earlier requests have been handled and the process is in one of `states`, or until the
         supervisor has ended. Return the process's state.
         """
@@ -123,11 +123,11 @@ class ProcessSupervisor:
         while True:
             self._wake = anyio.Event()
             while self._inbox:
-                self._take(self._inbox[0], tasks)
+                self._handle_input(self._inbox[0], tasks)
                 self._inbox.popleft()
             self._notify_waiters()
             await self._sleep(self._wake)
-            self._take(machine.Tick(), tasks)
+            self._handle_input(machine.Tick(), tasks)
 
     async def _sleep(self, wake: anyio.Event) -> None:
         deadline = self._machine.deadline
@@ -135,7 +135,7 @@ class ProcessSupervisor:
         with anyio.move_on_after(limit):
             await wake.wait()
 
-    def _take(self, event: machine.Input, tasks: anyio.abc.TaskGroup) -> None:
+    def _handle_input(self, event: machine.Input, tasks: anyio.abc.TaskGroup) -> None:
         if isinstance(event, machine.Adopted):
             tasks.start_soon(self._watch, event.process)
         for output in self._machine.handle(event, self._clock.monotonic()):

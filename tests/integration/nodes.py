@@ -85,7 +85,7 @@ class Node:
             )
             for name, kind, params in roles
         ]
-        self.host.take(view, wanted)
+        self.host.configure(view, wanted)
         return self.revision
 
     def log(self, name: str) -> pathlib.Path:

@@ -39,7 +39,7 @@ def command(root, name, *arguments):
     directory.mkdir()
     os.mkfifo(directory / "blocking.json")
     argv = fork_protocol.argv(*(arguments or ("node", str(directory / "blocking.json"))))
-    environment = {**fork_protocol.ENVIRONMENT, **orphans.mark(directory)}
+    environment = {**fork_protocol.ENVIRONMENT, **orphans.marker_variables(directory)}
     return effects.Command(argv, environment, str(directory), str(root / f"{name}.log"))
 
 

@@ -147,7 +147,7 @@ async def test_a_group_is_everything_in_the_session(tmp_path: pathlib.Path) -> N
 @asynchronous
 async def test_the_offspring_of_a_killed_node_is_gone_or_found(tmp_path: pathlib.Path) -> None:
     """The program dies with its node by the kernel; what it had started is found by its mark."""
-    mark = orphans.mark(tmp_path, "web1")
+    mark = orphans.marker_variables(tmp_path, "web1")
     work = processes.command(tmp_path, *processes.python(FAMILY), **mark)
     node = subprocess.Popen(
         [sys.executable, "-c", NODE, msgspec.json.encode(work).decode()], stdout=subprocess.PIPE
@@ -160,7 +160,7 @@ async def test_the_offspring_of_a_killed_node_is_gone_or_found(tmp_path: pathlib
     node.kill()
     node.wait()
     await conditions.eventually(lambda: not processes.runs(pid), "the program has died with its node")
-    assert len(orphans.end(tmp_path)) == 2
+    assert len(orphans.kill_all(tmp_path)) == 2
     await conditions.eventually(lambda: not processes.marked(tmp_path))
 
 
@@ -171,13 +171,13 @@ async def test_a_program_may_open_its_log_anew_and_writes_on_when_its_reader_has
     script = (
         """trap 'echo last; touch written' TERM; echo one; echo two > /dev/stderr; sleep 1000 & wait; wait"""
     )
-    work = processes.command(tmp_path, "sh", "-c", script, **orphans.mark(tmp_path, "web1"))
+    work = processes.command(tmp_path, "sh", "-c", script, **orphans.marker_variables(tmp_path, "web1"))
     words = [sys.executable, "-c", NODE, msgspec.json.encode(work).decode()]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL) as node:
         await conditions.eventually(lambda: read_output(tmp_path) == "one\ntwo\n")
         node.kill()
     await conditions.eventually((tmp_path / "written").exists, "it was asked to end, and wrote before it did")
-    orphans.end(tmp_path)
+    orphans.kill_all(tmp_path)
 
 
 @asynchronous
@@ -186,7 +186,7 @@ async def test_a_killed_node_is_started_again_only_when_nothing_of_it_is_left(
 ) -> None:
     directory = tmp_path / "node"
     directory.mkdir()
-    mark = orphans.mark(directory, "web1")
+    mark = orphans.marker_variables(directory, "web1")
     work = processes.command(directory, *processes.python(FAMILY), **mark)
     node = processes.command(tmp_path, sys.executable, "-c", NODE, msgspec.json.encode(work).decode())
     swept: list[int] = []
@@ -196,20 +196,20 @@ async def test_a_killed_node_is_started_again_only_when_nothing_of_it_is_left(
         clock.SystemClock(),
         lambda: node,
         notices.append,
-        sweep=lambda: swept.append(len(orphans.end(directory))),
+        sweep=lambda: swept.append(len(orphans.kill_all(directory))),
     )
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.run)
-        kept.want(machine.DesiredState.RUNNING)
+        kept.set_desired(machine.DesiredState.RUNNING)
         await conditions.eventually(lambda: len(processes.marked(directory)) == 3)
         before = set(processes.marked(directory))
         kept.signal(signal.SIGKILL)
-        await kept.until(machine.State.BACKOFF)
+        await kept.wait_for_state(machine.State.BACKOFF)
         assert not processes.marked(directory)
         await conditions.eventually(lambda: len(processes.marked(directory)) == 3)
         assert not before & set(processes.marked(directory))
-        kept.want(machine.DesiredState.STOPPED)
-        await kept.until(machine.State.STOPPED)
+        kept.set_desired(machine.DesiredState.STOPPED)
+        await kept.wait_for_state(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert len(swept) == 2
     assert not processes.marked(directory)
@@ -222,12 +222,12 @@ async def test_leftovers_are_found_by_their_record_where_they_bear_no_mark(tmp_p
     other = one.spawn(processes.command(tmp_path, "sleep", "1000"))
     orphans.record(tmp_path, "web1", process)
     orphans.record(tmp_path, "web2", other)
-    assert process in orphans.end(tmp_path, "web1")
+    assert process in orphans.kill_all(tmp_path, "web1")
     await one.wait(process)
     assert one.alive(other)
-    assert orphans.end(tmp_path) == (other,)
+    assert orphans.kill_all(tmp_path) == (other,)
     await one.wait(other)
-    assert orphans.recorded(tmp_path) == ()
+    assert orphans.recorded_processes(tmp_path) == ()
 
 
 @asynchronous
@@ -236,7 +236,7 @@ async def test_a_record_of_another_process_with_the_same_pid_ends_nobody(tmp_pat
     process = one.spawn(processes.command(tmp_path, "sleep", "1000"))
     orphans.record(tmp_path, "web1", msgspec.structs.replace(process, start_ticks=process.start_ticks - 1))
     (tmp_path / orphans.RECORDS / "web2.json").write_text("torn", encoding="utf-8")
-    assert orphans.end(tmp_path) == ()
+    assert orphans.kill_all(tmp_path) == ()
     assert one.alive(process)
     one.kill(process, signal.SIGKILL, group=True)
     await one.wait(process)
@@ -276,10 +276,10 @@ async def test_a_program_that_ignores_the_signal_is_killed_when_its_time_is_over
     kept = Kept(processes.command(tmp_path, *processes.python(STUBBORN)), machine.Policy(stop_timeout_s=0.2))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.supervisor.run)
-        kept.supervisor.want(machine.DesiredState.RUNNING)
+        kept.supervisor.set_desired(machine.DesiredState.RUNNING)
         await conditions.eventually(lambda: "up" in read_output(tmp_path))
-        kept.supervisor.want(machine.DesiredState.STOPPED)
-        await kept.supervisor.until(machine.State.STOPPED)
+        kept.supervisor.set_desired(machine.DesiredState.STOPPED)
+        await kept.supervisor.wait_for_state(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert kept.notices[-1] == machine.ReportDown(wanted=True, detail="was killed by signal 9")
 
@@ -289,10 +289,10 @@ async def test_a_crash_loop_is_announced_and_a_stop_ends_it(tmp_path: pathlib.Pa
     kept = Kept(processes.command(tmp_path, "sh", "-c", "exit 7"), machine.Policy(backoff_min_s=0.01))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.supervisor.run)
-        kept.supervisor.want(machine.DesiredState.RUNNING)
+        kept.supervisor.set_desired(machine.DesiredState.RUNNING)
         await conditions.eventually(lambda: kept.notices_of(machine.CrashLooping))
-        kept.supervisor.want(machine.DesiredState.STOPPED)
-        await kept.supervisor.until(machine.State.STOPPED)
+        kept.supervisor.set_desired(machine.DesiredState.STOPPED)
+        await kept.supervisor.wait_for_state(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert kept.notices_of(machine.CrashLooping) == [machine.CrashLooping(3, "exited with status 7")]
 
@@ -305,12 +305,12 @@ async def test_a_keeper_that_broke_keeps_nobody_waiting(tmp_path: pathlib.Path) 
     process_supervisor = supervisor.ProcessSupervisor(
         launcher.LinuxLauncher(), clock.SystemClock(), broken, print
     )
-    process_supervisor.want(machine.DesiredState.RUNNING)
+    process_supervisor.set_desired(machine.DesiredState.RUNNING)
     with pytest.raises(ExceptionGroup):
         await process_supervisor.run()
-    process_supervisor.want(machine.DesiredState.STOPPED)
+    process_supervisor.set_desired(machine.DesiredState.STOPPED)
     with anyio.fail_after(processes.WAIT_S):
-        await process_supervisor.until(machine.State.STOPPED)
+        await process_supervisor.wait_for_state(machine.State.STOPPED)
     assert process_supervisor.over
 
 
@@ -321,23 +321,23 @@ async def test_a_running_process_outlives_its_keeper_and_is_adopted_by_the_next(
     first, second = (Kept(processes.command(tmp_path, "sleep", "1000")) for _ in range(2))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(first.supervisor.run)
-        first.supervisor.want(machine.DesiredState.RUNNING)
-        await first.supervisor.until(machine.State.RUNNING)
+        first.supervisor.set_desired(machine.DesiredState.RUNNING)
+        await first.supervisor.wait_for_state(machine.State.RUNNING)
         tasks.cancel_scope.cancel()
     process = first.supervisor.process
     assert process is not None
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(second.supervisor.run)
         second.supervisor.adopt(process)
-        await second.supervisor.until(machine.State.RUNNING)
+        await second.supervisor.wait_for_state(machine.State.RUNNING)
         assert second.supervisor.process == process
         first.launcher.kill(process, signal.SIGKILL, group=False)
-        await second.supervisor.until(machine.State.BACKOFF)
+        await second.supervisor.wait_for_state(machine.State.BACKOFF)
         os.waitpid(process.pid, 0)  # it stays a zombie of this test until then
-        await second.supervisor.until(machine.State.RUNNING)
+        await second.supervisor.wait_for_state(machine.State.RUNNING)
         assert second.supervisor.process not in (None, process)
-        second.supervisor.want(machine.DesiredState.STOPPED)
-        await second.supervisor.until(machine.State.STOPPED)
+        second.supervisor.set_desired(machine.DesiredState.STOPPED)
+        await second.supervisor.wait_for_state(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
 
 

@@ -39,7 +39,7 @@ class Server:
         self.path = path
         self.now = view(1, web1="process")
         self.document = b'{"schema":"tiercast/1"}'
-        self.window = view_socket.Window(lambda: (self.now, self.document))
+        self.window = view_socket.LocalViewServer(lambda: (self.now, self.document))
 
     def accept(self, now: local_view.LocalView) -> None:
         self.now = now
@@ -183,10 +183,10 @@ async def test_the_example_follows_through_a_server_that_goes_and_comes_back(tmp
 
 
 def test_the_view_of_a_document_names_the_roles_of_this_server_alone() -> None:
-    line = local_view.line(view(3, web1="process"), b'{"schema":"tiercast/1"}')
+    line = local_view.encode_line(view(3, web1="process"), b'{"schema":"tiercast/1"}')
     assert line.endswith(b"}\n")
     assert msgspec.json.decode(line)["document"] == {"schema": "tiercast/1"}
-    assert "document" not in msgspec.json.decode(local_view.line(view(3), None))
+    assert "document" not in msgspec.json.decode(local_view.encode_line(view(3), None))
 
 
 def test_the_example_says_that_it_waits_where_no_server_answers(tmp_path: pathlib.Path) -> None:

@@ -266,7 +266,7 @@ async def test_leftovers_of_a_killed_node_are_ended_before_anything_is_started(
     (tmp_path / "service.conf").write_text("left over", encoding="utf-8")
     left = subprocess.Popen(
         [*processes.python(SERVICE), str(port), str(tmp_path / "service.conf")],
-        env=orphans.mark(tmp_path, "web1"),
+        env=orphans.marker_variables(tmp_path, "web1"),
         stdout=subprocess.DEVNULL,
     )
     try:

@@ -393,11 +393,11 @@ async def test_a_program_waits_for_those_that_are_to_be_ready_before_it(tmp_path
         node.take(sh("exec sleep 1000", start_after=["db"], start_timeout="300ms"))
         ack = await node.reaches("accepted", "refused", "waits_for")
         assert "db is not ready on this server" in ack.detail
-        marks.show(["db"], ready_marks.Progress(names.Version(1, 0)))
+        marks.publish(["db"], ready_marks.Progress(names.Version(1, 0)))
         assert not ready_marks.is_ready(tmp_path / "nodes", "db", version), "that was an earlier revision"
-        marks.show(["db"], ready_marks.Progress(version))
+        marks.publish(["db"], ready_marks.Progress(version))
         await node.reaches("ready")
-        marks.show([], ready_marks.Progress(version))
+        marks.publish([], ready_marks.Progress(version))
         assert not ready_marks.is_ready(tmp_path / "nodes", "db", version)
 
 
@@ -406,13 +406,13 @@ async def test_the_long_stop_of_a_dependency_does_not_count_against_a_start(tmp_
     folder, version, own = tmp_path / "nodes" / "db", names.Version(1, 1), procfs.stat("self")
     orphans.record(folder, "db", process_tree.identify(own))
     marks, checks = ready_marks.Marks(folder), tmp_path / "checks"
-    marks.show([], ready_marks.Progress(version, draining=("db",)))
+    marks.publish([], ready_marks.Progress(version, draining=("db",)))
     check = ["sh", "-c", f"echo >> {checks}"]
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("exec sleep 1000", start_after=["db"], start_timeout="300ms", check=check))
         await conditions.eventually(lambda: checks.exists() and checks.stat().st_size > 2)
         assert {ack.code for ack in node.acks} == {""}
-        marks.show(["db"], ready_marks.Progress(version))
+        marks.publish(["db"], ready_marks.Progress(version))
         await node.reaches("ready")
 
 

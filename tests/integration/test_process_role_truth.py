@@ -150,7 +150,7 @@ def test_an_upgrade_does_not_run_a_finished_program_again():
     """The digest is the one that release 0.2.0 stored for these parameters."""
     params = process_params.ProcessParams(command=("migrate",), restart="on-failure")
     assert (
-        finished._mark(types.SimpleNamespace(params=params))
+        finished._params_digest(types.SimpleNamespace(params=params))
         == b"05942c73d346704612c4a91260daa2ea0704fc5ae04483b5a326ac8fed3d574a"
     )
 
@@ -236,7 +236,7 @@ async def test_roles_of_one_worker_process_stop_in_the_reverse_of_their_start_or
         )
 
     (tmp_path / "nodes" / "a").mkdir(parents=True)
-    ready_marks.Marks(tmp_path / "nodes" / "a").show(["db"], ready_marks.Progress(names.Version(1, 1)))
+    ready_marks.Marks(tmp_path / "nodes" / "a").publish(["db"], ready_marks.Progress(names.Version(1, 1)))
     async with nodes.Node(tmp_path).life() as node:
         node.take(program("db", 0), program("shop", 0.3, start_after=["db"]))
         await node.reaches("ready")

@@ -314,7 +314,7 @@ def test_server_stop_need_not_wait_and_waits_no_longer_than_it_says(server: Serv
         conditions.frozen(server.process.pid),
         pytest.raises(errors.TimedOutError, match="did not stop within"),
     ):
-        control_client.wait_for_end(server.layout, 0.2)
+        control_client.wait_for_exit(server.layout, 0.2)
     stopped = ask_to_stop(server, "--no-wait")
     assert stopped.returncode == 0
     assert "waits" not in stopped.stderr

@@ -92,7 +92,7 @@ def test_the_search_for_leftover_processes_blocks_nothing(
         assert released.wait(PATIENCE_S)
         return ()
 
-    monkeypatch.setattr(orphans, "end", slow)
+    monkeypatch.setattr(orphans, "kill_all", slow)
     launcher, gap = act(tmp_path / "c1", [events.SpawnNode(NODE, "", b"")], released)
     assert len(launcher.started) == 1
     assert gap < PATIENCE_S / 2

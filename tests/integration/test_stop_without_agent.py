@@ -37,7 +37,7 @@ def test_programs_stop_with_their_own_signal_and_in_their_order(tmp_path, monkey
     finally:
         server.kill()
         for folder in server.layout.nodes.iterdir():
-            orphans.end(folder)
+            orphans.kill_all(folder)
 
 
 def test_a_copy_of_the_directory_leaves_the_originals_programs_alone(tmp_path, monkeypatch):
@@ -68,4 +68,4 @@ def test_a_copy_of_the_directory_leaves_the_originals_programs_alone(tmp_path, m
             if one.process is not None:
                 one.kill()
             for folder in one.layout.nodes.glob("*"):
-                orphans.end(folder)
+                orphans.kill_all(folder)

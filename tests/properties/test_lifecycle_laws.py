@@ -103,7 +103,7 @@ class AnyHistory(RuleBasedStateMachine):
     def report(self, data: st.DataObject, health: role.Health) -> None:
         name = data.draw(st.sampled_from(sorted(self.health)))
         self.health[name] = health
-        self.feed(events.Reported(name, role.Report(health)))
+        self.feed(events.HealthReported(name, role.Report(health)))
 
     @rule(seconds=st.floats(0.0, 100.0))
     def pass_time(self, seconds: float) -> None:
@@ -160,7 +160,7 @@ class AnyHistory(RuleBasedStateMachine):
                         self.feed(events.RoleStopped(name))
             for name in tuple(self.health):
                 self.health[name] = role.Health.HEALTHY
-                self.feed(events.Reported(name, role.Report(role.Health.HEALTHY)))
+                self.feed(events.HealthReported(name, role.Report(role.Health.HEALTHY)))
             self.feed(events.Retry())
         assert self.truth == self.wanted
         assert self.ack is None or self.ack.level is messages.Level.READY

@@ -64,16 +64,16 @@ class AnyOrder(RuleBasedStateMachine):
                 case events.Stop():
                     self.stopping = True
                     self.to_readiness(readiness.Stopping())
-                    self.to_supervisor(machine.Want(machine.DesiredState.STOPPED))
+                    self.to_supervisor(machine.SetDesired(machine.DesiredState.STOPPED))
 
     def start(self, params):
         self.readiness, self.probes, self.succeeded = readiness.Machine(params), [], False
         self.supervisor = machine.Machine(machine.Policy(restart=machine.Restart(params.restart_policy)))
         self.to_host(events.RoleStarted(NAME))
-        self.to_supervisor(machine.Want(machine.DesiredState.RUNNING))
+        self.to_supervisor(machine.SetDesired(machine.DesiredState.RUNNING))
 
     def apply(self, params):
-        if self.readiness.process is None or not process_params.hot(self.readiness.params, params):
+        if self.readiness.process is None or not process_params.can_reload(self.readiness.params, params):
             self.to_host(events.RoleRestartNeeded(NAME))
             return
         self.must_show_readiness()
@@ -112,9 +112,9 @@ class AnyOrder(RuleBasedStateMachine):
             if isinstance(output, readiness.Probe):
                 self.probes.append((output.epoch, self.generation))
             else:
-                self.to_supervisor(machine.Want(machine.DesiredState.STOPPED))
-                self.to_supervisor(machine.Want(machine.DesiredState.RUNNING))
-        self.to_host(events.Reported(NAME, self.readiness.report))
+                self.to_supervisor(machine.SetDesired(machine.DesiredState.STOPPED))
+                self.to_supervisor(machine.SetDesired(machine.DesiredState.RUNNING))
+        self.to_host(events.HealthReported(NAME, self.readiness.report))
 
     # --- what may happen
 

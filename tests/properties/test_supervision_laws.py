@@ -36,7 +36,7 @@ class AnyHistory(RuleBasedStateMachine):
 
     @rule(wanted=st.sampled_from(machine.DesiredState))
     def decide(self, wanted: machine.DesiredState) -> None:
-        self.feed(machine.Want(wanted))
+        self.feed(machine.SetDesired(wanted))
 
     @precondition(lambda self: self.spawning)
     @rule(works=st.booleans())
@@ -57,7 +57,7 @@ class AnyHistory(RuleBasedStateMachine):
 
     @rule()
     def renew(self) -> None:
-        self.feed(machine.Renewed())
+        self.feed(machine.ParamsChanged())
 
     @rule(seconds=st.floats(0.0, 100.0))
     def pass_time(self, seconds: float) -> None:

@@ -190,7 +190,7 @@ _MSGPACK: dict[str, Any] = {
     "answer to decisions": activity.Answer,
     "reports of voters": tuple[failover_records.Report, ...],
     "request of a voter": failover.Request,
-    "votes of a server": votes.Stored,
+    "votes of a server": votes.StoredVotes,
     "value vote": failover_records.Vote,
     "order to run a command": exec_orders.Start,
     "order to open a file": exec_orders.Open,
@@ -318,7 +318,7 @@ _JSON: dict[str, Any] = {
     "view socket keys": kv.LocalKeys,
     "view socket write": kv.LocalWrite,
     "view socket key changes": kv.LocalChanges,
-    "view socket error, as read": view_socket.Refused,
+    "view socket error, as read": view_socket.ErrorResponse,
     "view socket request": view_socket.LocalRequest,
     "exits of a program": program_messages.History,
     "progress of a worker process": ready_marks.Progress,
@@ -337,7 +337,7 @@ _JSON: dict[str, Any] = {
     "exits request": program_messages.ExitsRequest,
     "log page": program_messages.LogPage,
     "active instances of a server": dict[str, standby.Instance],
-    "active instances with fencing numbers": dict[str, active_state.Followed],
+    "active instances with fencing numbers": dict[str, active_state.ActiveEntry],
     "request to download a release": artifact_messages.InstallRequest,
     "permit to download a release": artifact_messages.InstallPermit,
     "index of a release": artifact_release.Description,
@@ -348,8 +348,8 @@ _JSON: dict[str, Any] = {
     "grant of a role": active_state.Grant,
     "state of a role": active_state.State,
     "renewal of a lease": renewals.Renewal,
-    "marker of a role's data": instance_data.Marked,
-    "newest file of a role": data_watch.Note,
+    "marker of a role's data": instance_data.MarkerFile,
+    "newest file of a role": data_watch.NewestFile,
     "machine of a server": machine_record.Record,
     "time of a server": server_time.Record,
     "removed roles and sites": removed_names.Removed,
@@ -358,7 +358,7 @@ _JSON: dict[str, Any] = {
 }
 _RESPONSES: dict[str, Any] = {
     "view": local_view.LocalView,
-    "view socket error": view_socket.Refused,
+    "view socket error": view_socket.ErrorResponse,
     "server status": server_status.Status,
 }
 
@@ -417,6 +417,6 @@ NOT_STORED = {
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (review._PlanRemovals, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
-    "second decoders of what is registered": (clean._Status, node_folder._Good, needs.Fallback),
+    "second decoders of what is registered": (clean._Status, node_folder._LastGood, needs.Fallback),
 }
 """Types that have a codec and are no format of this product."""

@@ -133,7 +133,7 @@ class Story:
                 continue
             content = shell.machine.running.content
             views = {node.view.digest for node in self._server(server).nodes.values()}
-            why = " (reverted)" if shell.machine.running.reverted else ""
+            why = " (reverted)" if shell.machine.running.revert_message else ""
             received.append(f"{server} {content.version}{why}{'' if views <= {content.digest} else ' mixed'}")
         return ", ".join(received)
 

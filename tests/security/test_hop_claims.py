@@ -170,7 +170,7 @@ def test_a_parent_cannot_use_up_a_boot_counter(made: cluster.Cluster) -> None:
             if isinstance(output, shell_events.RaiseBoot):
                 assert output.known <= known + limits.BOOTS_AT_ONCE
                 known = output.known + 1
-                served.booted(known)
+                served.set_boot(known)
     assert known <= 3 * limits.BOOTS_AT_ONCE
 
 

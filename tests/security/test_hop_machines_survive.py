@@ -49,7 +49,7 @@ class Attack:
                 case shell_events.RaiseBoot(known):
                     self.raised.append(known)
                     assert isinstance(self.machine, core.Shell)
-                    self.perform(self.machine.booted(known + 1))
+                    self.perform(self.machine.set_boot(known + 1))
                 case requests.RequestReceived(link, number):
                     self.perform(self.machine.answer(link, number, "not_allowed", b"", self.now))
                 case _:

@@ -96,8 +96,8 @@ class Stage:
 
     def request_join(self, source: str = ADDRESS) -> join_messages.Answer:
         with join_client.JoinConnection(self.place, source) as connection:
-            assert connection.vouched(self.pin)[0] == CLUSTER
-            return connection.ask(GOOD)
+            assert connection.verify_server(self.pin)[0] == CLUSTER
+            return connection.send_request(GOOD)
 
 
 def exactly(connected: socket.socket, size: int) -> bytes:
@@ -326,7 +326,7 @@ def test_a_machine_sends_nothing_to_an_endpoint_of_another_system() -> None:
             join_client.JoinConnection(stage.place, ADDRESS) as connection,
             pytest.raises(errors.IdentityError) as raised,
         ):
-            connection.vouched("0" * 64)
+            connection.verify_server("0" * 64)
         assert stage.pin in raised.value.message
         assert "0" * 64 in raised.value.message
 

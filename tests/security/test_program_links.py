@@ -26,7 +26,7 @@ from nodeagent.supervision import accounts, active_state, instance_data, launche
 pytestmark = pytest.mark.root
 USER = pwd.getpwnam("daemon")
 SECRET = b"#!/only/root/knows\n"
-FILES = {"shop.conf": program_files.Text(b"tax 7")}
+FILES = {"shop.conf": program_files.FileSpec(b"tax 7")}
 MARKER = standby.Marker("copy", 1)
 
 
@@ -47,7 +47,7 @@ class Server:
 
     def hand_over(self, user):
         for folder in (self.state, self.files.directory.parent, self.files.directory):
-            accounts.hand_over(folder, self.layout.root, accounts.find(user, None), self.state)
+            accounts.chown_directory(folder, self.layout.root, accounts.find(user, None), self.state)
 
     def plant(self, name, kind):
         path = self.state / name
@@ -86,7 +86,7 @@ def install(server):
 def try_files(server):
     with server.files.trial() as folder:
         server.files.fill(folder, FILES)
-        accounts.open_path(folder, server.layout.root, server.state)
+        accounts.make_traversable(folder, server.layout.root, server.state)
 
 
 def set_aside(server):
@@ -98,12 +98,12 @@ def record_success(server):
     params = process_params.ProcessParams(command=("true",), restart="never")
     target = types.SimpleNamespace(state=server.state, identity="shop", params=params)
     assert not finished.is_done(target)
-    finished.keep(target)
-    finished.forget(target)
+    finished.mark_done(target)
+    finished.clear_done(target)
 
 
 def mark(server):
-    data = instance_data.Data(server.state, "", str(server.state / "data"))
+    data = instance_data.InstanceData(server.state, "", str(server.state / "data"))
     assert data.size_bytes(is_exact=True) in {0, len(SECRET)}  # anybody can see the size of a hard link
     data.note_start()
     data.restore_marker_copy()
@@ -124,7 +124,7 @@ def migrate(server):
         (node / name).write_text("of 0.1.0")
     (node / "last-good").mkdir()
     (node / "last-good" / "shop.json").write_text('{"params": {"files": {"shop.conf": ""}}}')
-    node_folder.take_along(node, server.layout.state)
+    node_folder.migrate_legacy_data(node, server.layout.state)
 
 
 def download(server):
@@ -136,7 +136,7 @@ def upload(server):
     partial = server.layout.root / "partial"
     with (
         partial.open("w+b") as file,
-        exec_upload._opened(server.state, pathlib.Path("data"), 0o644) as folder,
+        exec_upload._open_directory(server.state, pathlib.Path("data"), 0o644) as folder,
     ):
         exec_upload._publish(file, partial, folder, "file", 0o644)
 
@@ -160,7 +160,9 @@ OPERATIONS = {
     try_files: (*FOLDERS, "files/.shop.json"),
     lambda server: server.files.changed(FILES): (*FOLDERS, "files/shop/shop.conf"),
     lambda server: server.hand_over("nobody"): (*FOLDERS, "data"),
-    lambda server: accounts.open_path(server.files.directory, server.layout.root, server.state): FOLDERS,
+    lambda server: accounts.make_traversable(
+        server.files.directory, server.layout.root, server.state
+    ): FOLDERS,
     record_success: ("files", "files/.shop.done", "files/.shop.done.new"),
     mark: ("files", "files/.data", "files/.data.new", "files/.fingerprint", "data", "data/.tiercast-marker"),
     record_stop: ("files", "files/.stopped"),
@@ -217,7 +219,7 @@ def test_a_marker_cannot_name_a_data_directory_of_another_user(server, mode):
     server.guarded.chmod(mode)
     before, forged = server.snapshot(), {"marker": MARKER, "data_directory": str(server.guarded)}
     instance_data._write(server.state, instance_data.MARKER, forged)
-    data = instance_data.Data(server.state, None, None)
+    data = instance_data.InstanceData(server.state, None, None)
     assert (server.guarded in data.folders) == (mode == 0o755)
     with contextlib.suppress(safe_files.UnsafePathError):
         data.mark(MARKER)
@@ -231,7 +233,7 @@ def test_a_program_may_link_its_data_directory_to_a_folder_of_its_own(server):
     os.chown(disk, USER.pw_uid, USER.pw_gid)
     (server.state / "data").rmdir()
     (server.state / "data").symlink_to(disk)
-    data = instance_data.Data(server.state, "", str(server.state / "data"))
+    data = instance_data.InstanceData(server.state, "", str(server.state / "data"))
     data.mark(MARKER)
     assert (data.marker(), data.size_bytes(is_exact=True)) == (MARKER, 5)
 
@@ -274,7 +276,7 @@ def test_a_program_cannot_claim_the_files_of_a_removed_role(server):
     (payroll / "wages").write_text("private")
     (server.state / "wages").symlink_to(payroll / "wages")
     os.lchown(server.state / "wages", USER.pw_uid, USER.pw_gid)
-    shared_data.rescue(server.layout.state, {"shop"})
+    shared_data.move_out_of_removed(server.layout.state, {"shop"})
     with pytest.raises(errors.InUseError, match="shop/wages"):
         clean.clean(server.layout, "payroll", frozenset(), sure=True)
     assert (server.state / "wages").is_symlink()
@@ -283,9 +285,9 @@ def test_a_program_cannot_claim_the_files_of_a_removed_role(server):
 def test_shared_data_of_0_1_0_is_still_rescued_after_the_role_has_got_a_user(server):
     (server.layout.state / "old").mkdir()
     (server.layout.state / "old" / "prices").write_text("shared")
-    shared_data.point(server.state / "prices", server.layout.state / "old" / "prices")
+    shared_data.replace_link(server.state / "prices", server.layout.state / "old" / "prices")
     server.hand_over("nobody")
-    shared_data.rescue(server.layout.state, {"shop"})
+    shared_data.move_out_of_removed(server.layout.state, {"shop"})
     assert not (server.state / "prices").is_symlink()
 
 
@@ -293,7 +295,7 @@ def test_a_program_cannot_supply_the_files_of_its_worker_process(server):
     node = server.layout.nodes / "shop@1"
     node.mkdir()
     server.plant(active_state.FOLDER, "link to a folder")
-    node_folder.leave_links(server.layout.nodes, server.layout.state)
+    node_folder.create_downgrade_links(server.layout.nodes, server.layout.state)
     assert not list(node.iterdir())
     (node / active_state.FOLDER).symlink_to(server.state / active_state.FOLDER)  # as 0.6.0 did
     node_folder.remove_program_links(server.layout.nodes)

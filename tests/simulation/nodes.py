@@ -48,7 +48,7 @@ class NodeProcess(process.Process):
 
     def begin(self) -> None:
         """The process has come up."""
-        recalled = events.Recalled(tuple(self._memory[name] for name in sorted(self._memory)))
+        recalled = events.LastGoodLoaded(tuple(self._memory[name] for name in sorted(self._memory)))
         self.call(lambda now: self._roles.handle(recalled, now))
         self.call(self.machine.begin)
 
@@ -73,11 +73,13 @@ class NodeProcess(process.Process):
                 self.act(self.machine.answer(link, number, ""))
             case events.Acked(ack):
                 self.act(self.machine.report(ack, self.now))
-            case events.Start() | events.Apply() | events.Stop() | events.Cancel() | events.Tell():
+            case (
+                events.Start() | events.Apply() | events.Stop() | events.Cancel() | events.NotifyConfigured()
+            ):
                 if output.name not in self.hosted:
                     self.hosted[output.name] = roles.Hosted(self.env, self, output.name)
                 self.hosted[output.name].perform(output)
-            case events.Remember(name, good):
+            case events.SaveLastGood(name, good):
                 self._memory[name] = good
             case events.AllStopped():
                 self._ended(self, 0)
@@ -91,7 +93,7 @@ class NodeProcess(process.Process):
         self.env.checks.accepted(f"node {self.spec.pid} of {self.server}", target.content.version)
         self.view = view
         fallen = self.spec.given_up and view.version == self.spec.version
-        given_up = events.GivenUp("node_crash", self.spec.given_up) if fallen else None
+        given_up = events.CrashLoop("node_crash", self.spec.given_up) if fallen else None
         self.act(self._roles.handle(events.Configured(view, wanted, given_up), self.now))
 
     # --- for its roles --------------------------------------------------------------------------------------------

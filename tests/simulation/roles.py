@@ -77,10 +77,10 @@ class Hosted:
                 self._cancelled = True
             case events.Stop():
                 self._soon(0.01, 0.3, self._stop)
-            case events.Tell(_, view):
+            case events.NotifyConfigured(_, view):
                 if self._service is not None:
                     self._service.configured(view)
-            case events.Remember():
+            case events.SaveLastGood():
                 pass
 
     def die(self, *, silently: bool) -> None:
@@ -145,7 +145,7 @@ class Hosted:
 
     def _report(self, report: role.Report, mood: int) -> None:
         if self.running and mood == self._mood:
-            self._host.answer(events.Reported(self._name, report))
+            self._host.answer(events.HealthReported(self._name, report))
 
     def flap(self) -> None:
         """Unwell for a while, without a reason."""

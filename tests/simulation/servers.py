@@ -86,7 +86,7 @@ class ShellProcess(process.Process):
                 self._raise_boot(known + 1)
             case events.UnconfirmedStarted(version):
                 self._begin_unconfirmed(version)
-            case events.Keep(kept):
+            case events.SaveRunning(kept):
                 self._ledger.record_running(kept)
             case events.ReadClock():
                 self.call(_NodeInput(events.WallClock(self.now), self.machine))
@@ -114,7 +114,7 @@ class ShellProcess(process.Process):
         except disk.FullError:
             self._server.crash_shell(RESTART_S)
             return
-        self.act(self.machine.booted(boot))
+        self.act(self.machine.set_boot(boot))
 
 
 class Server:

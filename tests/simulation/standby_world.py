@@ -120,7 +120,7 @@ class Program:
     def host(self, world):
         """Run one periodic check of the role host."""
         placed = self.server.roles.get(self.instance.role)
-        self.modes.take(self.grant)
+        self.modes.set_grant(self.grant)
         wanted = mode_tracker.STOPPED
         self.must_stop = self.must_stop and self.modes.present != mode_tracker.STOPPED
         if placed is not None and not self.must_stop and not self.server.is_leaving:
@@ -182,7 +182,7 @@ class Program:
 
     def crash(self, *, loses_data):
         self.data = 0 if loses_data else self.data
-        if self.stops_at is not None or self.modes.crash():
+        if self.stops_at is not None or self.modes.record_crash():
             self.stops_at, self.stop_problem = None, "it crashed"
             self.modes.enter(mode_tracker.STOPPED)
 

@@ -62,7 +62,7 @@ def only_the_role_host_enforces_the_lease(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def crashed_program_restarts_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mode_tracker.ModeTracker, "crash", lambda _self: False)
+    monkeypatch.setattr(mode_tracker.ModeTracker, "record_crash", lambda _self: False)
 
 
 def restart_forgets_who_was_synced(monkeypatch: pytest.MonkeyPatch) -> None:

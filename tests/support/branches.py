@@ -239,10 +239,10 @@ class Chain:
                 continue
             if agent.line_is_up and not agent.is_cut_off and agent.target is not self.target:
                 agent.target = self.target
-                agent.unconfirmed.follow(agent.target, self.now)
+                agent.unconfirmed.update(agent.target, self.now)
                 for pointer in (agent.target.active, *effective.other_revisions(agent.target)):
                     await self.shop_in(pointer, agent)
-            agent.unconfirmed.expires(self.now)
+            agent.unconfirmed.poll_expired(self.now)
             pointer = effective.running_revision(
                 agent.target, agent.id, agent.site, expired=agent.unconfirmed.expired
             )
@@ -274,7 +274,7 @@ class Chain:
         failed = (
             [role.role for role in agent.ack.roles if role.outcome == self.role_outcome] if agent.ack else []
         )
-        agent.deferral.read(self.world.clock.wall(), self.now, failed)
+        agent.deferral.check_conditions(self.world.clock.wall(), self.now, failed)
         if due := agent.deferral.next_request(self.now):
             replicas_down = self.permits[agent.site].decide(agent.name, due[1], new, self._row, self.now)
             agent.deferral.on_response(due[0], replicas_down, self.now)

@@ -83,14 +83,14 @@ class Execution:
         return _replace(run, duration_s=duration_s, output_bytes=self._printed_bytes), self._printed
 
     async def _interrupt_when_demoted(self, instance: str) -> None:
-        await following.until_demoted(self._nodes, instance)
+        await following.wait_until_demoted(self._nodes, instance)
         self._interruption = f"{instance} stopped being the active instance during the run"
         self.interrupt()
 
     async def _attempt(self, run: job_messages.Run) -> job_messages.Run:
         """Run the job's program once, and return `run` updated with the result."""
         log, timeout = self._context.log_path, self._params.timeout
-        output.begin(log)
+        output.begin_run(log)
         result, status, detail = job_messages.TIMED_OUT, None, f"stopped after the timeout of {timeout}"
         try:
             with anyio.move_on_after(units.seconds(timeout)):
@@ -104,8 +104,8 @@ class Execution:
         finally:
             with anyio.CancelScope(shield=True):
                 await self._clean_up()
-            output.catch_up(log)
-            self._printed, self._printed_bytes = output.of_latest_run(log, job_messages.OUTPUT_BYTES)
+            output.flush(log)
+            self._printed, self._printed_bytes = output.latest_run_tail(log, job_messages.OUTPUT_BYTES)
         exit_code = None if status is None or status < 0 else status
         return _replace(
             run, result=result, exit_code=exit_code, detail=detail[: job_messages.DETAIL_CHARACTERS]

@@ -33,7 +33,7 @@ async def obstacle(nodes: pathlib.Path, instance: str | None) -> tuple[str, str]
     return job_messages.FAILED, f"{instance} is neither active nor a standby on this server"
 
 
-async def until_demoted(nodes: pathlib.Path, instance: str) -> None:
+async def wait_until_demoted(nodes: pathlib.Path, instance: str) -> None:
     """Return when the instance has become a standby or has been instructed to stop."""
     while _mode(nodes, instance) not in {Mode.STANDBY, Mode.STOPPED}:  # noqa: ASYNC110 another process writes the files
         await anyio.sleep(POLL_S)

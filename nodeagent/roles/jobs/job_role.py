@@ -64,7 +64,7 @@ class JobRole:
         await anyio.Path(context.log_path).touch(0o600)  # so that `logs` works before the first run
         self._plan(self._schedule(params, context.view()))
         await self._save()
-        pipe = self._resources.enter_context(self._folder.listening())
+        pipe = self._resources.enter_context(self._folder.listen())
         context.background(lambda: self._loop(pipe))
 
     async def apply(self, _old: job_params.JobParams, new: job_params.JobParams) -> role.Applied:
@@ -183,7 +183,7 @@ class JobRole:
         return True
 
     async def _note_retry(self, run: job_messages.Run) -> None:
-        self._planner.note(run)
+        self._planner.update_run(run)
         with anyio.CancelScope(shield=True):
             await self._save()
 

@@ -107,7 +107,7 @@ def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
     )
 
 
-def hot(_old: role.Params, _new: role.Params) -> bool:
+def can_reload(_old: role.Params, _new: role.Params) -> bool:
     """Return True, because changing a job's parameters never needs a restart. The change applies to the next run
     and does not interrupt the current run.
     """

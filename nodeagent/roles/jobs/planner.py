@@ -29,7 +29,7 @@ class Planner:
 
     def __init__(self, stored: job_folder.Record, *, is_resumed: bool = False, boot_id: str = "") -> None:
         """Create the planner. `is_resumed` says that the server has been running since `stored` was saved."""
-        self.record = _replace(stored, status=job_folder.interrupted(stored.status), dormant_in="")
+        self.record = _replace(stored, status=job_folder.mark_interrupted(stored.status), dormant_in="")
         restart_s = AGENT_RESTART_S if boot_id and stored.dormant_in == boot_id else RESTART_S
         self._schedule: schedules.Schedule | None = None
         self._catch_up = False
@@ -60,7 +60,7 @@ class Planner:
         `fresh_id` becomes the id of a scheduled run. Keep calling this method while a run is in progress, so that
         the planner skips the scheduled times during that run.
         """
-        trigger, run_id, parameters = self._due(now), fresh_id, {}
+        trigger, run_id, parameters = self._due_trigger(now), fresh_id, {}
         if self.is_running:
             return None
         if not trigger:
@@ -82,18 +82,18 @@ class Planner:
         """Record that the job's worker process exits until the next run."""
         self.record = _replace(self.record, dormant_in=boot_id)
 
-    def note(self, run: job_messages.Run) -> None:
+    def update_run(self, run: job_messages.Run) -> None:
         """Record the new state of the current run."""
         self._update(runs=(*self.record.status.runs[:-1], run))
 
     def finish(self, run: job_messages.Run, now: float) -> None:
         """Record the result of the current run."""
-        self._due(now)
-        self.note(run)
+        self._due_trigger(now)
+        self.update_run(run)
         if run.result == job_messages.SUCCEEDED:
             self._update(last_success=now)
 
-    def _due(self, now: float) -> str:
+    def _due_trigger(self, now: float) -> str:
         """Check whether a scheduled run of the job must start now. Return the run's trigger (schedule or catch-up),
         or an empty string if no run is due. In either case, mark all scheduled times up to `now` as handled.
         """

@@ -28,7 +28,7 @@ from coordinator.host import compatibility, logs, procfs, safe_files, ticks
 from coordinator.support import redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, mode_tracker, program, watching
-from nodeagent.roles.programs.mode_tracker import ACTIVE, STOPPED, Part
+from nodeagent.roles.programs.mode_tracker import ACTIVE, STOPPED, InstanceMode
 from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine, renewals
 from nodeagent.supervision.active_state import Mode
 
@@ -53,7 +53,7 @@ _LOG = logs.Log("process.activity")
 
 
 class ProgramControl(msgspec.Struct, frozen=True):
-    """The callbacks through which `Activity` starts, stops and kills the role's program."""
+    """The callbacks through which `ModeController` starts, stops and kills the role's program."""
 
     now: Callable[[], program.Program]
     start: Callable[[], None]
@@ -63,16 +63,16 @@ class ProgramControl(msgspec.Struct, frozen=True):
     changed: Callable[[], None]
     is_ready: Callable[[], bool] = lambda: True
     run_synced: captured.Runner | None = None
-    """Runs the `synced` command in place of `captured.run`."""
+    """Runs the `is_synced` command in place of `captured.run`."""
 
 
-class Activity:
+class ModeController:
     """Keeps one instance of a program in the mode (active, standby or stopped) that the server agent has assigned
     to it.
     """
 
     def __init__(
-        self, hands: ProgramControl, present: Part, timer: lease_timer.LeaseTimer | None = None
+        self, hands: ProgramControl, present: InstanceMode, timer: lease_timer.LeaseTimer | None = None
     ) -> None:
         """Create the controller of one instance. `hands` holds the callbacks that start and stop the program, and
         `present` is the program's current mode (active, standby or stopped).
@@ -118,12 +118,12 @@ class Activity:
         self._wake = anyio.Event()
 
     @property
-    def present(self) -> Part:
+    def current_mode(self) -> InstanceMode:
         return self._tracker.present
 
     @property
-    def synced(self) -> bool:
-        """Whether the `synced` command has recently confirmed that this standby has all the data of the active
+    def is_synced(self) -> bool:
+        """Whether the `is_synced` command has recently confirmed that this standby has all the data of the active
         instance.
         """
         synced_s = self._replication.synced_s
@@ -133,7 +133,7 @@ class Activity:
         """Return the command that starts the program: `standby` if the instance is a standby, and otherwise
         `command`.
         """
-        if self.present.mode is Mode.STANDBY and params.standby is not None:
+        if self.current_mode.mode is Mode.STANDBY and params.standby is not None:
             return self._command(params.standby)
         return self._with_fence(self._control.now().command(params.command))
 
@@ -143,23 +143,26 @@ class Activity:
         """
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
-        if self.present == STOPPED and (self._lacks_data() or self._is_doubted()):
+        if self.current_mode == STOPPED and (self._lacks_data() or self._is_doubted()):
             detail = (
                 "the data of this instance is missing or outdated, so the instance does not become active"
             )
             return role.Report(role.Health.DEGRADED, "data_missing", detail)
-        if self.present.mode is not Mode.STANDBY:
+        if self.current_mode.mode is not Mode.STANDBY:
             waiting = role.Report(
                 role.Health.PROGRESSING, "waits_for_mic", "waiting for the active instance to be chosen"
             )
-            return report if self.present == ACTIVE else waiting
-        has_check, follows = self._control.now().params.synced is not None, f"follows {self.present.active}"
-        unanswered = has_check and self.synced and report.code in watching.UNANSWERED
+            return report if self.current_mode == ACTIVE else waiting
+        has_check, follows = (
+            self._control.now().params.synced is not None,
+            f"follows {self.current_mode.active}",
+        )
+        unanswered = has_check and self.is_synced and report.code in watching.UNANSWERED
         if report.health is not role.Health.HEALTHY and not unanswered:
             return report
-        if not has_check or self.synced:
+        if not has_check or self.is_synced:
             return role.Report(role.Health.HEALTHY, "standby", f"{follows}, synced" if has_check else follows)
-        if self._excuse() == standby.NEW_SECRET:
+        if self._exemption() == standby.NEW_SECRET:
             detail = f"{follows}, not synced until both instances have the new secret"
             return role.Report(role.Health.HEALTHY, "standby", detail)
         lag_s, cause = self._replication.lag_s(active_state.now_s()), self._detail and f": {self._detail}"
@@ -170,7 +173,7 @@ class Activity:
             return role.Report(role.Health.DEGRADED, "not_synced", f"{follows}, but is out of sync{cause}")
         return role.Report(role.Health.HEALTHY, "standby", f"{follows}, not synced")
 
-    def _excuse(self) -> str:
+    def _exemption(self) -> str:
         return "" if self._tracker.grant is None else self._tracker.grant.excuse
 
     def _lacks_data(self) -> bool:
@@ -182,9 +185,9 @@ class Activity:
             return False
         return not self._data().marker().continues(grant.marker)
 
-    def _data(self) -> instance_data.Data:
+    def _data(self) -> instance_data.InstanceData:
         current = self._control.now()
-        return instance_data.Data(self._directory, current.params.directory, current.data_directory)
+        return instance_data.InstanceData(self._directory, current.params.directory, current.data_directory)
 
     def _is_doubted(self) -> bool:
         """Return whether the data of the chosen instance has regressed, and has not been found current since."""
@@ -204,41 +207,41 @@ class Activity:
 
     # --- calls from the role ----------------------------------------------------------------------------------------
 
-    async def inspect(self) -> None:
+    async def inspect_data(self) -> None:
         """Find out whether the data of the stopped program is older than it was when the program last ran."""
         regression_s, words = self._measure_regression(), self._control.now().params.position
         stopped_at = None if self._planned is None else self._planned.position
         is_comparable = stopped_at is not None and stopped_at > 0
         if words is not None and (regression_s or is_comparable):
-            await self._measure(words)
+            await self._measure_position(words)
             if stopped_at is not None and is_comparable:
                 if self._position < stopped_at and (self._position >= 0 or regression_s):
                     regression_s = math.inf
                 elif not self._files.is_emptied and math.isfinite(regression_s):
                     regression_s = 0.0
-                    self._files.accept(self._data())
+                    self._files.reset_baseline(self._data())
         self._regression_s = regression_s
 
-    def first(self) -> bool:
+    def enter_initial_mode(self) -> bool:
         """Enter the role's initial mode (active, standby or stopped), and return whether the program should run."""
         wanted = self._desired_mode() if self._write_state(Mode.CHANGING) else STOPPED
         self._enter(wanted if self._prepare(wanted) else STOPPED)
-        return self.present != STOPPED
+        return self.current_mode != STOPPED
 
     async def run(self) -> None:
         """Change the instance's mode whenever the server agent's instruction (the grant) requires it. Runs until
-        cancelled, or until `end` is called.
+        cancelled, or until `stop_following` is called.
         """
         with self._scope:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._enforce_lease)
-                await self._follow()
+                await self._follow_grants()
 
     def check_data(self) -> None:
         """Inspect the data before each start of the program. Raises `OSError` if the program must not start."""
         self._regression_s, self._is_starting = self._regression_s or self._measure_regression(), True
         self._data().restore_marker_copy()
-        if self.present == ACTIVE:
+        if self.current_mode == ACTIVE:
             if self._lacks_data() or self._is_doubted():
                 raise OSError("the data of the program is missing or outdated")
         elif self._regression_s > STANDBY_REGRESSION_S:
@@ -246,29 +249,29 @@ class Activity:
         else:
             self._data().unmark_if_emptied()
 
-    def spawned(self, process: effects.ProcessId) -> None:
+    def on_spawned(self, process: effects.ProcessId) -> None:
         """Record the program's process, which is the leader of its process group."""
         self._group, self._spawned_s, self._ready_s = process.pid, active_state.now_s(), 0.0
         self._set_timer()
         self._regression_s, self._blocked_s, self._is_starting = 0.0, 0.0, False
-        self._files.accept(self._data())
+        self._files.reset_baseline(self._data())
         self._wake.set()
 
-    def start_failed(self) -> None:
+    def on_start_failed(self) -> None:
         """Record that the program is down. If it had no process at all, for example because `pre_start` has failed,
         a standby may have to take over.
         """
-        if self._is_starting and self.present == ACTIVE:
+        if self._is_starting and self.current_mode == ACTIVE:
             self._blocked_s = self._blocked_s or active_state.now_s()
 
-    def hangs(self) -> None:
+    def on_hung(self) -> None:
         """Record that the program is being stopped because of its probe. As during a start, its standbys cannot be
         expected to sync, so they may still take over when the program has been killed.
         """
         self._is_hanging = True
         self._wake.set()
 
-    def exited(self, status: int | None, *, requested: bool, is_hung: bool = False) -> bool:
+    def on_exited(self, status: int | None, *, requested: bool, is_hung: bool = False) -> bool:
         """Record that the program has exited, and return whether its restart must wait. The restart waits if the
         active instance has crashed and a standby may take over. `is_hung` means that the program was stopped because
         its probe had failed.
@@ -277,7 +280,7 @@ class Activity:
         self._group, self._ready_s, self._position = 0, 0.0, mode_tracker.UNKNOWN_POSITION
         self._replication = mode_tracker.Replication(active_state.now_s())
         self._is_ending, self._is_hanging = requested and not is_hung, False
-        if self.present != ACTIVE:
+        if self.current_mode != ACTIVE:
             return False
         number = process_params.signal_number(self._control.now().params.stop.signal)
         has_exited = status is not None and status >= 0
@@ -287,9 +290,9 @@ class Activity:
         self._is_interrupted = not is_clean and (is_hung or not requested)
         if not self._is_interrupted and not self._tracker.keeps_crashing:
             self._forget_planned_stop()  # this stop is the more recent one
-        return self._is_interrupted and self._tracker.crash()
+        return self._is_interrupted and self._tracker.record_crash()
 
-    def end(self) -> None:
+    def stop_following(self) -> None:
         """Stop reacting to the server agent's instructions (grants). The kernel still kills the program when its
         last lease expires.
         """
@@ -298,10 +301,10 @@ class Activity:
 
     def detach(self) -> None:
         """Stop reacting to the server agent's instructions (grants), and let the program run without a lease."""
-        self.end()
+        self.stop_following()
         self._timer.cancel()
 
-    async def ended(self, stop_s: float = 0.0) -> None:
+    async def on_stopped(self, stop_s: float = 0.0) -> None:
         """Note that the role has stopped after `stop_s` seconds, and that no process of its program is left. If the
         program was active, record how it stopped, so that a standby can be checked before it takes over.
         """
@@ -313,7 +316,7 @@ class Activity:
             self._record_planned_stop(None if words is None else mode_tracker.UNKNOWN_POSITION)
             if words is not None:
                 with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S - stop_s - mode_tracker.MARGIN_S):
-                    await self._measure(words)
+                    await self._measure_position(words)
                     self._record_planned_stop(self._position)
         self._write_state(Mode.STOPPED)
 
@@ -328,13 +331,13 @@ class Activity:
 
     # --- following the grant ----------------------------------------------------------------------------------------
 
-    async def _follow(self) -> None:
+    async def _follow_grants(self) -> None:
         checked_s = 0.0
         while True:
             wanted = self._desired_mode()
             self._wake = anyio.Event()
-            if wanted != self.present:
-                await self._change(wanted)
+            if wanted != self.current_mode:
+                await self._change_mode(wanted)
             else:
                 self.problem, self._failed = "", 0
                 self._blocked_s = self._blocked_s if wanted == ACTIVE else 0.0
@@ -347,7 +350,9 @@ class Activity:
                     checked_s = active_state.now_s()
                     await self._check_unless_changed()
                 if self._write_state(wanted.mode) and self._is_settled():
-                    await self._rest(self._files.due_s if wanted == ACTIVE else checked_s + SYNCED_EVERY_S)
+                    await self._sleep_until(
+                        self._files.due_s if wanted == ACTIVE else checked_s + SYNCED_EVERY_S
+                    )
                     continue
             await anyio.sleep(SYNCED_EVERY_S if self.problem else POLL_INTERVAL_S)
 
@@ -355,14 +360,14 @@ class Activity:
         """Return whether the program runs in its mode, and neither a handover nor the end of its lease is near."""
         if self.problem or not self._group or self._tracker.in_handover or self._tracker.has_crashed:
             return False
-        if self.present != ACTIVE:
-            return self.present != STOPPED
+        if self.current_mode != ACTIVE:
+            return self.current_mode != STOPPED
         stop_s = units.seconds(self._control.now().params.stop.timeout)
         return bool(
             self._ready_s
         ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._tracker.stop_at_s(stop_s)
 
-    async def _rest(self, until_s: float) -> None:
+    async def _sleep_until(self, until_s: float) -> None:
         """Sleep until `until_s`, but wake up if the grant or the program changes."""
         pause_s = min(
             max(until_s - active_state.now_s(), 0.0) + ticks.EARLY_S, SETTLED_POLL_FACTOR * POLL_INTERVAL_S
@@ -388,7 +393,7 @@ class Activity:
             self._ready_s = now_s
             self._forget_planned_stop()
         if self._ready_s and now_s - self._ready_s >= mode_tracker.RECOVERED_S:
-            self._tracker.recovered()
+            self._tracker.record_recovery()
 
     async def _enforce_lease(self) -> None:
         """Make sure that the active program never outlives its lease.
@@ -431,9 +436,9 @@ class Activity:
             return  # such as too many open files: the last grant applies until it expires
         if not self._tracker.is_only_renewed_by(grant):
             self._wake.set()
-        self._tracker.take(grant)
+        self._tracker.set_grant(grant)
 
-    def _desired_mode(self) -> Part:
+    def _desired_mode(self) -> InstanceMode:
         self._read_grant()
         params = self._control.now().params
         stop_s = units.seconds(params.stop.timeout)
@@ -443,17 +448,19 @@ class Activity:
             return STOPPED
         return wanted
 
-    async def _change(self, wanted: Part) -> None:
+    async def _change_mode(self, wanted: InstanceMode) -> None:
         current = self._control.now()
-        if self.present == STOPPED:
-            await self.inspect()
+        if self.current_mode == STOPPED:
+            await self.inspect_data()
         if not self._write_state(Mode.CHANGING) and wanted != STOPPED:
             return  # the voters would believe the outdated state file
         if self._desired_mode() != wanted:
             return  # a newer grant was written before the state file, which may already have been read
         _LOG.info("instance changes its part", role=current.context.role, part=wanted.mode.value)
-        promote = current.params.promote if self.present.mode is Mode.STANDBY and wanted == ACTIVE else None
-        if self.present == STOPPED:
+        promote = (
+            current.params.promote if self.current_mode.mode is Mode.STANDBY and wanted == ACTIVE else None
+        )
+        if self.current_mode == STOPPED:
             if self._prepare(wanted):
                 self._enter(wanted)
                 self._control.start()
@@ -463,7 +470,7 @@ class Activity:
             await self._promote(promote)
         else:
             await self._stop()
-        if not self.problem and self.present == wanted:
+        if not self.problem and self.current_mode == wanted:
             self._write_state(wanted.mode)
         self._control.changed()
 
@@ -492,7 +499,7 @@ class Activity:
         params, began_s = self._control.now().params, active_state.now_s()
         timeout_s, is_handover = (
             units.seconds(params.stop.timeout),
-            self.present == ACTIVE and self._tracker.in_handover,
+            self.current_mode == ACTIVE and self._tracker.in_handover,
         )
         self._sample_files()
         await self._control.stop(timeout_s + mode_tracker.HANDOVER_GRACE_S if is_handover else timeout_s)
@@ -509,14 +516,14 @@ class Activity:
             self._is_ending = False
             self._data().note_stop()
             self._files.sample(self._data(), has_stopped=True)
-        if self.present == ACTIVE and not self._is_interrupted:
+        if self.current_mode == ACTIVE and not self._is_interrupted:
             with contextlib.suppress(OSError):
                 safe_files.remove(self._directory / active_state.RUNNING, self._directory)
         self._may_be_active, self._marked = False, None
         self._timer.cancel()
         self._enter(STOPPED)
 
-    def _enter(self, part: Part) -> None:
+    def _enter(self, part: InstanceMode) -> None:
         self._tracker.enter(part)
         self.problem, self._detail, self._failed = "", "", 0
         self._replication, self._position = (
@@ -529,11 +536,11 @@ class Activity:
             self._forget_planned_stop()
         if part == ACTIVE and self._regression_s:  # the instance was found current, or has been forced
             self._regression_s = 0.0
-            self._files.accept(self._data())
+            self._files.reset_baseline(self._data())
 
     # --- the fencing number -----------------------------------------------------------------------------------------
 
-    def _prepare(self, part: Part) -> bool:
+    def _prepare(self, part: InstanceMode) -> bool:
         """Prepare for the program to enter the mode `part` (active, standby or stopped). Return False on failure.
 
         For the active mode, write the fencing number and arm the kernel timer that kills the program when its lease
@@ -575,45 +582,45 @@ class Activity:
             environment["TIERCAST_FENCE"] = str(self._fence())
         return msgspec.structs.replace(command, environment=environment)
 
-    # --- the commands `synced` and `position` -----------------------------------------------------------------------
+    # --- the commands `is_synced` and `position` -----------------------------------------------------------------------
 
     async def _check_unless_changed(self) -> None:
-        """Run the program's `synced` and `position` commands. Abandon the commands if the server agent assigns
+        """Run the program's `is_synced` and `position` commands. Abandon the commands if the server agent assigns
         another mode to the instance, so that a hanging command cannot delay a failover.
         """
         scope = anyio.CancelScope()
         with (
             ticks.poll_in_background(
-                lambda: self._desired_mode() != self.present, POLL_INTERVAL_S, scope.cancel
+                lambda: self._desired_mode() != self.current_mode, POLL_INTERVAL_S, scope.cancel
             ),
             scope,
         ):
-            await self._check()
+            await self._check_synced()
 
-    async def _check(self) -> None:
-        params, is_standby = self._control.now().params, self.present.mode is Mode.STANDBY
-        # Without `synced`, the position is the best evidence that a standby has received anything.
+    async def _check_synced(self) -> None:
+        params, is_standby = self._control.now().params, self.current_mode.mode is Mode.STANDBY
+        # Without `is_synced`, the position is the best evidence that a standby has received anything.
         is_unchecked = is_standby and params.synced is None
         if is_standby:
             self._detail = (
                 "" if params.synced is None else (await self._run(params.synced, self._control.run_synced))[0]
             )
             succeeded = not self._detail and bool(self._group)
-            self._replication.checked(
-                active_state.now_s(), succeeded=succeeded, is_excused=bool(self._excuse())
+            self._replication.record_check(
+                active_state.now_s(), succeeded=succeeded, is_excused=bool(self._exemption())
             )
-        if self.present == STOPPED and self._is_doubted():
-            await self.inspect()
+        if self.current_mode == STOPPED and self._is_doubted():
+            await self.inspect_data()
         elif not self._tracker.in_handover and not is_unchecked:
             self._position = mode_tracker.UNKNOWN_POSITION
         elif params.position is not None and (is_standby or self._position < 0) and self._planned is None:
-            await self._measure(params.position)
+            await self._measure_position(params.position)
         report = self.report(role.Report(role.Health.HEALTHY))
         if report != self._reported:
             self._reported = report
             self._control.changed()
 
-    async def _measure(self, words: tuple[str, ...]) -> None:
+    async def _measure_position(self, words: tuple[str, ...]) -> None:
         problem, output = await self._run(words)
         self._position = mode_tracker.UNKNOWN_POSITION if problem else mode_tracker.parse_position(output)
         if self._position < 0:
@@ -631,10 +638,10 @@ class Activity:
             outcome = await (runner or captured.run)(launcher, command, COMMAND_S)
         except OSError as error:
             return redaction.reason(error), ""
-        return "" if outcome.good else outcome.describe(words[0], COMMAND_S), outcome.output
+        return "" if outcome.is_success else outcome.describe(words[0], COMMAND_S), outcome.output
 
     def _command(self, words: tuple[str, ...], *, is_periodic: bool = False) -> effects.Command:
-        filled = tuple(word.replace("{active}", self.present.active) for word in words)
+        filled = tuple(word.replace("{active}", self.current_mode.active) for word in words)
         current = self._control.now()
         return self._with_fence(current.probe_command(filled) if is_periodic else current.command(filled))
 
@@ -647,9 +654,9 @@ class Activity:
         stop = self._planned or instance_data.PlannedStop(self._stop_problem, position)
         state = active_state.State(
             mode, self._process, self._replication.synced_s, (self.problem or self._detail)[:200],
-            self.present.active, self._tracker.has_crashed and self.present == STOPPED, stop.problem, stop.position,
+            self.current_mode.active, self._tracker.has_crashed and self.current_mode == STOPPED, stop.problem, stop.position,
             current.params.directory, planned=self._planned is not None,
-            starting=self.present == ACTIVE and (not self._ready_s or self._is_hanging),
+            starting=self.current_mode == ACTIVE and (not self._ready_s or self._is_hanging),
             failing=self._tracker.keeps_crashing and not self._ready_s,
             data_directory=current.data_directory, is_idle=not self._group,
             setback_s=0.0 if math.isinf(self._regression_s) else self._regression_s,

@@ -23,7 +23,7 @@ class Outcome(msgspec.Struct, frozen=True):
     output: str
 
     @property
-    def good(self) -> bool:
+    def is_success(self) -> bool:
         return self.status == 0
 
     def describe(self, name: str, within_s: float) -> str:

@@ -29,7 +29,7 @@ _ROUNDING_NS = 1000
 """Other tools keep microseconds or, like Python's tarfile, round the time to a floating-point number."""
 
 
-class Note(msgspec.Struct, frozen=True):
+class NewestFile(msgspec.Struct, frozen=True):
     """The newest file of a program when the program was last seen running."""
 
     path: str = ""
@@ -48,9 +48,9 @@ class DataWatch:
     def __init__(self, node: pathlib.Path, role: str) -> None:
         self._path = node / active_state.FOLDER / f"{role}.newest"
         try:
-            self._note = msgspec.json.decode(self._path.read_bytes(), type=Note)
+            self._note = msgspec.json.decode(self._path.read_bytes(), type=NewestFile)
         except (OSError, msgspec.DecodeError):
-            self._note = Note()
+            self._note = NewestFile()
         self._settling = (-math.inf, 0)
         self.due_s = 0.0
         """When the files of a running program should be scanned again."""
@@ -59,12 +59,12 @@ class DataWatch:
     def is_emptied(self) -> bool:
         return self._note.is_emptied
 
-    def accept(self, data: instance_data.Data) -> None:
+    def reset_baseline(self, data: instance_data.InstanceData) -> None:
         """Take the files as they are, and forget the earlier ones."""
         self._settling = (-math.inf, 0)
         self._store(self._newest(data))
 
-    def sample(self, data: instance_data.Data, *, has_stopped: bool = False) -> None:
+    def sample(self, data: instance_data.InstanceData, *, has_stopped: bool = False) -> None:
         """Note the newest file of a program that is running, or that has just stopped on request."""
         old, new, now_s = self._note, self._newest(data), active_state.now_s()
         settled_ns = old.settled_ns
@@ -74,7 +74,7 @@ class DataWatch:
         settled_ns = min(settled_ns, new.modified_ns)
         self._store(msgspec.structs.replace(new, settled_ns=settled_ns, is_emptied=is_emptied))
 
-    def regression_s(self, data: instance_data.Data, *, is_data_only: bool = False) -> float:
+    def regression_s(self, data: instance_data.InstanceData, *, is_data_only: bool = False) -> float:
         """Return by how many seconds the newest file is older than the one in the note, or 0. If the folders hold
         nothing but data, and an older version has been copied over the noted file, the result is infinite.
         """
@@ -91,15 +91,15 @@ class DataWatch:
                     expected_ns = note.settled_ns
         return max(_lag_ns(newest_ns, expected_ns) / 1e9, EMPTIED_S if note.is_emptied else 0.0)
 
-    def _newest(self, data: instance_data.Data) -> Note:
+    def _newest(self, data: instance_data.InstanceData) -> NewestFile:
         files = list(data.scan())
         self.due_s = active_state.now_s() + max(EVERY_S, len(files) / FILES_PER_S)
         if not files:
-            return Note()
+            return NewestFile()
         path, status = max(files, key=lambda file: file[1].st_mtime_ns)
-        return Note(os.fsencode(path).hex(), status.st_mtime_ns, 0, procfs.boot_id())
+        return NewestFile(os.fsencode(path).hex(), status.st_mtime_ns, 0, procfs.boot_id())
 
-    def _store(self, note: Note) -> None:
+    def _store(self, note: NewestFile) -> None:
         if note == self._note:
             return
         self._note = note

@@ -19,7 +19,7 @@ from nodeagent.roles.programs import interpreters
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-class Planned(msgspec.Struct, frozen=True):
+class PlannedFile(msgspec.Struct, frozen=True):
     """A file from the role's `files` parameter, described so that a command that executes the file can be checked
     before the file is written to disk.
     """
@@ -35,7 +35,7 @@ def check_directory(directory: pathlib.Path) -> None:
 
 
 def check(
-    word: str, search_path: str, directory: pathlib.Path, planned: Mapping[pathlib.Path, Planned]
+    word: str, search_path: str, directory: pathlib.Path, planned: Mapping[pathlib.Path, PlannedFile]
 ) -> None:
     """Check that the first word of a command is an executable. Raises `RoleRefusedError` with the code
     `command_missing` or `command_not_executable` if it is not.
@@ -61,7 +61,9 @@ def check(
         raise role.RoleRefusedError("command_not_executable", f"{word} is not executable{hint}")
     interpreters.check(
         word,
-        interpreters.begin(path) if planned_file is None else planned_file.content[: interpreters.LINE_BYTES],
+        interpreters.read_head(path)
+        if planned_file is None
+        else planned_file.content[: interpreters.LINE_BYTES],
     )
 
 
@@ -102,7 +104,7 @@ def _is_closed(path: pathlib.Path) -> bool:
     return False
 
 
-def _is_executable(path: pathlib.Path, planned: Mapping[pathlib.Path, Planned]) -> bool:
+def _is_executable(path: pathlib.Path, planned: Mapping[pathlib.Path, PlannedFile]) -> bool:
     if path in planned:
         return planned[path].executable
     return os.access(path, os.X_OK) and path.is_file()

@@ -19,17 +19,17 @@ async def validate_files(wanted: program.Program, within_s: float = CHECK_TIMEOU
     if wanted.params.check is None or not wanted.owns_state:
         return
     with wanted.files.scratch_directory() as place:
-        wanted.files.fill(place, wanted.texts(place))
-        wanted.hand_over(place)
+        wanted.files.fill_scratch(place, wanted.file_specs(place))
+        wanted.chown(place)
         wanted.share_files(place)
         command = wanted.command(wanted.params.check, place)
         outcome = await captured.run(wanted.context.launcher, command, within_s)
-    if not outcome.good:
+    if not outcome.is_success:
         text = outcome.describe(command.argv[0], within_s).replace(str(place), str(wanted.files.directory))
         raise role.RoleRefusedError("check_failed", text)
 
 
-async def rehearse(params: process_params.ProcessParams, context: role.Context) -> str:
+async def dry_run(params: process_params.ProcessParams, context: role.Context) -> str:
     """Check whether a program could start with the parameters of a prepared revision, without starting the program.
     Return the problem, or an empty string if there is none.
     """

@@ -26,19 +26,19 @@ def is_done(target: program.Program) -> bool:
     if target.params.restart_policy == "always":
         return False
     with contextlib.suppress(OSError):
-        return safe_files.read(_marker_path(target), target.state, _MARK_BYTES) == _mark(target)
+        return safe_files.read(_marker_path(target), target.state, _MARK_BYTES) == _params_digest(target)
     return False
 
 
-def keep(target: program.Program) -> None:
+def mark_done(target: program.Program) -> None:
     """Record that the program has succeeded. If the disk is full, nothing is recorded, and the program runs again
     when its worker process restarts.
     """
     with contextlib.suppress(OSError):
-        safe_files.replace(_marker_path(target), target.state, _mark(target), durable=False)
+        safe_files.replace(_marker_path(target), target.state, _params_digest(target), durable=False)
 
 
-def forget(target: program.Program) -> None:
+def clear_done(target: program.Program) -> None:
     """Delete the record that a one-off program has succeeded, so that the program runs again."""
     with contextlib.suppress(OSError):
         safe_files.remove(_marker_path(target), target.state)
@@ -48,7 +48,7 @@ def _marker_path(target: program.Program) -> pathlib.Path:
     return target.state / "files" / f".{target.identity}.done"
 
 
-def _mark(target: program.Program) -> bytes:
+def _params_digest(target: program.Program) -> bytes:
     """Return a digest of the parameters that affect a one-off program. The program runs again when the digest
     changes.
 

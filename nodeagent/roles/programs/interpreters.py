@@ -31,7 +31,7 @@ def check(word: str, begin: bytes) -> None:
         )
 
 
-def begin(program: pathlib.Path) -> bytes:
+def read_head(program: pathlib.Path) -> bytes:
     """Return the first bytes of a file, or no bytes if the file cannot be read."""
     try:
         with safe_files.open_target(program, None, safe_files.Links.READABLE) as file:

@@ -35,7 +35,7 @@ UNKNOWN_POSITION = -1
 _POSITION = re.compile(r"([0-9]{1,19})|([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{1,8})")
 
 
-class Part(msgspec.Struct, frozen=True):
+class InstanceMode(msgspec.Struct, frozen=True):
     """The mode of an instance: active, standby or stopped."""
 
     mode: Mode
@@ -43,7 +43,7 @@ class Part(msgspec.Struct, frozen=True):
     """For a standby, the address of the active instance."""
 
 
-ACTIVE, STOPPED = Part(Mode.ACTIVE), Part(Mode.STOPPED)
+ACTIVE, STOPPED = InstanceMode(Mode.ACTIVE), InstanceMode(Mode.STOPPED)
 
 
 class ModeTracker:
@@ -51,7 +51,7 @@ class ModeTracker:
     the server agent.
     """
 
-    def __init__(self, present: Part, boot_id: str, interrupted: int | None = None) -> None:
+    def __init__(self, present: InstanceMode, boot_id: str, interrupted: int | None = None) -> None:
         """Create the tracker for a program instance whose current mode is `present`.
 
         `interrupted` is set if the instance was active earlier and did not stop cleanly. The value is the fencing
@@ -79,7 +79,7 @@ class ModeTracker:
         fence, count = self._crashes
         return self.grant is not None and fence == self.grant.fence and count >= FAILING_CRASHES
 
-    def recovered(self) -> None:
+    def record_recovery(self) -> None:
         """Record that the program has been ready for `RECOVERED_S`."""
         self._crashes = (0, 0)
 
@@ -87,7 +87,7 @@ class ModeTracker:
     def in_handover(self) -> bool:
         return self.grant is not None and self.grant.handover
 
-    def take(self, grant: Grant | None) -> None:
+    def set_grant(self, grant: Grant | None) -> None:
         """Record the server agent's latest instruction (grant), and update the expiry of the lease. The lease is
         extended even while the program is stopping for a planned handover.
         """
@@ -109,7 +109,7 @@ class ModeTracker:
             stop_s = min(stop_s, self.grant.lease_s - RENEWAL_S)
         return self.lease_s - stop_s - MARGIN_S
 
-    def crash(self) -> bool:
+    def record_crash(self) -> bool:
         """Record that the active instance has crashed. Return whether the program must stay stopped so that a
         standby can take over.
         """
@@ -119,13 +119,13 @@ class ModeTracker:
             self._crashed, self._restart_s = self.grant.fence, math.inf
         return self.has_crashed
 
-    def enter(self, part: Part) -> None:
+    def enter(self, part: InstanceMode) -> None:
         """Record that the program now runs in the mode `part` (active, standby or stopped)."""
         self.present = part
         if part != STOPPED:
             self._crashed, self._restart_s = None, math.inf
 
-    def desired_mode(self, now_s: float, stop_s: float, *, has_rivals: bool) -> Part:
+    def desired_mode(self, now_s: float, stop_s: float, *, has_rivals: bool) -> InstanceMode:
         """Return whether the instance should now be active, a standby or stopped.
 
         `stop_s` is the time that the program may take to stop. If `has_rivals` is set, another instance could be
@@ -135,7 +135,7 @@ class ModeTracker:
         if grant is None:
             return ACTIVE if not has_rivals or self.present == ACTIVE else STOPPED
         if grant.mode is Mode.STANDBY:
-            return Part(Mode.STANDBY, grant.active)
+            return InstanceMode(Mode.STANDBY, grant.active)
         if grant.mode is not Mode.ACTIVE or now_s >= self.stop_at_s(stop_s):
             return STOPPED
         if grant.boot_id != self._boot_id and self.present != ACTIVE:
@@ -157,7 +157,7 @@ class Replication:
         self._expected_s = now_s
         self._successes = 0
 
-    def checked(self, now_s: float, *, succeeded: bool, is_excused: bool = False) -> None:
+    def record_check(self, now_s: float, *, succeeded: bool, is_excused: bool = False) -> None:
         """Record one result. After a failure, the standby is synced only after `SYNCED_CHECKS` successes in a row.
         While `is_excused` is set, the standby does not become late.
         """

@@ -27,13 +27,13 @@ SHARE_OF_TIMEOUT = 0.9
 _LOG = logs.Log("process")
 
 
-async def before_port_check(target: program.Program) -> None:
+async def wait_before_port_check(target: program.Program) -> None:
     """Return when the program's ports can be checked. Raises the error of `wait`."""
     if process_params.ports(target.params):
         await wait(target)
 
 
-async def before_command(target: program.Program, spent_s: float) -> None:
+async def wait_before_command(target: program.Program, spent_s: float) -> None:
     """Return when the program's command should run. `spent_s` is how long `pre_start` has taken."""
     try:
         await wait(target, spent_s)

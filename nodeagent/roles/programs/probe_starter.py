@@ -56,7 +56,7 @@ class Probes:
             if outcome is not None:
                 return outcome
         outcome = await captured.run(launcher, command, within_s)
-        self._successes = self._successes + 1 if outcome.good else 0
+        self._successes = self._successes + 1 if outcome.is_success else 0
         # A starter with its own mount namespace could miss later mounts, which a probe may check.
         if self._starter is None and self._successes >= self._required and not command.bounds.read_only:
             try:
@@ -80,7 +80,7 @@ class _Starter:
         self.is_busy = False
         self.is_spent = False
         """Whether the process must be killed, because it has failed or a command has left processes behind."""
-        self._launcher, self._setting, self._is_ready = launcher, _setting(command), False
+        self._launcher, self._setting, self._is_ready = launcher, _inherited_settings(command), False
         bounds, directory = command.bounds, child_setup.stat_directory(command.directory)
         expected = {"TIERCAST_DIRECTORY_ID": f"{directory.st_dev}:{directory.st_ino}"} if directory else {}
         with contextlib.ExitStack() as own, contextlib.ExitStack() as lent:
@@ -113,7 +113,7 @@ class _Starter:
                 self.is_spent = False  # the starter's own start must not count towards the timeout
                 return None
             self._is_ready = self._is_ready or bool(self._control.recv(_RESPONSE_BYTES))
-            is_usable = self._is_ready and _setting(command) == self._setting
+            is_usable = self._is_ready and _inherited_settings(command) == self._setting
             return await self._exchange(command, within_s) if is_usable else None
         except (OSError, ValueError):
             return None
@@ -149,7 +149,7 @@ class _Starter:
             await self._launcher.wait(self._process)
 
 
-def _setting(command: effects.Command) -> object:
+def _inherited_settings(command: effects.Command) -> object:
     """Return what a command inherits from the starter. The working directory may be replaced under the same name."""
     directory = os.stat(command.directory)  # noqa: PTH116 pathlib would double the cost
     return command.bounds, directory.st_dev, directory.st_ino

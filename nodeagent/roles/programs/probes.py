@@ -32,7 +32,7 @@ async def run(
             outcome = await (runner or captured.run)(
                 target.context.launcher, target.probe_command(probe.exec), timeout_s
             )
-            return None if outcome.good else outcome.describe(probe.exec[0], timeout_s)
+            return None if outcome.is_success else outcome.describe(probe.exec[0], timeout_s)
         assert probe.port is not None
         if probe.http is None:
             await _connect(address, probe.port, timeout_s)
@@ -68,7 +68,7 @@ async def _connect(address: str, port: int, timeout_s: float) -> None:
 
 def _connection_failure(address: str, port: int) -> str:
     """Describe a failed connection, with its usual cause: many programs listen on 127.0.0.1 by default."""
-    message, other = f"cannot connect to {address}:{port}", ports.elsewhere(address, port)
+    message, other = f"cannot connect to {address}:{port}", ports.other_listening_address(address, port)
     if other:
         return f"{message}; a program is listening on {other}:{port} instead, so make it listen on {{address}}, or give the probe `address: {other}`"
     return message

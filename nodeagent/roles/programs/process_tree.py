@@ -61,7 +61,7 @@ class ProcessTree:
                     await self.probes.close()  # a starter is no child of the program
                 present = await anyio.to_thread.run_sync(orphans.find, self._directory, self._context.role)
                 if main in present and not self._signalled.issuperset(present):
-                    output.note(self._context.log_path, CHILDREN_NOTE)
+                    output.add_note(self._context.log_path, CHILDREN_NOTE)
                 await self._signal_all(self._timeout_s)
 
         if self._signals_children:
@@ -95,11 +95,13 @@ class ProcessTree:
         remaining_s = max(0.0, self._timeout_s - elapsed_s)
         may_drain = began_at is not None and self._signals_children  # otherwise, they are mere leftovers
         await self._signal_all(remaining_s if may_drain else min(remaining_s, limits.SHORT_STOP_S))
-        await anyio.to_thread.run_sync(orphans.end, self._directory, self._context.role)
+        await anyio.to_thread.run_sync(orphans.kill_all, self._directory, self._context.role)
         reaping.reap_adopted()
         daemonized = began_at is None and bool(self._signalled)
         self.reset()
         return daemonized
 
     async def _signal_all(self, timeout_s: float) -> None:
-        await orphans.ask(self._directory, self._context.role, self._signal, timeout_s, self._signalled)
+        await orphans.signal_all(
+            self._directory, self._context.role, self._signal, timeout_s, self._signalled
+        )

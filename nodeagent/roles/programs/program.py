@@ -132,7 +132,7 @@ class Program:
             **self.run_variables,
             **notify,
             "TIERCAST_SOCKET": self._socket(),
-            **orphans.mark(pathlib.Path(context.node_directory), context.role),
+            **orphans.marker_variables(pathlib.Path(context.node_directory), context.role),
         }
 
     def _socket(self) -> str:
@@ -154,8 +154,8 @@ class Program:
         executables.check_directory(self.directory)
         search_path = self.environment()["PATH"]
         planned = {
-            self.files.directory / name: executables.Planned(bool(text.mode & 0o111), text.data)
-            for name, text in self.texts().items()
+            self.files.directory / name: executables.PlannedFile(bool(text.mode & 0o111), text.data)
+            for name, text in self.file_specs().items()
         }
         for command in process_params.commands(self.params):
             executables.check(self._expand(command[0]), search_path, self.directory, planned)
@@ -184,35 +184,39 @@ class Program:
                         raise
                 await anyio.sleep(PORT_PAUSE_S)
 
-    def texts(self, files: pathlib.Path | None = None) -> Mapping[str, program_files.Text]:
+    def file_specs(self, files: pathlib.Path | None = None) -> Mapping[str, program_files.FileSpec]:
         """Return the content, mode and owner of each of the program's files, including the files of its secrets. If
         `files` is given, the placeholder `{files}` expands to that directory.
         """
-        texts = {name: self._text(entry, files) for name, entry in self.params.files.items()}
+        texts = {name: self._file_spec(entry, files) for name, entry in self.params.files.items()}
         for key, value in self._secrets.items():
             user, group = self.account.user, self.account.group
-            texts[secret_files.PREFIX + key] = program_files.Text(value, 0o400, user, group, is_secret=True)
+            texts[secret_files.PREFIX + key] = program_files.FileSpec(
+                value, 0o400, user, group, is_secret=True
+            )
         return texts
 
-    def _text(self, entry: str | process_params.File, files: pathlib.Path | None) -> program_files.Text:
+    def _file_spec(
+        self, entry: str | process_params.File, files: pathlib.Path | None
+    ) -> program_files.FileSpec:
         file = process_params.File(text=entry) if isinstance(entry, str) else entry
         owner = self.account if file.owner is None else accounts.find(file.owner, None)
         text = self._expand(file.text, files) if file.placeholders else file.text
         is_secret = file.placeholders and not secret_params.inserted_keys(file.text).isdisjoint(self._secrets)
-        return program_files.Text(
+        return program_files.FileSpec(
             text.encode(errors="surrogateescape"), int(file.mode, 8), owner.user, owner.group, is_secret
         )
 
     def prepare(self) -> None:
         """Create the program's directories and make its user their owner. Raises the same errors as
-        `accounts.hand_over`.
+        `accounts.chown_directory`.
         """
         files = self.files.directory
         for folder, state_dir in ((files, self._base_directory), (self.state / "files", self.state)):
             with safe_files.open_folder(folder, state_dir, create=True):
                 pass
         for folder in (self.state, files.parent, files):
-            self.hand_over(folder)
+            self.chown(folder)
 
     def share_files(self, files: pathlib.Path | None = None) -> None:
         """Let other users reach the program's files, by making the parent directories traversable. This happens
@@ -224,17 +228,17 @@ class Program:
         declared = (file for file in self.params.files.values() if isinstance(file, process_params.File))
         if any(file.owner is not None or int(file.mode, 8) & 0o077 for file in declared):
             root = pathlib.Path(self.context.server_directory)
-            accounts.open_path(files or self.files.directory, root, self._base_directory)
+            accounts.make_traversable(files or self.files.directory, root, self._base_directory)
 
     def enforce_limits(self) -> None:
         """Set the limits of the program's cgroup. Call this before each run. Raises `RoleRefusedError` if a limit
         cannot be set.
         """
-        resource_limits.enforce(self.params.limits, self._group())
+        resource_limits.enforce(self.params.limits, self._cgroup())
         note = resource_limits.memory_enforcement(self.params.limits)
         limit_note.write(pathlib.Path(self.context.node_directory), self.context.role, note)
 
-    def _group(self) -> pathlib.Path | None:
+    def _cgroup(self) -> pathlib.Path | None:
         return control_group.ensure(pathlib.Path(self.context.node_directory), self.context.role)
 
     @property
@@ -242,15 +246,15 @@ class Program:
         """Whether the program's user can already write to the state directory."""
         return self.account.user in {-1, 0, self.state.stat().st_uid}
 
-    def hand_over(self, folder: pathlib.Path) -> None:
-        """Make the program's user the owner of a directory. Raises the same errors as `accounts.hand_over`."""
-        accounts.hand_over(
+    def chown(self, folder: pathlib.Path) -> None:
+        """Make the program's user the owner of a directory. Raises the same errors as `accounts.chown_directory`."""
+        accounts.chown_directory(
             folder, pathlib.Path(self.context.server_directory), self.account, self._base_directory
         )
 
     def _bounds(self) -> effects.Bounds:
         params, account = self.params, self.account
-        group = self._group()
+        group = self._cgroup()
         return effects.Bounds(
             user=account.user,
             group=account.group,
@@ -311,7 +315,7 @@ class Program:
         for key in secret_params.inserted_keys(text).intersection(self._secrets):
             encodings = secret_params.encodings(self._secrets[key])
             for kind in (secret_references.IN_URL, secret_references.IN_JSON):
-                if key in placeholders.named(text, kind):
+                if key in placeholders.names_of_kind(text, kind):
                     masking.for_log(self.context.log_path).add(
                         encodings[kind].encode(errors="surrogateescape")
                     )
@@ -328,4 +332,4 @@ def _check_port(address: str, port: int) -> None:
         except PermissionError:
             return  # the program may have a privilege that we lack
         except OSError as error:
-            raise ports.refusal(error, address, port) from error
+            raise ports.listen_error(error, address, port) from error

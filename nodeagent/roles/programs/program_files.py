@@ -25,7 +25,7 @@ from nodeagent.supervision import file_records
 _FRESH = ".new~"
 
 
-class Text(msgspec.Struct, frozen=True):
+class FileSpec(msgspec.Struct, frozen=True):
     """The content, mode and owner that one of a program's files must have. An id of -1 means the same user or group
     as the worker process.
     """
@@ -40,7 +40,7 @@ class Text(msgspec.Struct, frozen=True):
     """If set, the file is a symbolic link to this path."""
 
 
-Wanted = Mapping[str, Text]
+Wanted = Mapping[str, FileSpec]
 
 
 class Files:
@@ -58,7 +58,7 @@ class Files:
             {name: _digest(os.fsencode(text.link) or text.data) for name, text in wanted.items()}
         )
         with self._open(self.directory.parent) as parent, self._open(self.directory) as files:
-            staged = [(parent, self._record, Text(record)), *((files, *item) for item in wanted.items())]
+            staged = [(parent, self._record, FileSpec(record)), *((files, *item) for item in wanted.items())]
             written = []
             try:
                 for folder, name, text in staged:
@@ -94,7 +94,7 @@ class Files:
                 if name.startswith(".") and name.endswith(_FRESH) and not files.is_folder(name):
                     files.remove(name)
 
-    def changed(self, wanted: Wanted) -> tuple[str, ...]:
+    def changed_names(self, wanted: Wanted) -> tuple[str, ...]:
         """Return the names of the program's files that are missing on disk or differ from `wanted`."""
         with contextlib.suppress(OSError):
             if wanted:
@@ -105,7 +105,7 @@ class Files:
     @contextlib.contextmanager
     def scratch_directory(self) -> Iterator[pathlib.Path]:
         """Yield a temporary directory in which the program's `check` command can inspect new files. The directory
-        is next to the real files directory, and `fill` writes the files into it.
+        is next to the real files directory, and `fill_scratch` writes the files into it.
         """
         with self._open(self.directory.parent) as parent:
             directory = parent.path / parent.create_temporary(f".{self.directory.name}.trial-")
@@ -115,7 +115,7 @@ class Files:
             with contextlib.suppress(OSError):
                 safe_files.remove_tree(directory, self._state)
 
-    def fill(self, place: pathlib.Path, wanted: Wanted) -> None:
+    def fill_scratch(self, place: pathlib.Path, wanted: Wanted) -> None:
         """Write the program's new files to the temporary directory `place`, and add links to the files that the
         program itself has created. Raises `OSError` on failure.
         """
@@ -180,7 +180,7 @@ def _staged_name(name: str) -> str:
     return f".{name}{_FRESH}"
 
 
-def _matches(folder: safe_files.Folder, name: str, text: Text) -> bool:
+def _matches(folder: safe_files.Folder, name: str, text: FileSpec) -> bool:
     """Return whether a file already has the content, mode and owner that `text` specifies."""
     try:
         if text.link:
@@ -194,13 +194,13 @@ def _matches(folder: safe_files.Folder, name: str, text: Text) -> bool:
         return False
 
 
-def write(path: pathlib.Path, text: Text) -> None:
+def write(path: pathlib.Path, text: FileSpec) -> None:
     """Write a complete file durably to a directory that no program can replace, or raise `OSError`."""
     with safe_files.open_folder(path.parent, path.parent) as folder:
         _write(folder, path.name, text)
 
 
-def _write(folder: safe_files.Folder, name: str, text: Text) -> None:
+def _write(folder: safe_files.Folder, name: str, text: FileSpec) -> None:
     folder.remove(name)
     if text.link:
         os.symlink(text.link, name, dir_fd=folder.descriptor)

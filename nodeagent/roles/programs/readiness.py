@@ -248,7 +248,7 @@ class Machine:
                 return self._enter(Phase.READY, self._ready_before_reload, now)
             case _:
                 degraded = self._report.health is role.Health.DEGRADED
-                if degraded and not self.params.health_probe.repeats:  # nothing would ever clear it
+                if degraded and not self.params.health_probe.is_repeatable:  # nothing would ever clear it
                     self._report = HEALTHY
                 return self._enter(self.phase, self._report, self._entered_at)
 
@@ -300,7 +300,7 @@ class Machine:
             return ()
         waiting = phase is Phase.WAITING
         probe = self.params.ready if waiting else self.params.health_probe
-        return (Probe(self.epoch, readiness=waiting),) if probe.repeats else ()
+        return (Probe(self.epoch, readiness=waiting),) if probe.is_repeatable else ()
 
 
 def _not_ready(detail: str) -> role.Report:

@@ -21,7 +21,7 @@ def check(params: process_params.ProcessParams, *, may_lower: bool = False) -> N
     if (
         params.nice
         and params.nice < current_nice
-        and not child_setup.permits(effects.Bounds(nice=params.nice))
+        and not child_setup.can_set_bounds(effects.Bounds(nice=params.nice))
     ):
         lowest = min(current_nice, NICE_CEILING - resource.getrlimit(resource.RLIMIT_NICE)[0])
         raise _unavailable(
@@ -34,7 +34,7 @@ def check(params: process_params.ProcessParams, *, may_lower: bool = False) -> N
         ("memory", resource.RLIMIT_DATA, data, " bytes", effects.Bounds(data_bytes=data)),
     ):
         hard = resource.getrlimit(kind)[1]
-        if hard != resource.RLIM_INFINITY and value > hard and not child_setup.permits(bounds):
+        if hard != resource.RLIM_INFINITY and value > hard and not child_setup.can_set_bounds(bounds):
             raise _unavailable(
                 f"limits.{name} is {value}{unit}, but the hard limit on this server is {hard}{unit}; "
                 f"lower limits.{name}, or raise the hard limit of the server agent"
@@ -49,7 +49,7 @@ def open_files(limits: process_params.Limits, *, may_lower: bool) -> int:
     is_above = hard != resource.RLIM_INFINITY and wanted > hard
     return (
         hard
-        if may_lower and is_above and not child_setup.permits(effects.Bounds(open_files=wanted))
+        if may_lower and is_above and not child_setup.can_set_bounds(effects.Bounds(open_files=wanted))
         else wanted
     )
 
@@ -80,7 +80,9 @@ def enforce(limits: process_params.Limits, group: pathlib.Path | None) -> None:
     if memory is None and cpu_percent is None:
         return
     problem = (
-        "the cgroup cannot be created" if group is None else control_group.limit(group, memory, cpu_percent)
+        "the cgroup cannot be created"
+        if group is None
+        else control_group.set_limits(group, memory, cpu_percent)
     )
     if problem:
         raise _unavailable(f"the program's limits cannot be enforced on this server: {problem}")

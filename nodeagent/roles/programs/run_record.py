@@ -26,18 +26,18 @@ class Record:
 
     def begin(self) -> None:
         """Record that the program is starting. Call this method before the process is created."""
-        output.begin(self._log)
-        self._keep(exits.begun(self._history, self._clock.wall()))
+        output.begin_run(self._log)
+        self._save(exits.with_start(self._history, self._clock.wall()))
 
     def end(self, why: str, status: int | None, problem: str = "") -> None:
         """Record that the program has exited or could not start. `why` classifies the exit, and `problem` describes
         a failed start. Only the first call after each start has an effect.
         """
         if self._history.began:
-            code, name = exits.of_status(status)
+            code, name = exits.split_status(status)
             items = (problem,) if problem else self.last_lines()
-            self._keep(
-                exits.ended(
+            self._save(
+                exits.with_exit(
                     self._history, program_messages.Exit(self._clock.wall(), why, code, name, said=items)
                 )
             )
@@ -47,12 +47,12 @@ class Record:
         lines = output.latest_run_lines(self._log, exits.OUTPUT_BYTES)
         return tuple(redaction.without_secrets(line) for line in lines[-OUTPUT_LINES:])
 
-    def _keep(self, history: program_messages.History) -> None:
+    def _save(self, history: program_messages.History) -> None:
         self._history = history
         exits.write(self._log, history)
 
 
-def unasked(params: process_params.ProcessParams, status: int | None) -> str:
+def classify_unrequested(params: process_params.ProcessParams, status: int | None) -> str:
     """Classify an exit that Tiercast did not request. The result is `done` if the exit status is 0 and the restart
     policy is not `always`. Any other exit is a `crash`.
     """

@@ -52,8 +52,11 @@ class SecretFiles(program_files.Files):
         self._memory.swap(_in_memory(wanted))
         super().swap(self._on_disk(wanted))
 
-    def changed(self, wanted: program_files.Wanted) -> tuple[str, ...]:
-        in_memory, on_disk = self._memory.changed(_in_memory(wanted)), super().changed(self._on_disk(wanted))
+    def changed_names(self, wanted: program_files.Wanted) -> tuple[str, ...]:
+        in_memory, on_disk = (
+            self._memory.changed_names(_in_memory(wanted)),
+            super().changed_names(self._on_disk(wanted)),
+        )
         return tuple(name for name in wanted if name in on_disk or _memory_name(name) in in_memory)
 
     @contextlib.contextmanager
@@ -64,11 +67,11 @@ class SecretFiles(program_files.Files):
             finally:
                 shutil.rmtree(self._directory_for(place), ignore_errors=True)
 
-    def fill(self, place: pathlib.Path, wanted: program_files.Wanted) -> None:
+    def fill_scratch(self, place: pathlib.Path, wanted: program_files.Wanted) -> None:
         self._make(self._directory_for(place))
         for name, text in _in_memory(wanted).items():
             program_files.write(self._directory_for(place) / name, text)
-        super().fill(place, self._on_disk(wanted, place))
+        super().fill_scratch(place, self._on_disk(wanted, place))
 
     def discard(self) -> None:
         memory_directory.remove(self._server_directory, self._role)
@@ -80,14 +83,14 @@ class SecretFiles(program_files.Files):
         for path in (self._memory_root.parent, self._memory_root, directory.parent, directory):
             memory_directory.make(path)
         if directory.is_relative_to(self._server_directory):
-            accounts.open_path(directory, self._server_directory)
+            accounts.make_traversable(directory, self._server_directory)
 
     def _on_disk(
         self, wanted: program_files.Wanted, scratch: pathlib.Path | None = None
     ) -> program_files.Wanted:
         directory = self._directory_for(scratch)
         return {
-            name: program_files.Text(b"", link=str(directory / _memory_name(name)))
+            name: program_files.FileSpec(b"", link=str(directory / _memory_name(name)))
             if text.is_secret
             else text
             for name, text in wanted.items()

@@ -35,7 +35,7 @@ async def wait_for_dependencies(
         for name in target.params.start_after
         if not ready_marks.is_ready(_nodes(context), name, context.view().version)
     ]:
-        has_drained = has_drained or (may_repeat and any(ready_marks.draining(_nodes(context))))
+        has_drained = has_drained or (may_repeat and any(ready_marks.draining_programs(_nodes(context))))
         if has_drained and anyio.current_time() + timeout_s / 2 >= deadline:
             await anyio.sleep(PAUSE_S)
             raise role.RoleRefusedError(long_stops.DRAINING, "another program is still stopping")
@@ -56,7 +56,7 @@ async def wait_for_dependents(context: role.Context) -> None:
     nodes = _nodes(context)
     with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S) as timer:
         while ready_marks.has_changing_dependent(nodes, context.role, context.view().version):
-            if any(ready_marks.draining(nodes, context.role)):
+            if any(ready_marks.draining_programs(nodes, context.role)):
                 timer.deadline = anyio.current_time() + limits.NODE_STOP_TIMEOUT_S
             await anyio.sleep(PAUSE_S)
 

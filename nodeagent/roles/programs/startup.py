@@ -24,8 +24,8 @@ async def install(target: program.Program) -> None:
         target.check()
         await target.check_ports()
         await file_check.validate_files(target)
-        target.files.stage(target.texts())
-        target.files.swap(target.texts())
+        target.files.stage(target.file_specs())
+        target.files.swap(target.file_specs())
         target.share_files()
     except OSError as error:
         raise write_refusal(error) from error
@@ -36,7 +36,7 @@ def write_refusal(error: OSError) -> role.RoleRefusedError:
     parameters.
     """
     where = f" ({error.filename})" if isinstance(error.filename, str) else ""
-    code, reason = machine_errors.refusal(error) or ("cannot_write", redaction.reason(error) + where)
+    code, reason = machine_errors.classify(error) or ("cannot_write", redaction.reason(error) + where)
     reason = reason.encode(errors="replace").decode()  # the program may have chosen a name that is not UTF-8
     return role.RoleRefusedError(code, f"cannot write the program's files: {reason}")
 
@@ -47,7 +47,7 @@ async def run_hook(target: program.Program, argv: tuple[str, ...], name: str, ti
     Raises `OSError` unless the command exits with status 0 in time.
     """
     launcher, log = target.context.launcher, target.context.log_path
-    _, earlier_bytes = output.of_latest_run(log, 0)
+    _, earlier_bytes = output.latest_run_tail(log, 0)
     process = launcher.spawn(target.command(argv))
     ended: effects.Exit | None = None
     try:
@@ -60,6 +60,6 @@ async def run_hook(target: program.Program, argv: tuple[str, ...], name: str, ti
     if ended is None:
         raise OSError(f"{name} timed out after {timeout_s:g} s")
     if ended.status != 0:
-        _, total_bytes = output.of_latest_run(log, 0)
+        _, total_bytes = output.latest_run_tail(log, 0)
         text = output.last_line(pathlib.Path(log), min(TAIL_BYTES, total_bytes - earlier_bytes))
         raise OSError(f"{name} {machine.describe(ended.status)}" + (f": {text}" if text else ""))

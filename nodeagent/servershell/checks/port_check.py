@@ -24,7 +24,7 @@ async def check(query: port_messages.PortCheck) -> port_messages.PortCheckResult
 
 def _ports_in_use(query: port_messages.PortCheck) -> Iterator[port_messages.UnavailablePort]:
     for address, port in query.places[: port_messages.PLACES]:
-        reason = prepare_check.unbindable(address, port)
+        reason = prepare_check.bind_problem(address, port)
         if reason is not None:
             holder = _holder(port)
             yield port_messages.UnavailablePort(

@@ -47,10 +47,10 @@ def find_problems(
     the currently accepted document.
     """
     running = () if now is None else now.by_server.get(server, ())
-    return of_roles(new.by_server.get(server, ()), running, catalogue)
+    return role_problems(new.by_server.get(server, ()), running, catalogue)
 
 
-def of_roles(
+def role_problems(
     new: Iterable[expansion.PlacedRole], now: Iterable[expansion.PlacedRole], catalogue: role.Catalogue
 ) -> tuple[RoleProblem, ...]:
     """Return the problems that the `new` roles would have if they replaced the roles `now`."""
@@ -77,7 +77,7 @@ def _of_role(
     except msgspec.ValidationError as error:
         yield RoleProblem(placed.name, "invalid_params", redaction.reason(error))
         return
-    if (reason := unbindable(placed.address, 0)) is not None:
+    if (reason := bind_problem(placed.address, 0)) is not None:
         yield RoleProblem(
             placed.name, "address", f"the address {placed.address} does not belong to this machine ({reason})"
         )
@@ -85,12 +85,12 @@ def _of_role(
     try:
         ports, problems = role_type.ports(params), role_type.check(params)
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
-        detail = f"the check of the role type {placed.type!r} {role_errors.unexpected(error)}"
+        detail = f"the check of the role type {placed.type!r} {role_errors.describe_unexpected(error)}"
         yield RoleProblem(placed.name, "local", detail[:SENTENCE])
         return
     for port in ports:
         if (placed.address, port) not in ports_in_use and (
-            reason := unbindable(placed.address, port, for_program=placed.type == "process")
+            reason := bind_problem(placed.address, port, for_program=placed.type == "process")
         ) is not None:
             yield RoleProblem(placed.name, "port", f"cannot listen on {placed.address}:{port} ({reason})")
     for sentence in problems:
@@ -107,7 +107,7 @@ def _endpoints(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[
         return []
 
 
-def unbindable(address: str, port: int, *, for_program: bool = False) -> str | None:
+def bind_problem(address: str, port: int, *, for_program: bool = False) -> str | None:
     """Try to listen at an address and port, and release the port immediately. Return the reason for a failure, or
     None on success.
 

@@ -22,7 +22,7 @@ SECRETS_S = 3.0  # the server fetches them as soon as it has the revision
 _LOG = logs.Log("servershell")
 
 
-class Stage(msgspec.Struct, frozen=True):
+class CheckEnv(msgspec.Struct, frozen=True):
     """The server name, directories, role types and launcher that are needed to run the `check` commands of a
     prepared revision.
     """
@@ -36,7 +36,7 @@ class Stage(msgspec.Struct, frozen=True):
 
 
 async def find_problems(
-    stage: Stage, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
+    stage: CheckEnv, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
 ) -> tuple[prepared_body.Problem, ...]:
     """Run the `check` command of each new or changed role in a prepared revision, and return the failures.
 
@@ -61,7 +61,7 @@ async def find_problems(
     return tuple(sorted(result, key=lambda problem: problem.role))
 
 
-async def run_check(stage: Stage, placed: expansion.PlacedRole) -> str:
+async def run_check(stage: CheckEnv, placed: expansion.PlacedRole) -> str:
     """Run the check of one role, and return the problem or an empty string."""
     kind = stage.catalogue.get(placed.type)
     if kind is None or kind.rehearse is None:
@@ -73,10 +73,10 @@ async def run_check(stage: Stage, placed: expansion.PlacedRole) -> str:
         return refusal.detail
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
         _LOG.crashed("the check of a role raised an exception", role=placed.name)
-        return f"the check of the role type {placed.type!r} {role_errors.unexpected(error)}"
+        return f"the check of the role type {placed.type!r} {role_errors.describe_unexpected(error)}"
 
 
-async def _wait_for_secrets(stage: Stage, placed: expansion.PlacedRole) -> None:
+async def _wait_for_secrets(stage: CheckEnv, placed: expansion.PlacedRole) -> None:
     """Give the server time to fetch the role's secrets. If the secrets are still missing after that time, the
     check reports them as missing.
     """
@@ -86,7 +86,7 @@ async def _wait_for_secrets(stage: Stage, placed: expansion.PlacedRole) -> None:
             await anyio.sleep(SECRETS_POLL_S)
 
 
-def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:
+def _context(stage: CheckEnv, placed: expansion.PlacedRole) -> role.Context:
     layout = stage.layout
     log_path = str(layout.logs / f"{placed.name}.log")
     return role.Context(

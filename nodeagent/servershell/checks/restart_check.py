@@ -11,7 +11,7 @@ _LOG = logs.Log("servershell")
 
 
 async def restarts_all_programs(
-    stage: rehearsal.Stage, running: topology.Node, planned: topology.Node
+    stage: rehearsal.CheckEnv, running: topology.Node, planned: topology.Node
 ) -> bool:
     """Return whether every program needs a restart for its new parameters, and accepts them. A program that rejects its
     parameters keeps running.
@@ -26,7 +26,7 @@ async def restarts_all_programs(
         except Exception:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
             _LOG.crashed("a role type raised an exception while comparing parameters", node=planned.name)
             return False
-        return not prepare_check.of_roles(planned.roles, running.roles, stage.catalogue)
+        return not prepare_check.role_problems(planned.roles, running.roles, stage.catalogue)
 
     if not await anyio.to_thread.run_sync(needs_restarts):
         return False

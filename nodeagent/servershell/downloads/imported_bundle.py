@@ -16,7 +16,7 @@ from nodeagent.servershell.requests import job_requests
 NAME = "server.agent"  # no role can have this name
 
 
-class Imported:
+class ImportedBundle:
     """Gives the server agent access to the bundle file that was last imported on this server."""
 
     def __init__(
@@ -54,7 +54,7 @@ class Imported:
         return await self._jobs.report(job_messages.ReportRequest())
 
     def _perform(self, outputs: list[object_verifier.Output]) -> None:
-        self._links.act(self._shell.imported(outputs, self._clock.monotonic()))
+        self._links.act(self._shell.on_imported(outputs, self._clock.monotonic()))
 
     def _rows(self) -> tuple[messages.Row, ...]:
         return (messages.Row(self._shell.me.server_id, False, self._shell.subscriber.ack),)

@@ -50,7 +50,7 @@ class Releases:
         shell: core.Shell,
         tracker: server_needs.Tracker,
         ground: driver.DriverEnv,
-        feed: Callable[[events.Downloads | events.Stocked], None],
+        feed: Callable[[events.Downloads | events.StockChanged], None],
     ) -> None:
         self._layout, self._shell, self._env, self._feed = layout, shell, ground, feed
         self._store = store.Store(layout.releases, read_only=True)
@@ -70,7 +70,7 @@ class Releases:
         """Wake the download task, because the configuration has changed and may need other artifacts."""
         self._wake.set()
 
-    def fetch_too(self, releases: Iterable[Reference]) -> None:
+    def set_needed_versions(self, releases: Iterable[Reference]) -> None:
         """Set the releases of Tiercast that this server must download."""
         if (wanted := {release.digest: release for release in releases}) != self._releases:
             self._releases = wanted
@@ -92,9 +92,9 @@ class Releases:
                     await self._reconcile()
                 except OSError as error:
                     _LOG.warning("cannot manage the artifacts of this server", reason=redaction.reason(error))
-                await self._rest()
+                await self._wait_for_work()
 
-    async def _rest(self) -> None:
+    async def _wait_for_work(self) -> None:
         """Wait until the next reconciliation is due. While downloads run, only their progress is reported."""
         is_downloading = bool(self._jobs) and not self._lacks_document
         is_busy = not is_downloading and (self._lacks_document or self._is_switching())
@@ -106,7 +106,7 @@ class Releases:
                 self._report_progress()
             await self._wake.wait()
 
-    async def of_prepared(self, status: prepared_body.PrepareStatus) -> prepared_body.PrepareStatus | None:
+    async def check_prepared(self, status: prepared_body.PrepareStatus) -> prepared_body.PrepareStatus | None:
         """Check whether the server has all artifacts of the prepared revision. If it does, return None. Otherwise,
         return a copy of `status` that includes the download progress.
         """
@@ -136,14 +136,16 @@ class Releases:
         if self._releases is None and frozenset(needed.releases) != self._shell.running.stock.get(
             "releases", frozenset()
         ):
-            self._feed(events.Stocked("releases", frozenset(needed.releases)))  # no revision waits for them
+            self._feed(
+                events.StockChanged("releases", frozenset(needed.releases))
+            )  # no revision waits for them
         if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
             "artifacts"
         ):
-            self._feed(events.Stocked("artifacts", stored))
+            self._feed(events.StockChanged("artifacts", stored))
         self._report_progress()
         if not self._wake.is_set() and self._is_tidy_due(wanted):
-            await self._tidy(wanted)
+            await self._remove_unused(wanted)
 
     def _report_progress(self) -> None:
         pending = self._pending(self._planned())
@@ -230,7 +232,7 @@ class Releases:
         self._tidied_at = now
         return True
 
-    async def _tidy(self, wanted: Mapping[str, Reference]) -> None:
+    async def _remove_unused(self, wanted: Mapping[str, Reference]) -> None:
         if not self._store.root.is_dir():
             return
         for artifact in self._store.list_artifacts():

@@ -75,7 +75,7 @@ class Needs:
             deadlines.append(now + GRACE_S)
         return Actions(None, delete, min(deadlines, default=None))
 
-    def failed(self, pin: str, jitter: float, now: float) -> int:
+    def record_failure(self, pin: str, jitter: float, now: float) -> int:
         """Record that fetching the secret version `pin` has failed, and return the number of failures so far. The
         next attempt is delayed by an exponential backoff multiplied by `jitter`.
         """

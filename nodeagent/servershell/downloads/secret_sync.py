@@ -40,7 +40,7 @@ class SecretSync:
         machine: core.Shell,
         tracker: server_needs.Tracker,
         ask: Ask,
-        feed: Callable[[events.Stocked], None],
+        feed: Callable[[events.StockChanged], None],
     ) -> None:
         self._feed = feed
         self._layout, self._env, self._machine, self._ask = layout, env, machine, ask
@@ -82,7 +82,7 @@ class SecretSync:
         stored = await anyio.to_thread.run_sync(self._stored, wanted)
         self._may_have_secrets = bool(wanted or stored)
         if stored != self._machine.running.stock.get("secrets"):
-            self._feed(events.Stocked("secrets", stored))
+            self._feed(events.StockChanged("secrets", stored))
         pins = {reference.pin for reference in wanted}
         if stored - pins:  # a secret may only be deleted if no fallback uses it
             needed = await self._tracker.current(with_fallbacks=True)
@@ -130,7 +130,7 @@ class SecretSync:
                 _LOG.info("secret received", name=reference.name, version=reference.version)
         except (OSError, errors.TiercastError) as problem:
             jitter, now = self._env.random.uniform(0.5, 1.0), self._env.clock.monotonic()
-            if self._needs.failed(reference.pin, jitter, now) == WARN_AFTER:
+            if self._needs.record_failure(reference.pin, jitter, now) == WARN_AFTER:
                 reason = redaction.reason(problem)
                 _LOG.warning(
                     "cannot fetch a secret, and will keep trying", name=reference.name, reason=reason

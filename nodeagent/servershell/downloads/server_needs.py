@@ -54,13 +54,13 @@ class Tracker:
         return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks, documents)
 
     def _read_document(self, digest: names.Digest, own: objects.Admission) -> needs.Items | None:
-        site = self._shell.revisions.documents.site(digest, own)
+        site = self._shell.revisions.documents.site_excerpt(digest, own)
         return None if site is None else needs.items(site, own.name)
 
     def _still_running(self, digest: names.Digest, own: objects.Admission) -> needs.Items | None:
         """Return the items of an earlier revision, without those of the applications that have left it."""
         revisions = self._shell.revisions
-        if (site := revisions.documents.site(digest, own)) is None:
+        if (site := revisions.documents.site_excerpt(digest, own)) is None:
             return None
         staying = [name for name, running in revisions.digests.items() if running == digest]
         nodes = (node for name in staying for node in revisions.documents.nodes(digest, own, name))

@@ -65,12 +65,12 @@ class SiteRevision:
             self._found = {}
             await self._wake.wait()
 
-    async def _look_up(self, revision: running.Running, until: float) -> None:
+    async def _look_up(self, revision: running.RevisionTracker, until: float) -> None:
         """Make one attempt for an application, and give up if the attempt fails after the time `until`."""
         if not revision.is_looking_up or (own := self._machine.admission) is None:
             return
         try:
-            found = await self._stored(await self._attempt(revision, own))
+            found = await self._store_document(await self._attempt(revision, own))
         except errors.UnreachableError as problem:
             if self._env.clock.monotonic() >= until:
                 _LOG.warning(
@@ -81,7 +81,7 @@ class SiteRevision:
             self._feed(events.SiteLookedUp(found, application=revision.application))
 
     async def _attempt(
-        self, revision: running.Running, own: objects.Admission
+        self, revision: running.RevisionTracker, own: objects.Admission
     ) -> revision_package.Unpacked | None:
         """Return the revision of the site, or None if the server starts the wanted one. Raises `UnreachableError` if
         the revision is unknown.
@@ -89,11 +89,11 @@ class SiteRevision:
         content, documents = revision.desired_content(own), revision.documents
         application, wanted = (
             revision.application if documents.is_divided else "",
-            revision.part(content.digest, own),
+            revision.application_excerpt(content.digest, own),
         )
         assert wanted is not None
         addresses = joining.peers(wanted, own)
-        reports = await peer_replicas.reports(self._env, addresses, application)
+        reports = await peer_replicas.fetch_reports(self._env, addresses, application)
         waiting = {
             name: one.version
             for name, one in reports.items()
@@ -113,7 +113,9 @@ class SiteRevision:
             )
         if found is None or found.content.version >= content.version:
             return None
-        earlier = documents.restricted(site_reader.read(found.body, own.name, own.site), revision.application)
+        earlier = documents.restrict_to(
+            site_reader.read(found.body, own.name, own.site), revision.application
+        )
         # A finished server whose roles are the same in both documents proves nothing.
         return None if any(revision.affects(earlier, wanted, server) for server in finished) else found
 
@@ -133,7 +135,7 @@ class SiteRevision:
         self, application: str, newer_than: names.Version
     ) -> revision_package.Unpacked | None:
         """Return the revision that the coordinator last saw on this server, if that is newer than `newer_than`."""
-        first, generation = await self._piece(application, 0), self._machine.content.version.generation
+        first, generation = await self._fetch_chunk(application, 0), self._machine.content.version.generation
         if first.is_pending:
             _fail("the coordinator has yet to put this server into the stage of the one that it replaces")
         if not first.revision or names.Version(generation, first.revision) <= newer_than:
@@ -142,12 +144,12 @@ class SiteRevision:
             return known
         package = first.data
         while len(package) < min(first.size_bytes, revision_package.PACKAGE_BYTES):
-            package += (await self._piece(application, len(package))).data or _fail(
+            package += (await self._fetch_chunk(application, len(package))).data or _fail(
                 "the coordinator's response is incomplete"
             )
         return self._unpack(package) or _fail("the coordinator's response is invalid")
 
-    async def _piece(self, application: str, offset: int) -> revision_package.Piece:
+    async def _fetch_chunk(self, application: str, offset: int) -> revision_package.Piece:
         own = self._env.own
         if not isinstance(own, credentials.Credentials):
             return revision_package.Piece()
@@ -168,7 +170,9 @@ class SiteRevision:
     def _unpack(self, package: bytes) -> revision_package.Unpacked | None:
         return revision_package.unpack(package, self._machine.content, self._machine.verifier.keyring)
 
-    async def _stored(self, found: revision_package.Unpacked | None) -> revision_package.Unpacked | None:
+    async def _store_document(
+        self, found: revision_package.Unpacked | None
+    ) -> revision_package.Unpacked | None:
         """Store the document, so that the server still has it after a reboot."""
         if found is not None and found.content.version not in self._found:
             self._found[found.content.version] = found

@@ -61,7 +61,7 @@ class Reader:
         await self._copy.loaded.wait()
         current = None
         with anyio.move_on_after(FIRST_COPY_S):
-            current = await self._ready(selection)
+            current = await self._wait_for_snapshot(selection)
         if current is None:
             raise errors.UnreachableError(
                 "this server has not received the requested published keys yet",
@@ -81,7 +81,7 @@ class Reader:
         previous: snapshot.Snapshot | None = None
         allowed: tuple[bytes, ...] = ()
         while True:
-            current, changed = await self._ready(selection), self._copy.change_event
+            current, changed = await self._wait_for_snapshot(selection), self._copy.change_event
             before, allowed = allowed, selection.allowed()
             if previous is None or before != allowed or previous.generation != current.generation:
                 keys = self._copy.keys(self._copy.span(*selection.bounds))
@@ -99,7 +99,7 @@ class Reader:
             previous = current
             await changed.wait()
 
-    async def _ready(self, selection: Selection) -> snapshot.Snapshot:
+    async def _wait_for_snapshot(self, selection: Selection) -> snapshot.Snapshot:
         """Wait until the server's copy of the published keys includes the selected keys, and return a snapshot of
         that copy.
         """
@@ -142,7 +142,7 @@ class Keys(Protocol):
     listed: anyio.Event
     """An event that is set as soon as a role on this server has a `keys` parameter."""
 
-    def granted(self, uid: int) -> tuple[bytes, ...]: ...
+    def granted_prefixes(self, uid: int) -> tuple[bytes, ...]: ...
 
 
 class LocalKeys:
@@ -182,7 +182,7 @@ class LocalKeys:
             follower.Route(own, lambda: shell.content.trust.content, shell.subscriber.stream_parents)
         )
 
-    def granted(self, uid: int) -> tuple[bytes, ...]:
+    def granted_prefixes(self, uid: int) -> tuple[bytes, ...]:
         """Return the key prefixes that the local user `uid` may read. These are the prefixes in the `keys`
         parameter of the roles on this server that run as that user.
         """

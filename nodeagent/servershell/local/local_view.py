@@ -37,7 +37,7 @@ class LocalView(msgspec.Struct, frozen=True):
     roles: Mapping[names.RoleName, SeenRole]
 
 
-def of(
+def build(
     own: objects.Admission | None, content: mirror.Content, expanded: expansion.Expanded | None
 ) -> LocalView:
     """Build the summary of the configuration that local programs read: this server's revision, site, address and
@@ -68,7 +68,7 @@ def of(
     )
 
 
-def line(outlook: LocalView, document: bytes | None) -> bytes:
+def encode_line(outlook: LocalView, document: bytes | None) -> bytes:
     """Encode the server's view of the configuration as one line of JSON. If `document` is given, it must be
     canonical JSON, and is added as the field `document`.
     """

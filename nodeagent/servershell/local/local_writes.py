@@ -36,7 +36,7 @@ class LocalWrites:
         self._reports: Mapping[bytes, str] = {}
         self._outboxes: Mapping[bytes, str] = {}
         self._prefix: Callable[[str], bytes] = str.encode
-        self.backlog = self._uplink.waiting
+        self.backlog = self._uplink.pending_backlog
 
     async def run(self) -> None:
         """Deliver what programs have written, until the task is cancelled."""
@@ -50,7 +50,7 @@ class LocalWrites:
         place = admission and expanded and topology.placement_of(expanded.document, admission.content.name)
         if admission is None or expanded is None or not place or not isinstance(own, credentials.Credentials):
             self._reports = self._outboxes = {}
-            self._uplink.follow(None)
+            self._uplink.set_route(None)
             return
         templates = upward_keys.of_document(expanded.document)
         self._prefix = functools.partial(upward_keys.prefix, site=place.site, server=admission.content.name)
@@ -58,7 +58,7 @@ class LocalWrites:
         self._spool.listed = templates.outbox
         generation = max(shell.content.version.generation, shell.content.numbers.trust.generation)
         leader = max(shell.subscriber.freshness.order[:2], (generation, 0))
-        self._uplink.follow(
+        self._uplink.set_route(
             uplink.Route(
                 admission,
                 templates,
@@ -112,7 +112,7 @@ class LocalWrites:
 
     async def _append(
         self, key: bytes, entries: Sequence[tuple[bytes, log.Origin]], allowed: tuple[bytes, ...]
-    ) -> list[tuple[kv.LocalWrite, spool.Appended]]:
+    ) -> list[tuple[kv.LocalWrite, spool.AppendResult]]:
         prefix = self._outbox_for(key)
         listed, results = self._outboxes[prefix], []
         _check_permission(prefix, allowed)
@@ -131,7 +131,7 @@ class LocalWrites:
         """Like `write`, for the key of an entry that is already stored. Raises `UsageError` if there is no such entry."""
         _check_permission(key := published_keys.absolute(name), allowed)
         await self._spool.load()
-        position = log.position_of(name.rpartition("/")[2])
+        position = log.parse_position(name.rpartition("/")[2])
         for one in self._spool.logs.values():
             if one.has_reached(position):
                 return kv.LocalWrite(key=name, id=position.id), functools.partial(one.is_delivered, position)
@@ -164,7 +164,7 @@ class LocalWrites:
             await self._spool.wait(is_committed)
         return is_committed()
 
-    def _waiting(self) -> str:
+    def _missing_prefix_hint(self) -> str:
         """Return the end of a hint that explains why a prefix of the newest document may be missing."""
         running, newest = self._shell.running.content, self._shell.content
         if running.digest == newest.digest:
@@ -177,8 +177,8 @@ class LocalWrites:
         if len(found) != 1:
             problem = "matches several outboxes" if found else "is not an outbox"
             raise errors.UsageError(
-                f"{upward_keys.format_key(key)} {problem} of this server (outboxes: {_listed(self._outboxes)})",
-                hint=f"give the beginning of one prefix from `keys.outbox` in the document{self._waiting()}",
+                f"{upward_keys.format_key(key)} {problem} of this server (outboxes: {_format_prefixes(self._outboxes)})",
+                hint=f"give the beginning of one prefix from `keys.outbox` in the document{self._missing_prefix_hint()}",
             )
         return found[0]
 
@@ -190,13 +190,13 @@ class LocalWrites:
         found = next((prefix for prefix in self._reports if key.startswith(prefix) and key != prefix), None)
         if found is None:
             raise errors.UsageError(
-                f"{upward_keys.format_key(key)} is not a key that this server reports (prefixes: {_listed(self._reports)})",
-                hint=f"use a key below one of these prefixes, or add a prefix to `keys.report` in the document{self._waiting()}",
+                f"{upward_keys.format_key(key)} is not a key that this server reports (prefixes: {_format_prefixes(self._reports)})",
+                hint=f"use a key below one of these prefixes, or add a prefix to `keys.report` in the document{self._missing_prefix_hint()}",
             )
         return found
 
 
-def decoded(value: str, encoding: kv.Encoding) -> bytes:
+def decode_value(value: str, encoding: kv.Encoding) -> bytes:
     """Return the value of a request as bytes. Raises `UsageError` if it is not in its encoding."""
     try:
         return base64.b64decode(value, validate=True) if encoding else value.encode()
@@ -225,5 +225,5 @@ def _check_permission(key: bytes, allowed: tuple[bytes, ...]) -> None:
         )
 
 
-def _listed(prefixes: Mapping[bytes, str]) -> str:
+def _format_prefixes(prefixes: Mapping[bytes, str]) -> str:
     return wording.listing([upward_keys.format_key(prefix) for prefix in prefixes]) or "none"

@@ -79,7 +79,7 @@ class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Instead of `value` and `id`, the values of several outbox entries by their IDs. The response is a list."""
 
 
-class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
+class ErrorResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """The error response to a local program's invalid request. The server agent then closes the connection."""
 
     error: str
@@ -87,7 +87,7 @@ class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
     hint: str = ""
 
 
-class Window:
+class LocalViewServer:
     """Serves this server's configuration and the published keys to local programs over a Unix socket."""
 
     def __init__(
@@ -121,7 +121,9 @@ class Window:
     def _line(self, subject: What) -> bytes:
         if subject not in self._lines:
             snapshot, document = self._get_view()
-            self._lines[subject] = local_view.line(snapshot, document if subject == "document" else None)
+            self._lines[subject] = local_view.encode_line(
+                snapshot, document if subject == "document" else None
+            )
         return self._lines[subject]
 
     async def serve(
@@ -130,7 +132,7 @@ class Window:
         """Accept local clients on the Unix socket at `path` until cancelled. Raises `OSError` if the path cannot be
         used.
         """
-        await unix_socket.serve(path, self._attend, task_status=task_status)
+        await unix_socket.serve(path, self._serve_client, task_status=task_status)
 
     async def serve_other_users(self, path: str) -> None:
         """Serve the published keys on a socket that every user can open. The socket is created only once a role on
@@ -139,13 +141,13 @@ class Window:
         assert self._keys is not None
         await self._keys.listed.wait()
         try:
-            await unix_socket.serve(path, self._attend, mode=0o666)
+            await unix_socket.serve(path, self._serve_client, mode=0o666)
         except OSError as error:
             _LOG.warning(
                 "cannot open the socket for published keys", path=path, reason=redaction.reason(error)
             )
 
-    async def _attend(self, stream: anyio.abc.SocketStream) -> None:
+    async def _serve_client(self, stream: anyio.abc.SocketStream) -> None:
         self._open += 1
         try:
             async with stream:
@@ -162,7 +164,7 @@ class Window:
         raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query
         uid = _uid_of(raw)
         is_owner = uid in {0, os.geteuid()}
-        if not is_owner and (self._keys is None or not self._keys.granted(uid)):
+        if not is_owner and (self._keys is None or not self._keys.granted_prefixes(uid)):
             raise errors.NotAllowedError(
                 f"access is denied for uid {uid}: none of this user's roles has a `keys` parameter",
                 hint="run as root, or list prefixes in the `keys` parameter of the program's role",
@@ -190,7 +192,7 @@ class Window:
         if request.watch is None:
             await stream.send(self._line(subject))
         else:
-            await _while_connected(stream, functools.partial(self._follow, stream, subject))
+            await _while_connected(stream, functools.partial(self._stream_changes, stream, subject))
 
     async def _answer_keys(
         self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
@@ -201,7 +203,7 @@ class Window:
         selection = local_keys.Selection(
             published_keys.absolute(request.key),
             request.prefix,
-            lambda: (b"",) if uid is None else keys.granted(uid),
+            lambda: (b"",) if uid is None else keys.granted_prefixes(uid),
         )
 
         async def follow() -> None:
@@ -222,8 +224,8 @@ class Window:
         writes = self._writes
         if writes is None or self._keys is None or request.write is None or request.prefix:
             raise errors.UsageError("this socket cannot write the requested keys")
-        value = local_writes.decoded(request.value, request.encoding)
-        allowed = (b"",) if uid is None else self._keys.granted(uid)
+        value = local_writes.decode_value(request.value, request.encoding)
+        allowed = (b"",) if uid is None else self._keys.granted_prefixes(uid)
         if request.entries is not None:
             await _send(stream, await writes.send_many(request.key, _batch(request), allowed))
             return
@@ -241,7 +243,7 @@ class Window:
         if request.wait_s:
             await _while_connected(stream, confirm)
 
-    async def _follow(self, stream: anyio.abc.SocketStream, subject: What) -> None:
+    async def _stream_changes(self, stream: anyio.abc.SocketStream, subject: What) -> None:
         sent: bytes = b""
         while True:
             changed, line = self._view_changed, self._line(subject)
@@ -257,7 +259,7 @@ def _batch(request: LocalRequest) -> list[tuple[str, bytes]]:
     if request.write != "send" or request.value or request.id or request.wait_s or request.stored:
         raise errors.UsageError("only a `send` without `value`, `id` and `wait_s` can have `entries`")
     entries = (request.entries or {}).items()
-    return [(sender_id, local_writes.decoded(value, request.encoding)) for sender_id, value in entries]
+    return [(sender_id, local_writes.decode_value(value, request.encoding)) for sender_id, value in entries]
 
 
 def _uid_of(connection: socket.socket) -> int:
@@ -273,7 +275,7 @@ async def _send(stream: anyio.abc.SocketStream, response: msgspec.Struct | list[
 
 
 async def _refuse(stream: anyio.abc.SocketStream, error: errors.TiercastError) -> None:
-    await _send(stream, Refused(error.message, error.code, error.hint))
+    await _send(stream, ErrorResponse(error.message, error.code, error.hint))
 
 
 async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], Awaitable[None]]) -> None:

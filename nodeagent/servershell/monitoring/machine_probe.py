@@ -175,7 +175,7 @@ def _usage(
     leaders = {
         role: process
         for role, directory in programs.items()
-        for process in orphans.recorded(directory, role)
+        for process in orphans.recorded_processes(directory, role)
         if process_tree.find(process) is not None
     }
     everything = list(procfs.processes()) if leaders else []

@@ -17,7 +17,7 @@ _PAGE_BYTES = resource.getpagesize()
 _CERTIFICATE = "server_certificate_end_timestamp_seconds"
 
 
-class Machine(msgspec.Struct, frozen=True):
+class ResourceUsage(msgspec.Struct, frozen=True):
     """The CPU time, memory use and free disk space that the server agent has measured. `free_bytes` is None if it
     cannot be read.
     """
@@ -28,14 +28,14 @@ class Machine(msgspec.Struct, frozen=True):
     """The resident memory of each process, by process id."""
 
 
-def measure(layout: settings.Layout, nodes: tuple[server_status.NodeStatus, ...]) -> Machine:
+def measure(layout: settings.Layout, nodes: tuple[server_status.NodeStatus, ...]) -> ResourceUsage:
     """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
     the server's directory.
     """
     usage = resource.getrusage(resource.RUSAGE_SELF)
     pids = [procfs.OWN, *(node.pid for node in nodes if node.pid)]
     memory = {pid: size for pid in pids if (size := procfs.memory_bytes(pid, _PAGE_BYTES)) is not None}
-    return Machine(usage.ru_utime + usage.ru_stime, _free_bytes(layout.root), memory)
+    return ResourceUsage(usage.ru_utime + usage.ru_stime, _free_bytes(layout.root), memory)
 
 
 def _free_bytes(root: pathlib.Path) -> int | None:
@@ -55,8 +55,8 @@ def counts(
     return measurements.Counts(restarts, now.certificate_until)
 
 
-def families(
-    now: server_status.Status, histories: Mapping[str, program_messages.History], machine: Machine
+def metric_families(
+    now: server_status.Status, histories: Mapping[str, program_messages.History], machine: ResourceUsage
 ) -> Iterator[measurements.Family]:
     """Yield all metrics of the server."""
     value, values = measurements.value, measurements.values

@@ -9,7 +9,7 @@ from nodeagent.servershell.workers import node, node_refresh
 from nodeagent.supervision import machine
 
 
-class Papers(msgspec.Struct, frozen=True):
+class CertificateInfo(msgspec.Struct, frozen=True):
     """A description of the certificate that the server currently uses."""
 
     issuer: str = ""
@@ -36,7 +36,7 @@ _HEALTH = {
 }
 
 
-def of_node(item: node.Node) -> server_status.NodeStatus:
+def node_status(item: node.Node) -> server_status.NodeStatus:
     """Return the status of a worker process and its roles, from its last ack."""
     acks_by_role = {} if item.ack is None else {ack.role: ack for ack in item.ack.roles}
     revision = "" if item.ack is None else str(item.ack.version)
@@ -80,5 +80,5 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
         tuple(roles),
         program="" if item.ack is None else item.ack.program,
         outdated=node_refresh.is_outdated(item),
-        ours=node_refresh.is_ours(item),
+        ours=node_refresh.has_only_builtin_roles(item),
     )

@@ -78,7 +78,7 @@ class Log:
         self._saved = self._read_delivered()
         self._delivered = self._saved
         """For each run, the number of the last entry that is known to have entered the store."""
-        self.pending = self.after(messages.START)
+        self.pending = self.backlog_after(messages.START)
         self._ids = sent_ids.SentIds(self._disk, IDS, self.has_reached, kept=IDS_KEPT, is_durable=True)
         self._requests = sent_ids.SentIds(
             self._disk, REQUESTS, self.has_reached, kept=REQUESTS_KEPT, is_durable=False
@@ -87,10 +87,10 @@ class Log:
     def _read_delivered(self) -> dict[str, int]:
         text = (self._disk.read(DELIVERED) or b"").decode(errors="replace")
         if (
-            last := position_of(text)
+            last := parse_position(text)
         ) != messages.START:  # release 0.5.0 stored one position, without a line break
             return dict([*(file.last for file in self._files if file.last < last), last])
-        return dict(position for line in text.split() if (position := position_of(line)) != messages.START)
+        return dict(position for line in text.split() if (position := parse_position(line)) != messages.START)
 
     def has_reached(self, position: messages.Position) -> bool:
         """Return whether the outbox has a file that ends with this entry or a later one of its run."""
@@ -107,7 +107,7 @@ class Log:
     def newest_run(self) -> str:
         return self._files[-1].first.run if self._files else ""
 
-    def find(self, origin: Origin, value: bytes) -> sent_ids.Earlier | None:
+    def find(self, origin: Origin, value: bytes) -> sent_ids.EarlierEntry | None:
         """Return the entry that an earlier `send` with the same origin has appended, if there is one."""
         if origin.id:
             return self._ids.find(origin.id, value)
@@ -123,7 +123,7 @@ class Log:
         return self._used_bytes + limits.OUTBOX_ENTRY_BYTES + records.OVERHEAD_BYTES > limits.OUTBOX_BYTES
 
     def _load(self) -> None:
-        firsts = [first for name in self._disk.names() if (first := position_of(name)) != messages.START]
+        firsts = [first for name in self._disk.names() if (first := parse_position(name)) != messages.START]
         for first, following in zip(firsts, [*firsts[1:], messages.START], strict=False):
             status = (self._disk.root / first.id).stat()
             file = _File(first, first._replace(number=following.number - 1), status.st_size, status.st_mtime)
@@ -176,8 +176,8 @@ class Log:
             [(origin.request, value, position) for origin, value, position in sent if not origin.id]
         )
         self._extend(newest, entries)
-        self._ids.keep(ids)
-        self._requests.keep(requests)
+        self._ids.commit(ids)
+        self._requests.commit(requests)
         added = backlog.Backlog(len(entries), sum(map(len, values[: len(entries)])))
         self.pending = backlog.total([self.pending, added])
         return positions
@@ -220,7 +220,7 @@ class Log:
                 return file.first.run, following
         return "", []
 
-    def after(self, position: messages.Position) -> backlog.Backlog:
+    def backlog_after(self, position: messages.Position) -> backlog.Backlog:
         """Describe the undelivered entries after `position`. Raises `OSError` on failure."""
         run, entries = self.read(position)
         if not entries:
@@ -253,15 +253,15 @@ class Log:
                     os.utime(self._disk.root / file.first.id, (wall, wall))
         if before.keys() != self._delivered.keys():
             self.save()  # the store forgets old runs, and then only this file says that they were delivered
-        self.pending = self.after(messages.START)
-        copies = self._copies()
+        self.pending = self.backlog_after(messages.START)
+        copies = self._delivered_files()
         kept_bytes = sum(file.size_bytes for file in copies)
         for file in copies:
             if wall - file.touched < limits.OUTBOX_KEPT_S and kept_bytes <= limits.OUTBOX_KEPT_BYTES:
                 break
             kept_bytes -= self._delete(file)
 
-    def _copies(self) -> list[_File]:
+    def _delivered_files(self) -> list[_File]:
         """Return the files whose entries were all delivered. The newest file always stays, so that IDs keep growing."""
         return [
             file for file in self._files[:-1] if self._delivered.get(file.first.run, 0) >= file.last.number
@@ -273,13 +273,13 @@ class Log:
         return file.size_bytes
 
     @property
-    def oldest_copy(self) -> float | None:
-        """When the oldest file that `delete_oldest_copy` can delete was delivered, as Unix time."""
-        return next((file.touched for file in self._copies()), None)
+    def oldest_delivered_at(self) -> float | None:
+        """When the oldest file that `delete_oldest_delivered` can delete was delivered, as Unix time."""
+        return next((file.touched for file in self._delivered_files()), None)
 
-    def delete_oldest_copy(self) -> None:
+    def delete_oldest_delivered(self) -> None:
         """Delete a file of delivered entries before its time is up. Raises `OSError` on failure."""
-        self._delete(self._copies()[0])
+        self._delete(self._delivered_files()[0])
 
     def save(self) -> None:
         """Store how far each run was delivered, so that the backlog is known after a restart. No entry is lost without
@@ -292,7 +292,7 @@ class Log:
                 self._saved = self._delivered
 
 
-def position_of(text: str) -> messages.Position:
+def parse_position(text: str) -> messages.Position:
     """Parse an entry's ID. Any other text gives `START`."""
     found = _NAME.fullmatch(text)
     return messages.START if found is None else messages.Position(found[1], int(found[2]))

@@ -22,7 +22,7 @@ _FIELDS = struct.Struct(
 _RECORD_BYTES = _FIELDS.size + _CHECKSUM_BYTES
 
 
-class Earlier(NamedTuple):
+class EarlierEntry(NamedTuple):
     """The entry that an ID has produced."""
 
     position: messages.Position
@@ -51,18 +51,18 @@ class SentIds:
         while end and not (_is_intact(last := data[end - _RECORD_BYTES : end]) and exists(_position(last))):
             end -= _RECORD_BYTES
         self._size_bytes = max(0, end - kept * _RECORD_BYTES)
-        self.keep([data[at : at + _RECORD_BYTES] for at in range(self._size_bytes, end, _RECORD_BYTES)])
+        self.commit([data[at : at + _RECORD_BYTES] for at in range(self._size_bytes, end, _RECORD_BYTES)])
 
-    def find(self, sender_id: str, value: bytes) -> Earlier | None:
+    def find(self, sender_id: str, value: bytes) -> EarlierEntry | None:
         record = self._records.get(_digest(sender_id.encode()))
         return (
             None
             if record is None
-            else Earlier(_position(record), _FIELDS.unpack_from(record)[1] == _digest(value)[:8])
+            else EarlierEntry(_position(record), _FIELDS.unpack_from(record)[1] == _digest(value)[:8])
         )
 
     def write(self, entries: Sequence[tuple[str, bytes, messages.Position]]) -> list[bytes]:
-        """Write the IDs of entries that are about to be appended. Pass the result to `keep` once they have been."""
+        """Write the IDs of entries that are about to be appended. Pass the result to `commit` once they have been."""
         records = [_record(*entry) for entry in entries if entry[0]]
         if not records:
             return []
@@ -77,7 +77,7 @@ class SentIds:
         )
         return records
 
-    def keep(self, records: Sequence[bytes]) -> None:
+    def commit(self, records: Sequence[bytes]) -> None:
         self._size_bytes += len(records) * _RECORD_BYTES
         self._records.update((record[:_ID_BYTES], record) for record in records if _is_intact(record))
         while len(self._records) > self._kept:

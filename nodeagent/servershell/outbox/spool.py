@@ -27,7 +27,7 @@ _LOG = logs.Log("outbox")
 _T = TypeVar("_T")
 
 
-class Appended(NamedTuple):
+class AppendResult(NamedTuple):
     """Where an entry is. If `is_repeated`, an earlier `send` with the same origin has appended it."""
 
     template: str
@@ -35,7 +35,7 @@ class Appended(NamedTuple):
     is_repeated: bool = False
 
 
-_Outcome = Appended | errors.TiercastError
+_Outcome = AppendResult | errors.TiercastError
 
 
 class _Call(msgspec.Struct):
@@ -88,7 +88,7 @@ class Spool:
             if not self._waiters:
                 self.awaited = anyio.Event()
 
-    async def use(self, work: Callable[[], _T]) -> _T:
+    async def run_io(self, work: Callable[[], _T]) -> _T:
         """Call a function that uses the files. Raises `NoSpaceError` or `DamagedError` if the disk fails."""
         async with self._lock:
             with anyio.CancelScope(shield=True):
@@ -114,9 +114,9 @@ class Spool:
             ) from error
 
     async def load(self) -> None:
-        """Read the directory, if it exists and has not been read yet. Raises the errors of `use`."""
+        """Read the directory, if it exists and has not been read yet. Raises the errors of `run_io`."""
         if not self._is_loaded and self._root.exists():
-            await self.use(lambda: None)
+            await self.run_io(lambda: None)
 
     def _load(self) -> None:
         self.logs = {one.template: one for one in log.open_all(self._root, self._clock, self._random)}
@@ -146,11 +146,11 @@ class Spool:
                     raise
 
     def _delete_oldest_copy(self) -> bool:
-        times = {key: at for key, one in self.logs.items() if (at := one.oldest_copy) is not None}
+        times = {key: at for key, one in self.logs.items() if (at := one.oldest_delivered_at) is not None}
         if not times:
             return False
         template = min(times, key=times.__getitem__)
-        self.logs[template].delete_oldest_copy()
+        self.logs[template].delete_oldest_delivered()
         _LOG.warning(
             "the disk is nearly full; deleted delivered entries that were kept for a restore",
             outbox=upward_keys.format_key(template),
@@ -161,15 +161,17 @@ class Spool:
         """Like `send`, for an entry without an origin."""
         return (await self.send(template, value, log.Origin())).position
 
-    async def send(self, template: str, value: bytes, origin: log.Origin) -> Appended:
+    async def send(self, template: str, value: bytes, origin: log.Origin) -> AppendResult:
         """Append an entry durably, unless an earlier call with the same origin has. Concurrent calls share one write.
 
         Raises `NoSpaceError` if the outbox is full, `ConflictError` if the earlier entry has another value, and the
-        errors of `use`.
+        errors of `run_io`.
         """
         return (await self.send_many(template, [(value, origin)]))[0]
 
-    async def send_many(self, template: str, entries: Sequence[tuple[bytes, log.Origin]]) -> list[Appended]:
+    async def send_many(
+        self, template: str, entries: Sequence[tuple[bytes, log.Origin]]
+    ) -> list[AppendResult]:
         """Like `send`, for several entries in their order. If one fails, only those before it may have been appended."""
         call = _Call()
         writes = [_Write(value, origin, call) for value, origin in entries]
@@ -180,7 +182,7 @@ class Spool:
                     await self._flush(template, self._waiting[template])
         if call.failure is not None:
             raise call.failure
-        return [write.outcome for write in writes if isinstance(write.outcome, Appended)]
+        return [write.outcome for write in writes if isinstance(write.outcome, AppendResult)]
 
     async def _flush(self, template: str, waiting: list[_Write]) -> None:
         group, origins, size_bytes = list[_Write](), set[str](), 0
@@ -197,7 +199,7 @@ class Spool:
         except errors.TiercastError as error:
             failure = error
         for write in group:
-            write.outcome = write.outcome or failure or write.call.failure or _full(template)
+            write.outcome = write.outcome or failure or write.call.failure or _full_error(template)
             if isinstance(write.outcome, errors.TiercastError):
                 write.call.failure = write.outcome
         self.notify()
@@ -208,7 +210,7 @@ class Spool:
         """
         former = [one for key, one in self.logs.items() if key != template and key not in self.listed]
         for write in group:
-            write.outcome = write.call.failure or self._earlier(template, former, write)
+            write.outcome = write.call.failure or self._find_earlier(template, former, write)
             if isinstance(write.outcome, errors.TiercastError):
                 write.call.failure = write.outcome
         new = [write for write in group if write.outcome is None]
@@ -222,14 +224,14 @@ class Spool:
             )
 
         for write, position in zip(new, self._with_space(append) if new else (), strict=False):
-            write.outcome = Appended(template, position)
+            write.outcome = AppendResult(template, position)
 
-    def _earlier(self, template: str, former: list[log.Log], write: _Write) -> _Outcome | None:
+    def _find_earlier(self, template: str, former: list[log.Log], write: _Write) -> _Outcome | None:
         for one in (self.logs.get(template), *former):
             if one is None or (earlier := one.find(write.origin, write.value)) is None:
                 continue
             if earlier.has_same_value:
-                return Appended(one.template, earlier.position, is_repeated=True)
+                return AppendResult(one.template, earlier.position, is_repeated=True)
             if one.template == template:
                 return errors.ConflictError(
                     f"the ID {write.origin.id or write.origin.request!r} was already used for the entry {earlier.position.id}, which has another value",
@@ -239,7 +241,7 @@ class Spool:
 
     async def report(self, template: str, name: bytes, value: bytes | None) -> tuple[int, bool]:
         """Set a reported key durably, or delete it if `value` is None. Return the version of the new state, and whether
-        the key existed. Raises `NoSpaceError` if the keys would exceed their limits, and the errors of `use`.
+        the key existed. Raises `NoSpaceError` if the keys would exceed their limits, and the errors of `run_io`.
         """
 
         def write() -> tuple[int, bool]:
@@ -260,12 +262,12 @@ class Spool:
             return self.reports[template].version, name in old.values
 
         with anyio.CancelScope(shield=True):
-            result = await self.use(lambda: self._with_space(write))
+            result = await self.run_io(lambda: self._with_space(write))
         self.notify()
         return result
 
 
-def _full(template: str) -> errors.NoSpaceError:
+def _full_error(template: str) -> errors.NoSpaceError:
     return errors.NoSpaceError(
         f"the outbox {upward_keys.format_key(template)} is full (limit {units.format_size(limits.OUTBOX_BYTES)} of undelivered entries)",
         hint="the entry was not stored; check that the server is online, and that `tiercast kv take` runs at the head office",

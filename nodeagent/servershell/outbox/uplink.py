@@ -63,7 +63,7 @@ class Uplink:
         self._problem = ""
         self._failures = self._turn = 0
 
-    def follow(self, route: Route | None) -> None:
+    def set_route(self, route: Route | None) -> None:
         """Set the route, which is None while the server is not assigned to a site."""
         self._route = route
         if self._has_work:
@@ -127,15 +127,15 @@ class Uplink:
             ) as parent:
                 with anyio.fail_after(streams.OUTBOX.silent_s):
                     await parent.send(msgspec.msgpack.encode(hello))
-                    session = sending.Session(nonce, _verified(await parent.receive(), route))
+                    session = sending.Session(nonce, _verify_receipt(await parent.receive(), route))
                 route = msgspec.structs.replace(route, leader=max(session.receipt.leader, route.leader))
-                await self._spool.use(functools.partial(self._take, session, route, None))
+                await self._spool.run_io(functools.partial(self._handle_receipt, session, route, None))
                 async with pipe.tasks() as tasks:
                     tasks.start_soon(self._receive, parent, session, route)
                     await self._send(parent, session, route)
         finally:
             self._receipt = None
-            await self._spool.use(self._save)
+            await self._spool.run_io(self._save)
 
     def _save(self) -> None:
         for one in self._spool.logs.values():
@@ -144,11 +144,13 @@ class Uplink:
     async def _receive(self, parent: pipe.Pipe, session: sending.Session, route: Route) -> None:
         while True:
             self._spool.notify()
-            receipt = _verified(await parent.receive(), route)
-            await self._spool.use(functools.partial(self._take, session, route, receipt))
+            receipt = _verify_receipt(await parent.receive(), route)
+            await self._spool.run_io(functools.partial(self._handle_receipt, session, route, receipt))
             self._failures = 0
 
-    def _take(self, session: sending.Session, route: Route, following: messages.Receipt | None) -> None:
+    def _handle_receipt(
+        self, session: sending.Session, route: Route, following: messages.Receipt | None
+    ) -> None:
         """Process the first receipt of a session, or a following one."""
         stored = self._spool
         report = following and session.confirm(following, self._env.clock.monotonic())
@@ -168,7 +170,7 @@ class Uplink:
         while self._route is not None and self._route.is_covered_by(route):
             changed, now = self._spool.changed, self._env.clock.monotonic()
             next_batch = functools.partial(self._next_batch, session, reported, now - reported_at)
-            batch = await self._spool.use(next_batch) if session.may_send else None
+            batch = await self._spool.run_io(next_batch) if session.may_send else None
             if batch is not None:
                 reported, reported_at = batch.remaining, now
                 await parent.send(
@@ -194,12 +196,12 @@ class Uplink:
         stored, now, entries, report = self._spool, self._env.clock.monotonic(), None, None
         positions = {key: session.position(key) for key in stored.logs}
         self._turn += 1
-        for template in _rotated(list(positions), self._turn):
+        for template in _rotate(list(positions), self._turn):
             after = positions[template]
             if entries := session.slice(template, after, *stored.logs[template].read(after), now):
                 positions[template] = entries.last
                 break
-        for template in _rotated(list(stored.reports), self._turn):
+        for template in _rotate(list(stored.reports), self._turn):
             if change := session.report(
                 template, stored.reports[template], stored.confirmed.get(template), now
             ):
@@ -218,7 +220,7 @@ class Uplink:
     def _backlog(self, positions: dict[str, messages.Position]) -> backlog.Backlog:
         parts = []
         for template, one in self._spool.logs.items():
-            part = one.after(positions.get(template, messages.START))
+            part = one.backlog_after(positions.get(template, messages.START))
             cause = self._cause(template, part)[: limits.DETAIL_CHARACTERS] if part.entries else ""
             parts.append(
                 msgspec.structs.replace(
@@ -243,20 +245,20 @@ class Uplink:
             return f"the store holds this server's share of {name} until its entries are taken"
         return self._receipt.refusal
 
-    async def waiting(self) -> backlog.Backlog | None:
+    async def pending_backlog(self) -> backlog.Backlog | None:
         """Describe the undelivered entries, or return None if this server has never had any."""
         try:
             await self._spool.load()
-            return await self._spool.use(lambda: self._backlog({})) if self._spool.logs else None
+            return await self._spool.run_io(lambda: self._backlog({})) if self._spool.logs else None
         except errors.TiercastError as error:
             return backlog.Backlog(damaged_files=1, cause=error.message[: limits.DETAIL_CHARACTERS])
 
 
-def _verified(message: bytes, route: Route) -> messages.Receipt:
+def _verify_receipt(message: bytes, route: Route) -> messages.Receipt:
     keyring = signing.Keyring(route.identity().cluster, route.trust())
     return messages.RECEIPT.decode(keyring.verify(message, messages.RECEIPT_KIND))
 
 
-def _rotated(templates: list[str], turn: int) -> list[str]:
+def _rotate(templates: list[str], turn: int) -> list[str]:
     first = turn % max(1, len(templates))
     return templates[first:] + templates[:first]

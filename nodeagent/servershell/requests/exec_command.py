@@ -129,7 +129,7 @@ class Command(exec_stream.Stream):
             **({} if order.terminal is None else {"SHELL": _shell_of(setting.bounds.user)}),
             **setting.environment,
             **({} if order.terminal is None else {"TERM": order.terminal.kind}),
-            **orphans.mark(self._directory, self._role),
+            **orphans.marker_variables(self._directory, self._role),
         }
         try:
             near_end, far_ends["output"] = os.pipe() if order.terminal is None else _open_terminal()
@@ -166,16 +166,16 @@ class Command(exec_stream.Stream):
                 with self._scope, anyio.move_on_after(self._order.timeout_s):
                     status = (await self._launcher.wait(process)).status
                 stop_signal = signal.SIGTERM if self._order.terminal is None else signal.SIGHUP
-                await orphans.ask(self._directory, None, stop_signal, STOP_S, self._left_running)
+                await orphans.signal_all(self._directory, None, stop_signal, STOP_S, self._left_running)
                 tasks.cancel_scope.cancel()
         finally:
             with anyio.move_on_after(STOP_S, shield=True):
                 self._launcher.kill(process, signal.SIGKILL, group=True)
-                await anyio.to_thread.run_sync(orphans.end, self._directory)
+                await anyio.to_thread.run_sync(orphans.kill_all, self._directory)
                 await self._launcher.wait(process)
         for number in self._outputs:
             for _ in range(_LAST_READS):
-                if not self._take(number):
+                if not self._read_output(number):
                     break
         return status
 
@@ -195,12 +195,12 @@ class Command(exec_stream.Stream):
             if not self._is_limited:
                 await self._wait_for_space()
             await anyio.wait_readable(self._outputs[number])
-            if self._take(number) is False:
+            if self._read_output(number) is False:
                 return
             if self._dropped:
                 await anyio.sleep(DISCARD_PAUSE_S)
 
-    def _take(self, number: int) -> bool | None:
+    def _read_output(self, number: int) -> bool | None:
         """Read output. Return None if there is none now, and False at its end."""
         try:
             data = os.read(self._outputs[number], exec_stream.READ_BYTES)
@@ -214,7 +214,7 @@ class Command(exec_stream.Stream):
         self._append(exec_messages.frame(number, kept) if kept and self._order.separates_errors else kept)
         return bool(data)
 
-    def type(self, order: exec_orders.Input) -> int:
+    def send_keystrokes(self, order: exec_orders.Input) -> int:
         """Pass new keystrokes to the terminal, as far as it accepts them. Return how many have been passed in total."""
         if self._outputs and self._order.terminal is not None and order.offset <= self._typed:
             with contextlib.suppress(OSError):  # the terminal is full, or the command has just exited

@@ -71,14 +71,14 @@ class Connection(exec_stream.Stream):
         with connection:
             outcome = None
             with self._scope:
-                outcome = await self._carry(connection)
+                outcome = await self._relay(connection)
             if outcome is None and self._stop_reason == exec_stream.ON_REQUEST:
                 await self._deliver(connection)
             if outcome is None:  # a reset tells the program that the caller has gone away
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self._end(outcome or exec_messages.Outcome(exec_messages.STOPPED, detail=self._stop_reason))
 
-    async def _carry(self, connection: socket.socket) -> exec_messages.Outcome:
+    async def _relay(self, connection: socket.socket) -> exec_messages.Outcome:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._send, connection)
             if await self._receive(connection) and self._half_close:

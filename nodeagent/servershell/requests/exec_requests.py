@@ -46,7 +46,7 @@ _LOG = logs.Log("exec")
 _Session = exec_stream.Stream | exec_file.File
 
 
-class Terms(NamedTuple):
+class ExecPolicy(NamedTuple):
     """What the newest accepted document says about this server."""
 
     server: str
@@ -59,15 +59,15 @@ class Terms(NamedTuple):
     addresses: tuple[str, ...] = ()
 
 
-class AcceptedTerms:
+class ExecPolicyReader:
     """Reads the terms from the newest accepted revision, so that a withdrawal does not wait for a maintenance window."""
 
     def __init__(self, shell: core.Shell) -> None:
         self._shell = shell
-        self._terms: Terms | None = None
+        self._terms: ExecPolicy | None = None
         self._read_for: object = None
 
-    def __call__(self) -> Terms | None:
+    def __call__(self) -> ExecPolicy | None:
         own, digest = self._shell.admission, self._shell.content.digest
         if own is None or (body := self._shell.verifier.bodies.get(digest)) is None:
             return None
@@ -82,19 +82,21 @@ class AcceptedTerms:
             entry = expanded.document.servers.get(own.name)
             addresses = () if entry is None else tuple(entry.interfaces.values())
             self._terms, self._read_for = (
-                Terms(own.name, site or "", consent, roles, addresses),
+                ExecPolicy(own.name, site or "", consent, roles, addresses),
                 (digest, own),
             )
         return self._terms
 
-    def running(self, identity: str) -> exec_role.Running | None:
+    def running_role(self, identity: str) -> exec_role.RunningRole | None:
         """Return a role of the revision that the server runs, which may be older than the accepted one."""
         shell = self._shell
         for node in shell.nodes.values():
-            expanded = shell.revisions.documents.site(shell.content_of(node.name).digest, shell.admission)
+            expanded = shell.revisions.documents.site_excerpt(
+                shell.content_of(node.name).digest, shell.admission
+            )
             for placed in node.planned.roles if node.planned else ():
                 if placed.identity == identity and expanded is not None:
-                    return exec_role.Running(expanded, placed, node.name)
+                    return exec_role.RunningRole(expanded, placed, node.name)
         return None
 
 
@@ -106,8 +108,8 @@ class ExecRequests:
         layout: settings.Layout,
         launcher: effects.Launcher,
         random: effects.Random,
-        terms: Callable[[], Terms | None],
-        running: Callable[[str], exec_role.Running | None] = lambda _identity: None,
+        terms: Callable[[], ExecPolicy | None],
+        running: Callable[[str], exec_role.RunningRole | None] = lambda _identity: None,
     ) -> None:
         self._layout, self._launcher, self._terms, self._running = layout, launcher, terms, running
         self._random = random
@@ -131,15 +133,15 @@ class ExecRequests:
             self._directory,
             *self._directory.glob("*"),
         ):  # 0.4.0 had one directory for all commands
-            orphans.end(directory)
+            orphans.kill_all(directory)
         shutil.rmtree(self._directory, ignore_errors=True)
 
     def _expire_uploads(self) -> None:
         exec_upload.expire(self._layout.root / UPLOADS, clock.SystemClock().wall())
 
-    async def ticket(self, _request: None) -> str:
+    async def issue_ticket(self, _request: None) -> str:
         """Issue the ticket for one session."""
-        self._permitted(exec_policy.Requirements())
+        self._check_permitted(exec_policy.Requirements())
         ticket = self._random.token(16)
         self._tickets[ticket] = anyio.current_time()
         if len(self._tickets) > TICKETS:
@@ -151,7 +153,7 @@ class ExecRequests:
         need = exec_policy.Requirements(role=order.role)
         terms = self._admit(order.ticket, need)
         try:
-            setting = self._setting(terms, order.role)
+            setting = self._command_template(terms, order.role)
         except role.RoleRefusedError as refusal:
             raise errors.RefusedError(refusal.detail) from None
         _LOG.info(
@@ -162,13 +164,13 @@ class ExecRequests:
         command = exec_command.Command(order, self._launcher, self._directory / order.ticket)
         self._begin(order.ticket, command, terms, need, functools.partial(command.run, setting))
 
-    def _setting(self, terms: Terms, role_name: str) -> effects.Command:
+    def _command_template(self, terms: ExecPolicy, role_name: str) -> effects.Command:
         if not role_name:
             variables = {"TIERCAST_SERVER": terms.server, "TIERCAST_SITE": terms.site}
             return exec_command.as_user(accounts.find(terms.consent.user, None), variables)
         if (running := self._running(terms.roles.get(role_name, ""))) is None:
             raise errors.NotFoundError(f"{terms.server} does not run the role {role_name}")
-        return exec_role.setting(running, self._layout, self._launcher)
+        return exec_role.command_template(running, self._layout, self._launcher)
 
     async def open(self, order: exec_orders.Open) -> None:
         """Open a file."""
@@ -188,13 +190,13 @@ class ExecRequests:
             for earlier in tuple(self._sessions.values()):
                 if isinstance(earlier, exec_upload.Upload) and earlier.partial == upload.partial:
                     earlier.stop(exec_messages.TAKEN_OVER)
-                    await earlier.ended()
+                    await earlier.wait_ended()
             await anyio.to_thread.run_sync(self._expire_uploads)
             file = await anyio.to_thread.run_sync(upload.open)
             _LOG.info("upload started", role=order.role, path=shlex.quote(order.path[:200]))
             self._begin(order.ticket, upload, terms, need, functools.partial(upload.run, file))
 
-    def _state_directory(self, terms: Terms, role_name: str) -> pathlib.Path:
+    def _state_directory(self, terms: ExecPolicy, role_name: str) -> pathlib.Path:
         if role_name not in terms.roles:
             raise errors.NotFoundError(f"{terms.server} does not run the role {role_name}")
         return self._layout.state / terms.roles[role_name]
@@ -227,9 +229,9 @@ class ExecRequests:
     async def input(self, order: exec_orders.Input) -> int:
         """Pass keystrokes to a command's terminal."""
         session = self._session(order.ticket)
-        return session.type(order) if isinstance(session, exec_command.Command) else 0
+        return session.send_keystrokes(order) if isinstance(session, exec_command.Command) else 0
 
-    def _permitted(self, need: exec_policy.Requirements) -> Terms:
+    def _check_permitted(self, need: exec_policy.Requirements) -> ExecPolicy:
         terms = self._terms()
         if os.path.lexists(self._layout.root / FORBIDDING_FILE):
             reason = f"the server's owner has created the file {FORBIDDING_FILE} in its data directory"
@@ -242,7 +244,7 @@ class ExecRequests:
             raise operations.RejectedError(exec_messages.FORBIDDEN, f"in the server's revision, {denial}")
         return terms
 
-    def _admit(self, ticket: str, need: exec_policy.Requirements) -> Terms:
+    def _admit(self, ticket: str, need: exec_policy.Requirements) -> ExecPolicy:
         issued = self._tickets.pop(ticket, None)
         if issued is None or anyio.current_time() - issued > limits.EXEC_ORDER_S or self._tasks is None:
             raise operations.RejectedError(exec_messages.NOT_STARTED)
@@ -254,7 +256,7 @@ class ExecRequests:
         running = [session for session in self._sessions.values() if session.outcome is None]
         if sum(isinstance(session, exec_port.Connection) == bool(need.port) for session in running) >= limit:
             raise errors.RefusedError(f"too many {kind} on the server (limit {limit})")
-        return self._permitted(need)
+        return self._check_permitted(need)
 
     def _session(self, ticket: str) -> _Session:
         if ticket not in self._sessions:
@@ -269,7 +271,7 @@ class ExecRequests:
         self,
         ticket: str,
         session: _Session,
-        terms: Terms,
+        terms: ExecPolicy,
         need: exec_policy.Requirements,
         run: Callable[[], Coroutine[None, None, None]],
     ) -> None:
@@ -286,7 +288,7 @@ class ExecRequests:
                 del self._sessions[ticket], self._last_contact[ticket]
                 return
             try:
-                if self._permitted(need).consent.user != user:
+                if self._check_permitted(need).consent.user != user:
                     session.stop("the document now names another user")
             except operations.RejectedError as rejection:
                 session.stop(rejection.message)

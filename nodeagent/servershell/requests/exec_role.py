@@ -15,7 +15,7 @@ from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import active_state, role_errors, secret_cache
 
 
-class Running(NamedTuple):
+class RunningRole(NamedTuple):
     """A role in the revision that the server runs."""
 
     expanded: expansion.Expanded
@@ -23,7 +23,9 @@ class Running(NamedTuple):
     node: names.NodeName
 
 
-def setting(running: Running, layout: settings.Layout, launcher: effects.Launcher) -> effects.Command:
+def command_template(
+    running: RunningRole, layout: settings.Layout, launcher: effects.Launcher
+) -> effects.Command:
     """Return the environment, directory and bounds of a role's program. Raises `RefusedError` if the role has no
     program, and `RoleRefusedError` if the server lacks its user or one of its secrets.
     """
@@ -39,14 +41,16 @@ def setting(running: Running, layout: settings.Layout, launcher: effects.Launche
     except (role.RoleRefusedError, OSError):
         raise
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the server agent
-        raise errors.RefusedError(f"the role type {placed.type!r} {role_errors.unexpected(error)}") from None
+        raise errors.RefusedError(
+            f"the role type {placed.type!r} {role_errors.describe_unexpected(error)}"
+        ) from None
     # The command stays out of the role's cgroup, where it would count as a leftover of the program.
     return msgspec.structs.replace(
         command, log_path="", bounds=msgspec.structs.replace(command.bounds, control_group="")
     )
 
 
-def _context(running: Running, layout: settings.Layout, launcher: effects.Launcher) -> role.Context:
+def _context(running: RunningRole, layout: settings.Layout, launcher: effects.Launcher) -> role.Context:
     placed = running.placed
     log_path = str(layout.logs / f"{placed.name}.log")
     return role.Context(

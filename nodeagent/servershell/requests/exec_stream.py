@@ -45,7 +45,7 @@ class Stream:
             self._confirmed = offset
             self._notify()
         with anyio.move_on_after(wait_s):
-            await self._until(
+            await self._wait_until(
                 lambda: self.outcome is not None or self._has_update or bool(max_bytes and self._output)
             )
         self._has_update = False
@@ -61,7 +61,7 @@ class Stream:
             self._has_input_ended = order.is_last and self._accepted == order.offset + len(order.data)
             self._notify()
         with anyio.move_on_after(order.wait_s):
-            await self._until(lambda: self._is_closed or len(self._input) < BUFFER_BYTES)
+            await self._wait_until(lambda: self._is_closed or len(self._input) < BUFFER_BYTES)
         return exec_messages.InputStatus(self._accepted, BUFFER_BYTES - len(self._input), self._is_closed)
 
     @property
@@ -73,7 +73,7 @@ class Stream:
         return self._confirmed + len(self._output)
 
     async def _wait_for_space(self) -> None:
-        await self._until(lambda: len(self._output) < BUFFER_BYTES)
+        await self._wait_until(lambda: len(self._output) < BUFFER_BYTES)
 
     def _append(self, data: bytes) -> None:
         self._output += data
@@ -86,7 +86,7 @@ class Stream:
     async def _feed(self, descriptor: int) -> None:
         """Write the input to a descriptor, and return when all of it is written. Raises `OSError`."""
         while True:
-            await self._until(lambda: bool(self._input) or self._has_input_ended)
+            await self._wait_until(lambda: bool(self._input) or self._has_input_ended)
             if not self._input:
                 return
             await anyio.wait_writable(descriptor)
@@ -100,7 +100,7 @@ class Stream:
         self.outcome = outcome
         self._notify()
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
         while not condition():
             await self._changed.wait()
 

@@ -68,7 +68,7 @@ def _resolve(directory: pathlib.Path, order: exec_orders.Put) -> tuple[pathlib.P
     return root, target.relative_to(root)
 
 
-def _restricted(mode: int, source_mode: int) -> int:
+def _restrict_mode(mode: int, source_mode: int) -> int:
     """Return `mode` without the access that the source denies to its group and to other users. Whoever may read the
     source keeps the permission to execute the destination.
     """
@@ -76,7 +76,7 @@ def _restricted(mode: int, source_mode: int) -> int:
 
 
 @contextlib.contextmanager
-def _opened(root: pathlib.Path, folder: pathlib.Path, source_mode: int) -> Iterator[int]:
+def _open_directory(root: pathlib.Path, folder: pathlib.Path, source_mode: int) -> Iterator[int]:
     """Open a directory below `root`, and create it for the owner of its parent if it is missing."""
     with contextlib.ExitStack() as stack:
         opened = stack.enter_context(safe_files.open_folder(root, root))
@@ -84,11 +84,13 @@ def _opened(root: pathlib.Path, folder: pathlib.Path, source_mode: int) -> Itera
             parent, is_new = opened, opened.status(name) is None
             opened = stack.enter_context(parent.child(name, create=True))
             if is_new:
-                _adopt(opened.descriptor, os.fstat(parent.descriptor), _restricted(0o755, source_mode))
+                _copy_owner_and_mode(
+                    opened.descriptor, os.fstat(parent.descriptor), _restrict_mode(0o755, source_mode)
+                )
         yield opened.descriptor
 
 
-def _adopt(descriptor: int, model: os.stat_result, mode: int) -> None:
+def _copy_owner_and_mode(descriptor: int, model: os.stat_result, mode: int) -> None:
     if os.geteuid() == 0:
         os.fchown(descriptor, model.st_uid, model.st_gid)
     os.fchmod(descriptor, mode)
@@ -102,8 +104,8 @@ def _publish(file: BinaryIO, partial: pathlib.Path, folder: int, name: str, sour
         replaced = os.stat(name, dir_fd=folder, follow_symlinks=False)
         if stat.S_ISREG(replaced.st_mode) and replaced.st_nlink == 1:
             model, mode = replaced, replaced.st_mode & 0o777
-    mode = _restricted(mode, source_mode)
-    _adopt(file.fileno(), model, mode)
+    mode = _restrict_mode(mode, source_mode)
+    _copy_owner_and_mode(file.fileno(), model, mode)
     try:
         os.rename(partial, name, dst_dir_fd=folder)
     except OSError as error:
@@ -125,7 +127,7 @@ def _copy(file: BinaryIO, folder: int, temporary: str, name: str, model: os.stat
             file.seek(0)
             shutil.copyfileobj(file, copy)
             copy.flush()
-            _adopt(copy.fileno(), model, mode)
+            _copy_owner_and_mode(copy.fileno(), model, mode)
         os.rename(temporary, name, src_dir_fd=folder, dst_dir_fd=folder)
     finally:
         with contextlib.suppress(FileNotFoundError):
@@ -158,7 +160,7 @@ class Upload(exec_stream.Stream):
         try:
             with file, self._scope:
                 while self._input or not self._has_input_ended:
-                    await self._until(lambda: bool(self._input) or self._has_input_ended)
+                    await self._wait_until(lambda: bool(self._input) or self._has_input_ended)
                     if self._accepted > self._order.size_bytes:
                         break
                     del self._input[: await anyio.to_thread.run_sync(file.write, bytes(self._input))]
@@ -169,8 +171,8 @@ class Upload(exec_stream.Stream):
             outcome = exec_messages.Outcome(exec_messages.FAILED, detail=redaction.reason(error))
         self._end(outcome or exec_messages.Outcome(exec_messages.STOPPED, detail=self._stop_reason))
 
-    async def ended(self) -> None:
-        await self._until(lambda: self.outcome is not None)
+    async def wait_ended(self) -> None:
+        await self._wait_until(lambda: self.outcome is not None)
 
     def _finish(self, file: BinaryIO) -> exec_messages.Outcome:
         file.flush()
@@ -180,7 +182,7 @@ class Upload(exec_stream.Stream):
             self.partial.unlink()
             return exec_messages.Outcome(exec_messages.CHANGED)
         root, target = _resolve(self._directory, self._order)
-        with _opened(root, target.parent, self._order.mode) as folder:
+        with _open_directory(root, target.parent, self._order.mode) as folder:
             _publish(file, self.partial, folder, target.name, self._order.mode)
         path = os.fsencode(target).decode(errors="replace")
         return exec_messages.Outcome(exec_messages.SUCCEEDED, detail=path, digest=digest)

@@ -87,10 +87,10 @@ class Programs:
         the last exit. The program's output is omitted.
         """
         roles = [role for worker in self._nodes().values() for role in worker.roles][:ROLES]
-        return await anyio.to_thread.run_sync(_brief, self._logs, roles)
+        return await anyio.to_thread.run_sync(_brief_histories, self._logs, roles)
 
 
-def _brief(logs: pathlib.Path, roles: list[names.RoleName]) -> dict[str, program_messages.History]:
+def _brief_histories(logs: pathlib.Path, roles: list[names.RoleName]) -> dict[str, program_messages.History]:
     histories: dict[str, program_messages.History] = {}
     for role in roles:
         history = exits.read(str(logs / f"{role}.log"))

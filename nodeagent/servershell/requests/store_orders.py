@@ -59,7 +59,7 @@ class StoreOrders:
         self._launcher = launcher
         self._turn = anyio.Lock()
 
-    async def carry_out(self, order: orders.StoreOrder) -> bytes:
+    async def execute(self, order: orders.StoreOrder) -> bytes:
         """Carry out the coordinator's instruction to copy or delete the store. Return a message that says why the
         copy is not complete yet.
         """
@@ -70,8 +70,8 @@ class StoreOrders:
                 raise errors.InUseError(
                     "the store cannot be removed while the coordinator runs on this server"
                 )
-            await self._end()
-            await anyio.to_thread.run_sync(self._drop)
+            await self._stop_process()
+            await anyio.to_thread.run_sync(self._delete_store)
         return b""
 
     def _has_mic(self) -> bool:
@@ -111,7 +111,7 @@ class StoreOrders:
         self._start()
         return last_message
 
-    async def keep(self) -> None:
+    async def supervise(self) -> None:
         """Supervise the process that copies the coordinator's store to this server. Restart the process whenever it
         has exited, for example after a reboot.
 
@@ -147,13 +147,13 @@ class StoreOrders:
             raise
         _LOG.info("copying the store", pid=process.pid)
 
-    async def _end(self) -> None:
+    async def _stop_process(self) -> None:
         running = self._process()
         if running is not None:
             self._launcher.kill(running, machine.SIGKILL, group=True)
             await self._launcher.wait(running)
 
-    def _drop(self) -> None:
+    def _delete_store(self) -> None:
         for pattern in _TRACES:
             for path in self._layout.root.glob(pattern):
                 _remove(path)

@@ -26,7 +26,7 @@ def claims(nodes: Iterable[topology.Node]) -> Claims:
     return result
 
 
-def blocked(current: Mapping[str, Claims], wanted: Mapping[str, Claims]) -> dict[str, str]:
+def blocked_applications(current: Mapping[str, Claims], wanted: Mapping[str, Claims]) -> dict[str, str]:
     """Return the reason for each application in `wanted` that must not switch yet. The others can switch together."""
     reasons: dict[str, str] = {}
     while found := _first_conflict(current, wanted, reasons):

@@ -54,7 +54,7 @@ class Guard:
         """Return whether the waiting revision should be checked again."""
         return self.deadline is not None and now >= self.deadline
 
-    def has_lost_patience(self, now: float) -> bool:
+    def is_reminder_due(self, now: float) -> bool:
         """Return True once in every `PATIENCE_S` for which a revision is held back."""
         is_over = bool(self.reason) and now >= self._since + PATIENCE_S
         self._since = now if is_over else self._since
@@ -73,7 +73,8 @@ class Guard:
             return True
         for record in self.records():
             before, after = (
-                self._documents.part(one.digest, own, self._application) for one in (current, wanted)
+                self._documents.application_excerpt(one.digest, own, self._application)
+                for one in (current, wanted)
             )
             if before and after and (departure := departures.pending(record, own.name, before, after)):
                 self.departures[record.name] = departure
@@ -88,7 +89,7 @@ class Guard:
 
     def _read(self, own: objects.Admission | None, content: mirror.Content) -> expansion.Expanded | None:
         is_placed = own is not None and own.state is objects.AdmissionState.PLACED
-        return self._documents.site(content.digest, own) if is_placed else None
+        return self._documents.site_excerpt(content.digest, own) if is_placed else None
 
 
 def _describe(record: records.Record, departure: departures.Departure, current: naming.Names) -> str:

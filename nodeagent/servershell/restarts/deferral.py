@@ -99,7 +99,7 @@ class Deferral:
     def is_undecided(self) -> bool:
         return self.state is State.UNCHECKED
 
-    def follow(self, wanted: planning.Schedule | None, now: float) -> None:
+    def set_schedule(self, wanted: planning.Schedule | None, now: float) -> None:
         """Replace the restart schedule after the coordinator has sent new instructions. If the schedule has
         changed, this server's wait for its turn starts again.
         """
@@ -111,14 +111,14 @@ class Deferral:
             self._open_until, self._is_late = -math.inf, False
         if wanted is None:
             self._postponement = postponement.Postponement()
-        self._partners.follow(None if wanted is None else wanted.rotation)
+        self._partners.set_rotation(None if wanted is None else wanted.rotation)
         self._give_up_turn()
         self.schedule, self.wait = wanted, None
         self.state, self.deadline = (State.IDLE, None) if wanted is None else (State.UNCHECKED, now)
 
     def renumber(self, wanted: planning.Schedule) -> None:
         """Note that the waiting change is now part of another revision, because another application has changed. The
-        server keeps its turn and its permit. Call `follow` afterwards.
+        server keeps its turn and its permit. Call `set_schedule` afterwards.
         """
         if (waiting := self.schedule) is None:
             return
@@ -130,12 +130,12 @@ class Deferral:
     def _give_up_turn(self) -> None:
         self._turns_began, self._ask_at, self._silent_since, self._denial = None, -math.inf, math.inf, ""
         self._granted_at.clear()
-        self._postponement.start_again()
+        self._postponement.reset_responses()
 
     # --- time ----------------------------------------------------------------------------------------------------------
 
-    def asks_for_time(self, now: float) -> bool:
-        """Return whether the caller should now read the wall clock and pass it to `read`. If so, also schedule the
+    def poll_clock_due(self, now: float) -> bool:
+        """Return whether the caller should now read the wall clock and pass it to `check_conditions`. If so, also schedule the
         next reading.
         """
         if self.deadline is None or now < self.deadline:
@@ -143,7 +143,7 @@ class Deferral:
         self.deadline = now + READ_S
         return True
 
-    def read(
+    def check_conditions(
         self,
         wall: float,
         now: float,
@@ -200,13 +200,13 @@ class Deferral:
     # --- transitions ---------------------------------------------------------------------------------------------------
 
     @property
-    def _down(self) -> Collection[names.RoleName]:
+    def _unprotected_roles(self) -> Collection[names.RoleName]:
         """The roles of this server that `keep` does not protect."""
-        return {*self._failed, *self._unready, *self._partners.stranded}
+        return {*self._failed, *self._unready, *self._partners.stranded_roles}
 
     def _are_down(self, roles: Iterable[names.RoleName]) -> bool:
         listed = set(roles)
-        return bool(listed) and listed.issubset(self._down)
+        return bool(listed) and listed.issubset(self._unprotected_roles)
 
     def _situation(
         self, waiting: planning.Schedule, now: float, *, have_agreed: bool
@@ -224,7 +224,7 @@ class Deferral:
             is_queued=waiting.is_queued and not (partners.is_impaired or self._are_down(waiting.repairs)),
             ahead="" if self._has_turn(waiting, now) else "the replicas that restart earlier",
             busy=self._postponement.status_note,
-            partner=partners.awaited(now) if have_agreed else "",
+            partner=partners.wait_reason(now) if have_agreed else "",
             is_following=partners.has_switched,
             is_past_deadline=now >= self._due_by,
         )
@@ -234,9 +234,15 @@ class Deferral:
             return
         if waiting.is_overdue:
             self._due_by = min(self._due_by, now + TURN_S)
-        if self.wait is not None and self.wait.reason is _Reason.SECRET and not self._partners.awaited(now):
-            self._postponement.start_again()  # the programs may have agreed long ago
-        have_agreed = self._postponement.is_over(waiting.checks, {*self._failed, *self._partners.outdated})
+        if (
+            self.wait is not None
+            and self.wait.reason is _Reason.SECRET
+            and not self._partners.wait_reason(now)
+        ):
+            self._postponement.reset_responses()  # the programs may have agreed long ago
+        have_agreed = self._postponement.is_over(
+            waiting.checks, {*self._failed, *self._partners.outdated_roles}
+        )
         situation = self._situation(waiting, now, have_agreed=have_agreed)
         verdict = restart_gate.may_restart(_restart(waiting), situation)
         if isinstance(verdict, restart_gate.Wait):
@@ -272,13 +278,13 @@ class Deferral:
         self._questions += 1
         return self._questions, role
 
-    def program_answered(self, number: int, reason: str, now: float) -> None:
+    def on_program_response(self, number: int, reason: str, now: float) -> None:
         """Handle a program's response, which is empty if the program agrees to the restart. A program that is busy
         when the window closes waits for the next window.
         """
         if number != self._questions or self.schedule is None or self.state is not State.ASKING_PROGRAMS:
             return
-        self._postponement.answered(reason, now)
+        self._postponement.record_response(reason, now)
         if reason and not self._is_in_window(self.schedule):
             self._open_until, self._turns_began = -math.inf, None
         self._advance(self.schedule, now)
@@ -289,9 +295,9 @@ class Deferral:
         """If it is time to ask the servers that share a rotated secret for their progress, return their addresses."""
         return {} if self.is_due else self._partners.next_poll(now, is_closed=self.state is State.CLOSED)
 
-    def partners_answered(self, reports: Mapping[names.ServerName, rotation.Progress], now: float) -> None:
+    def on_partner_reports(self, reports: Mapping[names.ServerName, rotation.Progress], now: float) -> None:
         """Handle the progress of the servers that share a rotated secret. Servers that are offline are missing."""
-        self._partners.take(reports, now)
+        self._partners.record_reports(reports, now)
         if self.schedule is not None and not self.is_undecided:
             self._advance(self.schedule, now)
 
@@ -326,7 +332,7 @@ class Deferral:
     def _request(self, waiting: planning.Schedule, now: float) -> restart_permits.Request:
         """Return the request for the replicas that serve. A server that follows a new secret takes no turn."""
         assert waiting.permit is not None
-        down, is_following = self._down, self._partners.has_switched
+        down, is_following = self._unprotected_roles, self._partners.has_switched
         return msgspec.structs.replace(
             waiting.permit,
             restarts=tuple(one for one in waiting.permit.restarts if one[0] not in down),
@@ -334,7 +340,7 @@ class Deferral:
             counts_fallbacks=is_following,
         )
 
-    def asks_peers(self, now: float) -> bool:
+    def must_ask_peers(self, now: float) -> bool:
         """Return whether the server must ask the other servers about their replicas before it asks for a permit."""
         waiting = self.schedule
         if waiting is None or not waiting.peers:
@@ -342,7 +348,7 @@ class Deferral:
         is_alone = waiting.is_cut_off or not waiting.relays or self._partners.has_switched
         return (is_alone and len(waiting.relays) != 1) or now >= self._silent_since + TURN_S
 
-    def answered(
+    def on_permit_response(
         self,
         number: int,
         replicas_down: str | None,
@@ -367,10 +373,10 @@ class Deferral:
             self.state = State.DUE
             return
         self._denial = (replicas_down or self._denial)[: limits.DETAIL_CHARACTERS // 2]
-        self._postponement.start_again()
+        self._postponement.reset_responses()
         self._advance(waiting, now)
 
-    def renews_permit(self, now: float) -> bool:
+    def renew_expired_permit(self, now: float) -> bool:
         """Return whether the permit has expired while the server handed its data over, and if so, ask for it again.
         This happens only once, so that slow handovers cannot delay the restart permanently.
         """
@@ -388,7 +394,7 @@ class Deferral:
         if (waiting.relays and now < self._silent_since + TURN_S) or (waiting.peers and reported is None):
             return None
         others = [restart_permits.as_reported(replica, reported or {}) for replica in waiting.replicas]
-        return waiting.permit.verdict(names.ServerName(waiting.server), others, self._down)
+        return waiting.permit.verdict(names.ServerName(waiting.server), others, self._unprotected_roles)
 
     # --- the report ----------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from coordinator.propagation.protocol import objects, restarts
 from nodeagent.servershell.restarts import revert_timer, rotation, site_documents
 
 
-class Move(msgspec.Struct, frozen=True):
+class RevisionSwitch(msgspec.Struct, frozen=True):
     """A switch between two revisions under one application's view of the target."""
 
     target: objects.Target
@@ -53,7 +53,7 @@ def removes_unknown_role(
     """Return whether a switch of `default` removes a role that may belong to any application. That happens if the
     applications were declared, and one of them removed the role, while the server was offline.
     """
-    before, after = documents.site(running, own), documents.site(wanted, own)
+    before, after = documents.site_excerpt(running, own), documents.site_excerpt(wanted, own)
     if before is None or after is None or before.document.applications:
         return False
     known = {*documents.owners, *(placed.identity for placed in after.by_server.get(own.name, ()))}

@@ -54,7 +54,7 @@ class Report(State, frozen=True):
     applications: Mapping[str, State] = {}
     """The state of each application, if the server has several."""
 
-    def of(self, application: str) -> State:
+    def state_for(self, application: str) -> State:
         """Return the state of an application, or of the whole server if `application` is empty."""
         default = self.applications.get(applications.DEFAULT, self)
         return self.applications.get(application, default) if application else self
@@ -133,7 +133,7 @@ def _of_ack(ack: messages.AckState | None) -> State:
     )
 
 
-async def reports(
+async def fetch_reports(
     env: driver.DriverEnv, addresses: Mapping[_Key, str], application: str = ""
 ) -> dict[_Key, State]:
     """Return the state of an application, or of the whole server, on each server that responds."""
@@ -141,7 +141,7 @@ async def reports(
 
     async def ask_one(key: _Key) -> None:
         with contextlib.suppress(*_PROBLEMS), contextlib.closing(await _dial(env, addresses[key])) as stream:
-            result[key] = _REPORT.decode(await stream.receive()).of(application)
+            result[key] = _REPORT.decode(await stream.receive()).state_for(application)
 
     with anyio.move_on_after(RESPONSE_S):
         async with anyio.create_task_group() as tasks:
@@ -150,7 +150,7 @@ async def reports(
     return result
 
 
-async def ask(
+async def query_replicas(
     env: driver.DriverEnv,
     peers: Sequence[restart_permits.Peer],
     *,
@@ -159,7 +159,9 @@ async def ask(
 ) -> dict[names.RoleName, bool]:
     """Return whether each replica is up and stays up. The replicas of a server that does not respond are left out."""
     result: dict[names.RoleName, bool] = {}
-    for peer, report in (await reports(env, {peer: peer.address for peer in peers}, application)).items():
+    for peer, report in (
+        await fetch_reports(env, {peer: peer.address for peer in peers}, application)
+    ).items():
         if report.not_ready is None or (report.is_due and peer.goes_first):
             down = frozenset(peer.roles)
         else:
@@ -168,13 +170,13 @@ async def ask(
     return result
 
 
-async def progress(
+async def fetch_progress(
     env: driver.DriverEnv, addresses: Mapping[names.ServerName, str], own: names.Serial, application: str = ""
 ) -> dict[names.ServerName, rotation.Progress]:
     """Return how far each partner is with a rotation. `own` is this server's target. Older agents are left out."""
     return {
         name: msgspec.structs.replace(report.progress, is_behind=report.target < own)
-        for name, report in (await reports(env, addresses, application)).items()
+        for name, report in (await fetch_reports(env, addresses, application)).items()
         if report.progress is not None
     }
 

@@ -71,7 +71,7 @@ class Switch(msgspec.Struct, frozen=True):
     is_server_in_use: bool = False
     """Whether the server runs any role, in which case an application's first role waits too."""
 
-    def counting(self, keep_per: str) -> expansion.Expanded:
+    def document_for_counting(self, keep_per: str) -> expansion.Expanded:
         """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
         sets = standby.groups(self.wanted).values()
         is_local = keep_per == replica_sets.SITE and all(
@@ -116,7 +116,7 @@ def schedule(
     sites = own.site, topology.site_by_server(wanted.document).get(own.name, own.site)
     document = wanted.document if own.site in wanted.document.sites else current.document
     facts = restart_gate.situation(window, owed, own.server_id, sites, document)
-    shared = rotations.of(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
+    shared = rotations.for_switch(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
     rotation = None if owed.overdue else shared
     if not (is_in_use or facts.frozen_until or rotation) or not affects(current, wanted, own.name):
         return None
@@ -160,11 +160,11 @@ def _in_turn(
     others = {other for name in sets for other, _ in replica_sets.others_at_site(wanted, server, name)}
     if not owed.period and not others:
         return planned  # without a window, the coordinator queues the servers of different sites in advance
-    whole = switch.counting(owed.keep_per)
+    whole = switch.document_for_counting(owed.keep_per)
     turns = replica_sets.turns(whole, owed.keep, owed.keep_per, window.promoted)
     turn = turns.get(server, 0)
     earlier = tuple(sorted((one for one in others if turns[one] < turn), key=lambda one: (turns[one], one)))
-    rearranged, is_rearranged = _rearranged(switch, others, sets)
+    rearranged, is_rearranged = _role_move_order(switch, others, sets)
     if is_rearranged:  # these servers go before all turns
         earlier = rearranged
     needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(whole, window.promoted).is_local(
@@ -180,7 +180,10 @@ def _in_turn(
         needs_clearance=needs_clearance,
         is_cleared=switch.own.server_id in (window.cleared or ()) and not is_cut_off,
     )
-    if not (relays or is_cut_off or planned.rotation) or (permit := _permit(owed, switch, changing)) is None:
+    if (
+        not (relays or is_cut_off or planned.rotation)
+        or (permit := _permit_request(owed, switch, changing)) is None
+    ):
         return planned
     # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it is.
     is_uncertain = planned.is_cleared or (window.cleared is None and not is_cut_off)
@@ -202,7 +205,7 @@ def _in_turn(
     )
 
 
-def _rearranged(
+def _role_move_order(
     switch: Switch, others: set[names.ServerName], sets: set[str]
 ) -> tuple[tuple[names.ServerName, ...], bool]:
     """Return the servers that precede this one because roles move, and whether roles move to or from this one."""
@@ -243,7 +246,7 @@ def _has_seconds(expanded: expansion.Expanded, role: names.RoleName) -> bool:
     return any(second.name == role for second in expanded.seconds)
 
 
-def _permit(
+def _permit_request(
     owed: objects.Conditions, switch: Switch, changing: tuple[tuple[names.RoleName, str], ...]
 ) -> restart_permits.Request | None:
     """Return the request for a restart permit that this server must send to its site relay. Return None if no
@@ -262,7 +265,7 @@ def _permit(
         return None
     keep = replica_sets.min_available(("", own.site), owed.keep, owed.keep_per)
     if owed.keep_per == replica_sets.SYSTEM:  # the site must supply the replicas that the other sites lack
-        whole = switch.counting(owed.keep_per)
+        whole = switch.document_for_counting(owed.keep_per)
         keep -= min(replica_sets.at_other_sites(whole, own.site, name) for _, name in shared)
     pointer = switch.pointer
     return restart_permits.Request(pointer.revision, pointer.digest, keep, shared) if keep > 0 else None

@@ -38,7 +38,7 @@ class Postponement:
         self._postponed_at: float | None = None
         self._has_agreed = False
 
-    def start_again(self) -> None:
+    def reset_responses(self) -> None:
         """Forget the responses, because the restart has not followed them. The used time stays."""
         self._agreed.clear()
         self._outstanding, self._postponed_at, self.status_note = None, None, ""
@@ -70,7 +70,7 @@ class Postponement:
         self._outstanding = remaining[0]
         return self._outstanding[0]
 
-    def answered(self, reason: str, now: float) -> None:
+    def record_response(self, reason: str, now: float) -> None:
         """Record the response of the role that was asked. `reason` is empty if the program agrees to the restart."""
         if self._outstanding is None:
             return

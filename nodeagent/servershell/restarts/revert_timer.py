@@ -49,7 +49,7 @@ class RevertTimer:
             self._until = began.at + target.unconfirmed.seconds
             self.expired = self.restarted = False
 
-    def follow(self, target: objects.Target, now: float) -> bool:
+    def update(self, target: objects.Target, now: float) -> bool:
         """Start or cancel the auto-revert timer, depending on whether the newly accepted `target` has an
         unconfirmed revision. Return whether a timer has started, in which case the caller must store the start
         time.
@@ -62,7 +62,7 @@ class RevertTimer:
         self._until = None if unconfirmed is None else now + unconfirmed.seconds
         return unconfirmed is not None
 
-    def expires(self, now: float) -> bool:
+    def poll_expired(self, now: float) -> bool:
         """Return whether the auto-revert timer has just expired. The method returns True only once for each timer."""
         if self._until is None or now < self._until:
             return False

@@ -53,7 +53,7 @@ class Rotation(msgspec.Struct, frozen=True):
     """Whether this server runs a provider. Such a server waits for no other provider, so two cannot block each other."""
 
 
-def of(
+def for_switch(
     current: expansion.Expanded,
     wanted: expansion.Expanded,
     server: names.ServerName,
@@ -100,7 +100,7 @@ class Partners:
         """When the last responses arrived. It is infinite during a request."""
         self._held_since: dict[names.ServerName, float] = {}
 
-    def follow(self, rotation: Rotation | None) -> None:
+    def set_rotation(self, rotation: Rotation | None) -> None:
         """Track another rotation, or none."""
         if rotation != self._rotation:
             self._rotation, self._reports, self._held_since = rotation, None, {}
@@ -113,7 +113,7 @@ class Partners:
         self._polled_at = math.inf
         return self._rotation.partners
 
-    def take(self, reports: Mapping[names.ServerName, Progress], now: float) -> None:
+    def record_reports(self, reports: Mapping[names.ServerName, Progress], now: float) -> None:
         """Record the responses of the partners."""
         self._reports, self._polled_at = reports, now
         self._held_since = {
@@ -158,18 +158,18 @@ class Partners:
         return any(have_failed) or not self._reports.keys() >= self._rotation.partners.keys()
 
     @property
-    def outdated(self) -> frozenset[names.RoleName]:
+    def outdated_roles(self) -> frozenset[names.RoleName]:
         """The roles of this server whose provider no longer accepts their version of a secret."""
         return frozenset(
             role for one in self._secrets() if self._uses(one, one.providers) for role in one.clients
         )
 
     @property
-    def stranded(self) -> frozenset[names.RoleName]:
-        """The `outdated` roles, if the wait for another replica may never end. They count as down."""
-        return self.outdated if self.is_impaired else frozenset()
+    def stranded_roles(self) -> frozenset[names.RoleName]:
+        """The `outdated_roles` roles, if the wait for another replica may never end. They count as down."""
+        return self.outdated_roles if self.is_impaired else frozenset()
 
-    def awaited(self, now: float) -> str:
+    def wait_reason(self, now: float) -> str:
         """Describe the partner for which this server must wait, or return an empty string."""
         if self._rotation is None or self.has_switched:
             return ""

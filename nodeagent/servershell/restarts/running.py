@@ -45,7 +45,7 @@ class _Conflict(msgspec.Struct, frozen=True):
     since: float
 
 
-class Running:
+class RevisionTracker:
     """Tracks which revision this server runs. That revision can differ from the active one during a staged rollout,
     after an auto-revert, or before a maintenance window.
     """
@@ -103,9 +103,9 @@ class Running:
         to run ahead of its activation.
         """
 
-    def sibling(self, application: str) -> "Running":
+    def sibling(self, application: str) -> "RevisionTracker":
         """Return a tracker for another application, which shares what concerns the whole server."""
-        other = Running(self._server, self._verifier, self._floor, application, self.documents)
+        other = RevisionTracker(self._server, self._verifier, self._floor, application, self.documents)
         other.revert_timer, other.stock, other.data_guard.records = (
             self.revert_timer,
             self.stock,
@@ -113,7 +113,7 @@ class Running:
         )
         return other
 
-    def inherit(self, former: "Running") -> None:
+    def inherit(self, former: "RevisionTracker") -> None:
         """Start from the revision of the application that has run this one's roles so far."""
         self.content, self.opened, self.is_guess = former.content, former.opened, former.is_guess
         self.roles_from, self.is_lost, self.is_cut_off = (
@@ -131,7 +131,7 @@ class Running:
         return self._viewed[1]
 
     @property
-    def lost(self) -> str:
+    def lost_message(self) -> str:
         """Return a message if the document that this server was running is lost, and otherwise an empty string.
 
         The worker processes keep running until the document has been fetched again.
@@ -149,7 +149,7 @@ class Running:
     @property
     def is_undecided(self) -> bool:
         """Whether it is still unknown which revision the server runs, so that no worker process may start or stop."""
-        return bool(self.lost) or self.is_looking_up or self.deferral.is_undecided
+        return bool(self.lost_message) or self.is_looking_up or self.deferral.is_undecided
 
     def resume(self, began: effective.ConfirmationStart, machine: str) -> None:
         """Resume the auto-revert timer of an unconfirmed revision after a restart of the server agent. `began` is
@@ -164,7 +164,7 @@ class Running:
         """Restore the running revision after a restart of the server agent, so that a newer revision still waits
         for its maintenance window.
 
-        `kept` is the record that `to_keep` returned before the restart. If the record is outdated or cannot be
+        `kept` is the record that `record_to_save` returned before the restart. If the record is outdated or cannot be
         read, the server runs the revision that the coordinator specifies.
         """
         accepted = self._verifier.content
@@ -199,7 +199,7 @@ class Running:
             self.content = site.content
             self._verifier.in_use |= {site.content.digest}
 
-    def to_keep(self, others: Sequence["Running"] = ()) -> effective.KeptRevision | None:
+    def record_to_save(self, others: Sequence["RevisionTracker"] = ()) -> effective.KeptRevision | None:
         """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
         After a restart, the server agent uses the record to keep running that revision until the maintenance window
         opens. `others` are the trackers of the other applications.
@@ -237,13 +237,15 @@ class Running:
         Return True if this call has started the auto-revert timer of an unconfirmed revision.
         """
         target = self._verifier.content.target
-        timer_starts = target is not None and self.revert_timer.follow(target.content, now)
-        due = self.consider(own, now)
-        self.conclude(own, None if due is None or self.deferral.renews_permit(now) else due, now)
+        timer_starts = target is not None and self.revert_timer.update(target.content, now)
+        due = self.due_revision(own, now)
+        self.start_if_allowed(
+            own, None if due is None or self.deferral.renew_expired_permit(now) else due, now
+        )
         self._verifier.in_use = frozenset({self.content.digest})
         return timer_starts
 
-    def consider(self, own: objects.Admission | None, now: float) -> mirror.Content | None:
+    def due_revision(self, own: objects.Admission | None, now: float) -> mirror.Content | None:
         """Return the revision that may start now, or None. This is the first half of `choose`."""
         accepted, self.refused = self._verifier.content, None
         wanted, current = self.desired_content(own), self.content
@@ -253,9 +255,9 @@ class Running:
         self.lacks_to_revert = self._missing_for_revert(own, wanted)
         if self._conflict is not None and now >= self._conflict.since + data_guard.PATIENCE_S:
             self._conflict = None
-            self.deferral.follow(None, now)
-        if self.data_guard.has_lost_patience(now):
-            self.deferral.follow(None, now)
+            self.deferral.set_schedule(None, now)
+        if self.data_guard.is_reminder_due(now):
+            self.deferral.set_schedule(None, now)
         self._plan(own, wanted, now)
         is_due = self.deferral.schedule is None or self.deferral.is_due
         if is_due and not self.lacks_to_revert and not self._awaits_document(own):
@@ -288,17 +290,21 @@ class Running:
         schedule = None if self.lacks_to_revert else self._schedule(own, wanted)
         if is_renumbered and schedule is not None:
             self.deferral.renumber(schedule)
-        self.deferral.follow(schedule, now)
+        self.deferral.set_schedule(schedule, now)
 
     def _describe_change(self, own: objects.Admission | None, wanted: mirror.Content) -> object:
-        site = self.documents.site(wanted.digest, own) if self.application == applications.DEFAULT else None
+        site = (
+            self.documents.site_excerpt(wanted.digest, own)
+            if self.application == applications.DEFAULT
+            else None
+        )
         release = None if site is None else release_labels.current(site.document)
         return self.documents.nodes(wanted.digest, own, self.application), release
 
-    def conclude(
+    def start_if_allowed(
         self, own: objects.Admission | None, due: mirror.Content | None, now: float, *, conflict: str = ""
     ) -> None:
-        """Start the revision that `consider` has returned, unless `conflict` gives a reason against that."""
+        """Start the revision that `due_revision` has returned, unless `conflict` gives a reason against that."""
         current, since = self.content, now if self._conflict is None else self._conflict.since
         self._conflict = _Conflict(due.version.revision, conflict, since) if due and conflict else None
         if due is None or conflict:
@@ -306,7 +312,7 @@ class Running:
                 self._verifier.content, target=current.target, record=current.record, runs=current.runs
             )
         else:
-            self.deferral.follow(None, now)
+            self.deferral.set_schedule(None, now)
             self.roles_from = self._origin_of_roles(own, due)
             self.is_guess = self.is_guess and (current.target is None or current.version == due.version)
             self.content = due
@@ -314,12 +320,12 @@ class Running:
         if self.deferral.schedule is None:
             self._whole = None
 
-    def part(self, digest: names.Digest, own: objects.Admission) -> expansion.Expanded | None:
+    def application_excerpt(self, digest: names.Digest, own: objects.Admission) -> expansion.Expanded | None:
         """Return the site's excerpt of a document, in which the servers run only this application's roles."""
-        return self.documents.part(digest, own, self.application)
+        return self.documents.application_excerpt(digest, own, self.application)
 
     def affects(self, old: expansion.Expanded, new: expansion.Expanded, server: names.ServerName) -> bool:
-        """Return whether a switch between two results of `part` changes what this application governs on a server."""
+        """Return whether a switch between two results of `application_excerpt` changes what this application governs on a server."""
         return self._upgrades(old, new) or planning.changes_roles(old, new, server)
 
     def _upgrades(self, old: expansion.Expanded, new: expansion.Expanded) -> bool:
@@ -337,7 +343,10 @@ class Running:
             return self.roles_from
         if target.window is None:
             return 0
-        old, new = self.part(self.content.digest, own), self.part(wanted.digest, own)
+        old, new = (
+            self.application_excerpt(self.content.digest, own),
+            self.application_excerpt(wanted.digest, own),
+        )
         is_same = old is not None and new is not None and not self.affects(old, new, own.name)
         return self.roles_from or runs.revision if is_same else 0
 
@@ -351,7 +360,7 @@ class Running:
 
     def desired_pins(self, own: objects.Admission) -> tuple[str, ...]:
         """Return the versions of the secrets in the revision that this server should run."""
-        expanded = self.part(self.desired_content(own).digest, own)
+        expanded = self.application_excerpt(self.desired_content(own).digest, own)
         return (
             ()
             if expanded is None
@@ -381,7 +390,9 @@ class Running:
         if own is None or unconfirmed is None or own.state is not objects.AdmissionState.PLACED:
             return ""
         digest = unconfirmed.previous.digest
-        previous = None if wanted.digest in {digest, self.content.digest} else self.part(digest, own)
+        previous = (
+            None if wanted.digest in {digest, self.content.digest} else self.application_excerpt(digest, own)
+        )
         return (
             ""
             if previous is None
@@ -412,7 +423,7 @@ class Running:
         )
 
     @property
-    def awaited(self) -> tuple[int, str]:
+    def waiting_revision(self) -> tuple[int, str]:
         """The revision that waits for the conditions of its restart and the reason, or 0 and an empty string."""
         if self.data_guard.reason:
             return self.data_guard.revision, restarts.Reason.DATA.value
@@ -454,18 +465,23 @@ class Running:
         if wanted.digest == self.content.digest or (target.window is None and not self.revert_timer.expired):
             return None
         active_body, new_body = map(self._verifier.bodies.get, (target.active.digest, wanted.digest))
-        old, new = self.part(self.content.digest, own), self.part(wanted.digest, own)
-        active = self.documents.site(target.active.digest, own)
+        old, new = (
+            self.application_excerpt(self.content.digest, own),
+            self.application_excerpt(wanted.digest, own),
+        )
+        active = self.documents.site_excerpt(target.active.digest, own)
         if not (old and new and active and active_body and new_body) or self._awaits_document(own):
             return None
         if wanted.runs is not None:
             self._is_upgrade_staged = self._upgrades(active, new)
         if not self.affects(old, new, own.name):
             return None
-        move = owed_changes.Move(
+        move = owed_changes.RevisionSwitch(
             target, active_body, self.content.version, wanted.version, self.roles_from, self.revert_timer
         )
-        owed = move.conditions(own.name) or move.conditions_of_partners(rotation.of(old, new, own.name))
+        owed = move.conditions(own.name) or move.conditions_of_partners(
+            rotation.for_switch(old, new, own.name)
+        )
         if owed is None:
             return None
         period = restarts.period(owed, own.site, new.document, active.document)
@@ -487,7 +503,7 @@ class Running:
     def _read_whole(self, body: bytes) -> expansion.Expanded:
         if self._whole is None or self._whole[0] is not body:
             self._whole = body, expansion.expand(model.decode(body), referring=False)
-        return self.documents.restricted(self._whole[1], self.application)
+        return self.documents.restrict_to(self._whole[1], self.application)
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer
@@ -498,7 +514,7 @@ class Running:
         return effective.version(target, pointer), pointer.digest, prepared.refusal
 
     @property
-    def reverted(self) -> str:
+    def revert_message(self) -> str:
         """A message that explains why the server has reverted an unconfirmed revision, or an empty string if the
         server has not reverted one.
         """

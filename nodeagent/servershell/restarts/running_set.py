@@ -19,14 +19,14 @@ from coordinator.propagation.protocol import by_application, effective, objects
 from nodeagent.servershell.restarts import conflicts, running, site_documents
 
 
-class RunningSet:
+class RevisionTrackers:
     """Tracks which revision each application runs."""
 
     def __init__(
         self, server: names.ServerId, accepted: object_verifier.Verifier, floor: names.Version
     ) -> None:
         self._verifier = accepted
-        self.default = running.Running(server, accepted, floor)
+        self.default = running.RevisionTracker(server, accepted, floor)
         self.documents = self.default.documents
         self.by_name = {applications.DEFAULT: self.default}
         self.records: Callable[[], Iterable[records.Record]] = tuple
@@ -63,17 +63,17 @@ class RunningSet:
 
     def is_due(self, now: float) -> bool:
         """Return whether a timer has expired, so that the caller must call `choose`."""
-        return self.default.revert_timer.expires(now) or any(
+        return self.default.revert_timer.poll_expired(now) or any(
             one.data_guard.is_due(now) for one in self.by_name.values()
         )
 
-    def of(self, application: str) -> running.Running:
+    def tracker_for(self, application: str) -> running.RevisionTracker:
         """Return the tracker of an application, or that of `default` if the application is unknown."""
         return self.by_name.get(application, self.default)
 
     def expanded(self, own: objects.Admission | None) -> expansion.Expanded | None:
         """Return the site's excerpt that shows each role as its application runs it."""
-        return self.documents.composed(self.digests, own)
+        return self.documents.composed_excerpt(self.digests, own)
 
     def nodes(self, own: objects.Admission | None) -> dict[str, list[topology.Node]]:
         """Return the worker processes that each application wants on this server."""
@@ -103,33 +103,35 @@ class RunningSet:
         for one in self.by_name.values():
             one.note_start()
 
-    def to_keep(self) -> effective.KeptRevision | None:
-        """Return one record for all applications; see `Running.to_keep`."""
-        return self.default.to_keep([one for one in self.by_name.values() if one is not self.default])
+    def record_to_save(self) -> effective.KeptRevision | None:
+        """Return one record for all applications; see `Running.record_to_save`."""
+        return self.default.record_to_save([one for one in self.by_name.values() if one is not self.default])
 
     # --- choosing ------------------------------------------------------------------------------------------------------
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
         """Decide which revision each application runs; see `Running.choose`."""
         target = self._verifier.content.target
-        timer_starts = target is not None and self.default.revert_timer.follow(target.content, now)
+        timer_starts = target is not None and self.default.revert_timer.update(target.content, now)
         self._add_and_drop(own)
-        due = {name: wanted for name, one in self.by_name.items() if (wanted := one.consider(own, now))}
+        due = {name: wanted for name, one in self.by_name.items() if (wanted := one.due_revision(own, now))}
         reasons = self._conflicts(due, own)
         if renewing := [
-            name for name in due if name not in reasons and self.of(name).deferral.renews_permit(now)
+            name
+            for name in due
+            if name not in reasons and self.tracker_for(name).deferral.renew_expired_permit(now)
         ]:
             due = {name: wanted for name, wanted in due.items() if name not in renewing}
             reasons = self._conflicts(due, own)
         for name, one in self.by_name.items():
-            one.conclude(own, due.get(name), now, conflict=reasons.get(name, ""))
+            one.start_if_allowed(own, due.get(name), now, conflict=reasons.get(name, ""))
         if len(self.by_name) > 1:
             self._add_and_drop(
                 own
             )  # a switch may have ended the difference that kept a role with its application
         self._verifier.in_use = frozenset(self.digests.values())
         named = () if target is None else (target.content.active, *effective.other_revisions(target.content))
-        self.documents.keep(self._verifier.in_use.union(pointer.digest for pointer in named))
+        self.documents.retain_only(self._verifier.in_use.union(pointer.digest for pointer in named))
         return timer_starts
 
     def _add_and_drop(self, own: objects.Admission | None) -> None:
@@ -141,11 +143,11 @@ class RunningSet:
             return
         for name in (name for name in listed if name not in self.by_name):
             self.by_name[name] = self.default.sibling(name)
-            self.by_name[name].inherit(self.of(self.documents.former_owner(name, active, own)))
-        self.documents.divide(active, self.digests, own)
+            self.by_name[name].inherit(self.tracker_for(self.documents.former_owner(name, active, own)))
+        self.documents.assign_roles(active, self.digests, own)
         if dropped := [name for name in unlisted if self._can_drop(name, own)]:
             self.by_name = {name: one for name, one in self.by_name.items() if name not in dropped}
-            self.documents.divide(active, self.digests, own)
+            self.documents.assign_roles(active, self.digests, own)
 
     def _can_drop(self, name: str, own: objects.Admission | None) -> bool:
         digests = self.by_name[name].content.digest, self.default.content.digest
@@ -161,4 +163,6 @@ class RunningSet:
         changing = {name: conflicts.claims(nodes) for name, nodes in wanted.items() if nodes != current[name]}
         if not changing:
             return {}
-        return conflicts.blocked({name: conflicts.claims(nodes) for name, nodes in current.items()}, changing)
+        return conflicts.blocked_applications(
+            {name: conflicts.claims(nodes) for name, nodes in current.items()}, changing
+        )

@@ -35,7 +35,7 @@ class Scheduler:
 
     def __init__(
         self,
-        revisions: running.Running,
+        revisions: running.RevisionTracker,
         parent: subscriber.Subscriber,
         asks: requests.RequestTracker,
         worker_link: Callable[[names.RoleName], names.LinkId | None],
@@ -48,7 +48,7 @@ class Scheduler:
         self._reported: Mapping[names.RoleName, bool] | None = None
         """What the other servers have reported for the latest request, or None if they were not queried."""
 
-    def check_line(self, now: float) -> list[Output]:
+    def check_contact(self, now: float) -> list[Output]:
         """Note whether the server has lost or regained contact with the coordinator."""
         was_cut_off = self._running.is_cut_off
         self._running.is_cut_off = self._parent.stale_since(now) is not None
@@ -68,10 +68,10 @@ class Scheduler:
         """
         failed = {ack.role for ack in roles if not ack.serves and ack.outcome is not messages.Outcome.OK}
         unready = {ack.role for ack in reported if not ack.serves and ack.level is not messages.Level.READY}
-        self._deferral.read(wall, now, failed, is_doubtful=is_doubtful, unready=unready)
+        self._deferral.check_conditions(wall, now, failed, is_doubtful=is_doubtful, unready=unready)
         return self._advance(now)
 
-    def stocked(self, event: events.Stocked) -> list[Output]:
+    def on_stock_changed(self, event: events.StockChanged) -> list[Output]:
         """Note which artifacts, releases or secrets the server holds."""
         self._running.stock[event.kind] = event.items
         is_waiting = self._deferral.schedule is not None or self._running.lacks_to_revert
@@ -84,15 +84,15 @@ class Scheduler:
         self._running.opened = generation, revision
         return revision
 
-    def answered(self, answer: requests.Answered, now: float) -> list[Output]:
+    def on_response(self, answer: requests.Answered, now: float) -> list[Output]:
         """Handle the response of a program or of the site relay."""
         number, text = -answer.id % _IDS // 2, answer.data.decode(errors="replace")
         if answer.id % 2:
             is_silent = answer.code not in {"", errors.NotAllowedError.code}
             reason = "its worker process does not respond" if is_silent else text
-            self._deferral.program_answered(number, reason, now)
+            self._deferral.on_program_response(number, reason, now)
         else:
-            self._deferral.answered(number, None if answer.code else text, now, self._reported)
+            self._deferral.on_permit_response(number, None if answer.code else text, now, self._reported)
         return self._advance(now)
 
     def _advance(self, now: float) -> list[Output]:
@@ -102,9 +102,9 @@ class Scheduler:
         polls = [events.AskPartners(partners, self._running.application)] if partners else []
         return [*polls, *self._ask_program(now), *self._ask_for_permit(now)]
 
-    def partners_answered(self, event: events.PartnersResponded, now: float) -> list[Output]:
+    def on_partner_reports(self, event: events.PartnersResponded, now: float) -> list[Output]:
         """Handle the progress of the servers that share a rotated secret."""
-        self._deferral.partners_answered(event.reports, now)
+        self._deferral.on_partner_reports(event.reports, now)
         return self._advance(now)
 
     def _ask_program(self, now: float) -> list[Output]:
@@ -120,11 +120,11 @@ class Scheduler:
         if waiting is None or not (due := self._deferral.next_request(now)):
             return []
         self._reported = None
-        if self._deferral.asks_peers(now):
+        if self._deferral.must_ask_peers(now):
             return [events.AskPeers(*due, waiting.peers)]
         return self._ask_relay(*due, now)
 
-    def peers_answered(self, event: events.PeersResponded, now: float) -> list[Output]:
+    def on_peer_reports(self, event: events.PeersResponded, now: float) -> list[Output]:
         """Pass the responses of the other servers on to the site relay."""
         self._reported = event.request.reported
         return self._ask_relay(event.number, event.request, now)
@@ -146,25 +146,25 @@ class Schedulers:
 
     def __init__(
         self,
-        revisions: running_set.RunningSet,
+        revisions: running_set.RevisionTrackers,
         parent: subscriber.Subscriber,
         asks: requests.RequestTracker,
         worker_link: Callable[[names.RoleName], names.LinkId | None],
     ) -> None:
         self._revisions, self._connections = revisions, (parent, asks, worker_link)
-        self._known: dict[running.Running, Scheduler] = {}
+        self._known: dict[running.RevisionTracker, Scheduler] = {}
         self._slots = itertools.count()
 
-    def _all(self) -> dict[running.Running, Scheduler]:
+    def _all(self) -> dict[running.RevisionTracker, Scheduler]:
         self._known = {
             one: self._known.get(one) or Scheduler(one, *self._connections, next(self._slots))
             for one in self._revisions.by_name.values()
         }
         return self._known
 
-    def check_line(self, now: float) -> list[Output]:
-        """See `Scheduler.check_line`."""
-        return _merged(one.check_line(now) for one in self._all().values())
+    def check_contact(self, now: float) -> list[Output]:
+        """See `Scheduler.check_contact`."""
+        return _merge_outputs(one.check_contact(now) for one in self._all().values())
 
     def check_time(
         self,
@@ -174,7 +174,7 @@ class Schedulers:
         reported: Sequence[messages.RoleAck],
     ) -> list[Output]:
         """See `Scheduler.check_time`. `ack` is the server's own ack."""
-        return _merged(
+        return _merge_outputs(
             one.check_time(
                 clock.wall,
                 now,
@@ -186,36 +186,36 @@ class Schedulers:
             if revision.deferral.schedule is not None
         )
 
-    def stocked(self, event: events.Stocked) -> list[Output]:
-        """See `Scheduler.stocked`."""
-        return _merged(one.stocked(event) for one in self._all().values())
+    def on_stock_changed(self, event: events.StockChanged) -> list[Output]:
+        """See `Scheduler.on_stock_changed`."""
+        return _merge_outputs(one.on_stock_changed(event) for one in self._all().values())
 
     def open_window(self, generation: int) -> int:
         """Open the window of every application. Return the newest waiting revision, or 0 if there is none."""
         return max(one.open_window(generation) for one in self._all().values())
 
-    def answered(self, answer: requests.Answered, now: float) -> list[Output]:
-        """See `Scheduler.answered`."""
-        return _merged(
-            one.answered(answer, now) for one in self._all().values() if one.slot == -answer.id // _IDS
+    def on_response(self, answer: requests.Answered, now: float) -> list[Output]:
+        """See `Scheduler.on_response`."""
+        return _merge_outputs(
+            one.on_response(answer, now) for one in self._all().values() if one.slot == -answer.id // _IDS
         )
 
-    def peers_answered(self, event: events.PeersResponded, now: float) -> list[Output]:
-        """See `Scheduler.peers_answered`."""
-        one = self._of(event.request.application or applications.DEFAULT)
-        return [] if one is None else one.peers_answered(event, now)
+    def on_peer_reports(self, event: events.PeersResponded, now: float) -> list[Output]:
+        """See `Scheduler.on_peer_reports`."""
+        one = self._scheduler_for(event.request.application or applications.DEFAULT)
+        return [] if one is None else one.on_peer_reports(event, now)
 
-    def partners_answered(self, event: events.PartnersResponded, now: float) -> list[Output]:
-        """See `Scheduler.partners_answered`."""
-        one = self._of(event.application)
-        return [] if one is None else one.partners_answered(event, now)
+    def on_partner_reports(self, event: events.PartnersResponded, now: float) -> list[Output]:
+        """See `Scheduler.on_partner_reports`."""
+        one = self._scheduler_for(event.application)
+        return [] if one is None else one.on_partner_reports(event, now)
 
-    def _of(self, application: str) -> Scheduler | None:
+    def _scheduler_for(self, application: str) -> Scheduler | None:
         revision = self._revisions.by_name.get(application)
         return None if revision is None else self._all()[revision]
 
 
-def _merged(groups: Iterable[list[Output]]) -> list[Output]:
+def _merge_outputs(groups: Iterable[list[Output]]) -> list[Output]:
     """Join the outputs of several schedulers, so that the agent chooses its revisions only once."""
     outputs = [output for group in groups for output in group]
     others: list[Output] = [output for output in outputs if not isinstance(output, Reconsider)]

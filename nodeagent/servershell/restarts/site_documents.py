@@ -46,7 +46,7 @@ class Documents:
         """Whether the server runs several applications."""
         return len(self._applications) > 1
 
-    def site(self, digest: names.Digest, own: objects.Admission | None) -> expansion.Expanded | None:
+    def site_excerpt(self, digest: names.Digest, own: objects.Admission | None) -> expansion.Expanded | None:
         """Return the excerpt for this server's site, or None if the server lacks the document."""
         if own != self._own:
             self._own, self._sites = own, {}
@@ -61,18 +61,18 @@ class Documents:
             )
         return self._sites[digest]
 
-    def part(
+    def application_excerpt(
         self, digest: names.Digest, own: objects.Admission, application: str
     ) -> expansion.Expanded | None:
         """Return the site's excerpt in which the servers run only the roles of one application."""
-        site = self.site(digest, own)
+        site = self.site_excerpt(digest, own)
         if site is None or not self.is_divided:
             return site
         if (digest, application) not in self._parts:
-            self._parts[digest, application] = self.restricted(site, application)
+            self._parts[digest, application] = self.restrict_to(site, application)
         return self._parts[digest, application]
 
-    def restricted(self, expanded: expansion.Expanded, application: str) -> expansion.Expanded:
+    def restrict_to(self, expanded: expansion.Expanded, application: str) -> expansion.Expanded:
         """Return a view of any document in which the servers run only the roles of one application."""
         if not self.is_divided:
             return expanded
@@ -97,7 +97,7 @@ class Documents:
     def _nodes_of(
         self, digest: names.Digest, own: objects.Admission | None
     ) -> dict[str, list[topology.Node]]:
-        if (site := self.site(digest, own)) is None:
+        if (site := self.site_excerpt(digest, own)) is None:
             return {}
         if digest not in self._nodes:
             by_application = self._nodes[digest] = {}
@@ -106,7 +106,7 @@ class Documents:
                 by_application.setdefault(owner(node.roles[0]), []).append(node)
         return self._nodes[digest]
 
-    def keep(self, digests: Collection[names.Digest]) -> None:
+    def retain_only(self, digests: Collection[names.Digest]) -> None:
         """Forget the excerpts of all other documents."""
         if any(digest not in digests for digest in self._sites):
             self._sites = {digest: site for digest, site in self._sites.items() if digest in digests}
@@ -117,7 +117,7 @@ class Documents:
 
     def former_owner(self, application: str, active: names.Digest, own: objects.Admission | None) -> str:
         """Return the application that has so far run the roles which the active document gives to `application`."""
-        site = self.site(active, own)
+        site = self.site_excerpt(active, own)
         owners = (
             self.owners.get(placed.identity)
             for placed in self._own_roles(site)
@@ -125,13 +125,13 @@ class Documents:
         )
         return next(filter(None, owners), applications.DEFAULT)
 
-    def divide(self, active: names.Digest, running: Digests, own: objects.Admission | None) -> None:
+    def assign_roles(self, active: names.Digest, running: Digests, own: objects.Admission | None) -> None:
         """Assign the roles to the applications in `running`, according to the active document."""
         before = self._applications, self._declared, self._templates, self.owners
         self._applications = frozenset(running)
         if not self.is_divided:
             self._declared, self._templates, self.owners = {}, {}, {}
-        elif (site := self.site(active, own)) is not None:
+        elif (site := self.site_excerpt(active, own)) is not None:
             document = site.document
             self._declared = {
                 placed.identity: applications.of_role(document, name) for name, placed in site.roles.items()
@@ -145,7 +145,7 @@ class Documents:
         self, active: names.Digest, running: Digests, own: objects.Admission | None
     ) -> dict[names.RoleName, str]:
         roles = {
-            digest: {placed.identity: placed for placed in self._own_roles(self.site(digest, own))}
+            digest: {placed.identity: placed for placed in self._own_roles(self.site_excerpt(digest, own))}
             for digest in {active, *running.values()}
         }
         owners = {}
@@ -185,11 +185,11 @@ class Documents:
 
     # --- the server as a whole ---------------------------------------------------------------------------------------
 
-    def composed(self, running: Digests, own: objects.Admission | None) -> expansion.Expanded | None:
+    def composed_excerpt(self, running: Digests, own: objects.Admission | None) -> expansion.Expanded | None:
         """Return one excerpt that shows each role as its application runs it, with the settings of `default`. The
         result is only for looking things up, because nobody has validated the mixture.
         """
-        base = self.site(running[applications.DEFAULT], own)
+        base = self.site_excerpt(running[applications.DEFAULT], own)
         if base is None or own is None or len(set(running.values())) == 1:
             return base
         if self._composed is None or self._composed[0] != running:
@@ -199,14 +199,16 @@ class Documents:
     def _compose(
         self, base: expansion.Expanded, running: Digests, own: objects.Admission
     ) -> expansion.Expanded:
-        sites = [site for digest in dict.fromkeys(running.values()) if (site := self.site(digest, own))]
-        document = _merged(base.document, (site.document for site in sites))
+        sites = [
+            site for digest in dict.fromkeys(running.values()) if (site := self.site_excerpt(digest, own))
+        ]
+        document = _merge_documents(base.document, (site.document for site in sites))
         roles = {name: placed for site in (*sites, base) for name, placed in site.roles.items()}
         by_server: dict[names.ServerName, tuple[_Role, ...]] = dict.fromkeys(
             topology.site_by_server(document), ()
         )
         for application, digest in running.items():
-            part = self.part(digest, own, application)
+            part = self.application_excerpt(digest, own, application)
             for server, hosted in () if part is None else part.by_server.items():
                 by_server[server] = (*by_server.get(server, ()), *hosted)
         governed = [placed for hosted in by_server.values() for placed in hosted]
@@ -220,7 +222,7 @@ class Documents:
         )
 
 
-def _merged(base: model.Document, others: Iterable[model.Document]) -> model.Document:
+def _merge_documents(base: model.Document, others: Iterable[model.Document]) -> model.Document:
     """Return `base` with the servers, roles and templates that only the other documents have."""
     for other in others:
         placed = topology.site_by_server(base)

@@ -94,7 +94,7 @@ def summarize_workers(nodes: Iterable[node.Node]) -> tuple[WorkerSummary, ...]:
     )
 
 
-def carry_out(
+def apply_legacy_decisions(
     layout: settings.Layout, present: Sequence[WorkerSummary], decisions: activity.Decisions
 ) -> activity.Answer:
     """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
@@ -105,7 +105,7 @@ def carry_out(
         until_s = decisions.heard_s + decision.lease_s if decision.lease_s else 0.0
         order = voting.Order(decision.role, decision.mode, decision.active, until_s)
         applies = decision.mode and (decisions.heard_s or not decision.lease_s)
-        if applies and not write(layout, present, order):
+        if applies and not write_grant(layout, present, order):
             instances.append(
                 activity.InstanceReport(
                     decision.role,
@@ -114,16 +114,16 @@ def carry_out(
                 )
             )
         else:
-            instances.append(state(layout, present, decision.role))
+            instances.append(instance_state(layout, present, decision.role))
     return activity.Answer(at_s, tuple(instances))
 
 
-def follow(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
+def record_active(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
     """Record the active instances in `active.json`, so that this server's roles can refer to them. If `complete` is
     set, all other sets have been dissolved. Return False if the file cannot be written.
     """
     entries = {
-        one.set: active_state.Followed(one.server, one.role, one.fence, one.address, one.roles)
+        one.set: active_state.ActiveEntry(one.server, one.role, one.fence, one.address, one.roles)
         for one in active
     }
     try:
@@ -134,7 +134,7 @@ def follow(layout: settings.Layout, active: Iterable[activity.Active], *, comple
     return True
 
 
-def write(layout: settings.Layout, present: Sequence[WorkerSummary], order: voting.Order) -> bool:
+def write_grant(layout: settings.Layout, present: Sequence[WorkerSummary], order: voting.Order) -> bool:
     """Write the file (grant) that tells an instance to switch to the mode in `order`. Return False if the write
     fails, in which case the instance may still follow an older grant.
     """
@@ -168,7 +168,7 @@ def can_write(layout: settings.Layout) -> bool:
     return True
 
 
-def withdraw(layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName) -> None:
+def withdraw_grant(layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName) -> None:
     """Delete the file (grant) that sets a role's failover mode, so that the role runs as an ordinary program. Call
     this function when the role no longer has standbys.
     """
@@ -184,7 +184,7 @@ def has_grant(layout: settings.Layout, present: Sequence[WorkerSummary], role: n
     )
 
 
-def state(
+def instance_state(
     layout: settings.Layout,
     present: Sequence[WorkerSummary],
     role: names.RoleName,
@@ -228,7 +228,7 @@ def state(
     )
     if due is None:
         return instance_report
-    data = instance_data.Data(folder, kept.directory, kept.data_directory)
+    data = instance_data.InstanceData(folder, kept.directory, kept.data_directory)
     has_run = (
         instance_report.was_active
         or data.has_content()
@@ -250,11 +250,11 @@ def state(
         and instance_report.starting
         and not (instance_report.marker and instance_report.marker.id)
     )
-    return _marked(data, instance_report, due, kept, may_write=is_running and not is_early)
+    return _write_due_marker(data, instance_report, due, kept, may_write=is_running and not is_early)
 
 
-def _marked(
-    data: instance_data.Data,
+def _write_due_marker(
+    data: instance_data.InstanceData,
     instance_report: activity.InstanceReport,
     due: Callable[[activity.InstanceReport], standby.Marker | None],
     kept: Storage,

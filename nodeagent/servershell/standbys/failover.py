@@ -142,9 +142,11 @@ class Failover:
             own_site = msgspec.structs.replace(known, revoked=machine.verifier.keyring.revoked)
             number = machine.running.content.version.revision
             owners, revisions = machine.revisions.documents.owners, machine.revisions
-            numbers = {role: revisions.of(name).content.version.revision for role, name in owners.items()}
+            numbers = {
+                role: revisions.tracker_for(name).content.version.revision for role, name in owners.items()
+            }
             self.votes.revision = votes.Revision(
-                own.name, number, expanded, own_site if machine.placed else site.Site(), numbers
+                own.name, number, expanded, own_site if machine.is_placed else site.Site(), numbers
             )
         self.votes.is_leaving = self.votes.is_leaving or machine.workers.is_stopping
         self.votes.departures = machine.revisions.departures
@@ -173,18 +175,18 @@ class Failover:
         """
         own = self._machine.admission
         if decisions.reports is None or own is None:
-            answer = await self.votes.from_older_coordinator(decisions)
+            answer = await self.votes.apply_legacy_decisions(decisions)
         else:
             reports = records.decode(decisions.reports)
             before = [participant.vote for participant in self.votes.participants.values()]
-            self.votes.from_coordinator(own.name, reports)
+            self.votes.on_coordinator_reports(own.name, reports)
             is_unchanged = before == [participant.vote for participant in self.votes.participants.values()]
             if not (is_unchanged and self._is_steady(self.votes.participants)):
                 await self._advance()  # in a steady set, the next regular step is soon enough
             if before != [participant.vote for participant in self.votes.participants.values()]:
                 self.notify()
             data = await self.votes.reports(
-                (*(report.vote.record.name for report in reports), *self.votes.held)
+                (*(report.vote.record.name for report in reports), *self.votes.held_sets)
             )
             answer = activity.Answer(0.0, (), reports=data)  # the reports have their own timestamps
         if decisions.followed is None:
@@ -192,7 +194,9 @@ class Failover:
         self._known.clear()
         self._followed_for = None
         self.notify()
-        return msgspec.structs.replace(answer, follows=await self._follow(decisions.followed, complete=True))
+        return msgspec.structs.replace(
+            answer, follows=await self._record_active(decisions.followed, complete=True)
+        )
 
     async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
         """Process the failover reports that an authenticated server has sent, and return this server's reports.
@@ -205,8 +209,8 @@ class Failover:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.ProtocolError("cannot read the failover request that another server sent") from error
         self._check_machine(sender, request.claim)
-        is_invited = self.votes.invited(request.sets)
-        if self.votes.from_server(sender, records.decode(request.reports)) or is_invited:
+        is_invited = self.votes.join_sets(request.sets)
+        if self.votes.on_server_reports(sender, records.decode(request.reports)) or is_invited:
             self.notify()
         return await self.votes.reports(request.sets)
 
@@ -244,7 +248,7 @@ class Failover:
         for placed in self._own_roles() if self.votes.released else ():
             if placed.identity in self.votes.released and not placed.lease:
                 self.votes.released.discard(placed.identity)
-                active_roles.withdraw(self._layout, self._worker_summaries(), placed.identity)
+                active_roles.withdraw_grant(self._layout, self._worker_summaries(), placed.identity)
 
     # --- connections to other servers -------------------------------------------------------------------------------
 
@@ -360,9 +364,9 @@ class Failover:
                     (one.vote.record for one in reports), self._followed.get(contact, ())
                 )
                 identified = msgspec.structs.replace(contact, server_id=connection.peer.server_id)
-                if self.votes.from_address(identified, reports):
+                if self.votes.on_contact_reports(identified, reports):
                     self.notify()
-            elif self.votes.from_server(contact.server_id, reports):
+            elif self.votes.on_server_reports(contact.server_id, reports):
                 self.notify()
             await advanced.wait()
 
@@ -377,13 +381,13 @@ class Failover:
         for record in known:
             active = record.announcement() if record.name in sets and record.started else None
             has_changed = active is not None and active != self._known.get(record.name)
-            if active is not None and has_changed and await self._follow((active,), complete=False):
+            if active is not None and has_changed and await self._record_active((active,), complete=False):
                 self._known[record.name] = active
 
-    async def _follow(self, active: tuple[activity.Active, ...], *, complete: bool) -> bool:
+    async def _record_active(self, active: tuple[activity.Active, ...], *, complete: bool) -> bool:
         async with self._following:
             return await anyio.to_thread.run_sync(
-                lambda: active_roles.follow(self._layout, active, complete=complete)
+                lambda: active_roles.record_active(self._layout, active, complete=complete)
             )
 
 

@@ -40,7 +40,7 @@ FILE = "votes"
 _LOG = logs.Log("servershell.failover")
 
 
-class Stored(msgspec.Struct, frozen=True):
+class StoredVotes(msgspec.Struct, frozen=True):
     """The content of the file in which the server stores its votes."""
 
     server: str = ""
@@ -96,7 +96,7 @@ class Votes:
         self._layout, self._run, self._worker_summaries = layout, run, homes
         self._stored = _load(layout)
         if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
-            self._stored = Stored(server_id=server_id)
+            self._stored = StoredVotes(server_id=server_id)
         self._server, self._suspended = self._stored.server, set(self._stored.suspended)
         me, now = names.ServerName(self._server), active_state.now_s()
         self.participants = {
@@ -129,7 +129,7 @@ class Votes:
         """Return the record of each set whose active instance is chosen by a vote."""
         return [one.record for name, one in self.participants.items() if name not in self._suspended]
 
-    def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
+    def on_coordinator_reports(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
         """Process the coordinator's failover reports. If a report names a new failover set (a program with
         standbys) that includes this server, the server starts to vote in that set.
         """
@@ -151,7 +151,7 @@ class Votes:
                     del self.intents[record.name]
                 participant.receive(records.COORDINATOR, report, now)
 
-    def invited(self, sets: Iterable[str]) -> bool:
+    def join_sets(self, sets: Iterable[str]) -> bool:
         """Start to take part in those of `sets` that the running revision defines on this site, and that the
         coordinator has not announced. Return whether there was such a set.
         """
@@ -176,7 +176,7 @@ class Votes:
         me = names.ServerName(self._server)
         self.participants[record.name] = voting.Participant(me, self._run, records.Vote(record), now)
 
-    def from_address(self, contact: records.Contact, reports: Iterable[records.Report]) -> bool:
+    def on_contact_reports(self, contact: records.Contact, reports: Iterable[records.Report]) -> bool:
         """Process the reports of a server that has responded at the address that the document gives for
         `contact.server`. Return whether this server has changed a vote as a result.
         """
@@ -195,7 +195,7 @@ class Votes:
                 changed = changed or participant.vote is not before
         return changed
 
-    def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
+    def on_server_reports(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
         """Process the failover reports from the server `sender`. Return whether this server has changed a vote as a
         result.
 
@@ -212,7 +212,7 @@ class Votes:
                     changed = changed or participant.vote is not before
         return changed
 
-    async def from_older_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
+    async def apply_legacy_decisions(self, decisions: activity.Decisions) -> activity.Answer:
         """Apply the failover decisions of a coordinator that runs release 0.2.0. Such a coordinator chooses the
         active instances itself instead of holding a vote.
 
@@ -224,7 +224,7 @@ class Votes:
             if not await self._store():
                 obeyed = tuple(replace(decision, mode="") for decision in obeyed)
             return await anyio.to_thread.run_sync(
-                active_roles.carry_out,
+                active_roles.apply_legacy_decisions,
                 self._layout,
                 self._worker_summaries(),
                 replace(decisions, roles=obeyed),
@@ -283,7 +283,7 @@ class Votes:
                         if one.server == participant.me
                     )
                     for name, (participant, orders, record) in work.items()
-                    if all(active_roles.write(self._layout, workers, order) for order in orders.items)
+                    if all(active_roles.write_grant(self._layout, workers, order) for order in orders.items)
                     and name not in blocked
                 }
 
@@ -299,7 +299,7 @@ class Votes:
         if self.revision is None:
             return
         me, standby_groups = self.revision.server, self.own_site.contests
-        self.invited(
+        self.join_sets(
             name for name, one in standby_groups.items() if any(me == each.server for each in one.instances)
         )
         for name, participant in list(self.participants.items()):
@@ -337,10 +337,10 @@ class Votes:
             expects_files=comparison.expects_files(record, instance, known),
             is_mode_0_5=self.is_mode_0_5,
         )
-        return described(active_roles.state(self._layout, workers, instance.role, storage, due))
+        return described(active_roles.instance_state(self._layout, workers, instance.role, storage, due))
 
     @property
-    def held(self) -> list[str]:
+    def held_sets(self) -> list[str]:
         """Return the sets whose lease holder runs on this server."""
         holders = ((name, one.record.holder, one.me) for name, one in self.participants.items())
         return [name for name, holder, me in holders if holder is not None and holder.server == me]
@@ -357,10 +357,10 @@ class Votes:
                     reports = ()
         return records.encode(reports)
 
-    def _content(self) -> Stored:
+    def _content(self) -> StoredVotes:
         votes = tuple(participant.vote for participant in self.participants.values())
         suspended, outdated = frozenset(self._suspended), frozenset(self._outdated)
-        return Stored(
+        return StoredVotes(
             self._server, votes, suspended, self._stored.server_id, self._run if votes else 0, outdated
         )
 
@@ -380,14 +380,14 @@ class Votes:
         return True
 
 
-def _load(layout: settings.Layout) -> Stored:
+def _load(layout: settings.Layout) -> StoredVotes:
     try:
-        return msgspec.msgpack.decode((layout.root / FILE).read_bytes(), type=Stored)
+        return msgspec.msgpack.decode((layout.root / FILE).read_bytes(), type=StoredVotes)
     except FileNotFoundError:
-        return Stored()
+        return StoredVotes()
     except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
         _LOG.error(
             "cannot read the votes about standbys; waiting for the coordinator",
             reason=redaction.reason(error),
         )
-        return Stored()
+        return StoredVotes()

@@ -14,16 +14,16 @@ from coordinator.support import redaction
 _LOG = logs.Log("servershell")
 
 
-class Mode:
+class CompatibilityMode:
     def __init__(self, layout: settings.Layout, content: mirror.Content) -> None:
         self._layout = layout
         self._explicit = compatibility.requested_mode(os.environ)
         self._published: tuple[str | None] | None = None
         self.enabled = False
         """Whether the server is in mode 0.1, the only mode that changes how programs are started."""
-        self.follow(content, ())
+        self.update(content, ())
 
-    def follow(self, content: mirror.Content, nodes: Iterable[topology.Node]) -> tuple[names.NodeName, ...]:
+    def update(self, content: mirror.Content, nodes: Iterable[topology.Node]) -> tuple[names.NodeName, ...]:
         """Update this server's compatibility mode to the one that the coordinator has published in `content`.
         Return the worker processes that must restart because the mode has changed.
         """
@@ -46,7 +46,7 @@ class Mode:
         _LOG.info("compatibility mode", enabled=self.enabled)
         return () if first else tuple(node.name for node in nodes if compatibility.affected_roles(node.roles))
 
-    def sharing(self, node: topology.Node) -> list[str]:
+    def roles_sharing_folder(self, node: topology.Node) -> list[str]:
         """Return the roles of a worker process that use the process's folder as their working directory, as under
         release 0.1.0. The list is empty unless the compatibility mode is on.
         """

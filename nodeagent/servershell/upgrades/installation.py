@@ -28,7 +28,7 @@ class Installation(Protocol):
     def platform(self) -> str:
         """The architecture, and the version of the Python on which a release without a Python of its own would run."""
 
-    def installed(self) -> str:
+    def installed_version(self) -> str:
         """Return the version that was last installed by hand, or an empty string if it is gone."""
 
     def has(self, version: str) -> bool: ...
@@ -43,7 +43,7 @@ class Installation(Protocol):
     async def check(self, version: str) -> None:
         """Raise `RefusedError` unless an installed version runs, and loads the role types that this one loads."""
 
-    def tidy(self, needed: Container[str]) -> None:
+    def clean_up(self, needed: Container[str]) -> None:
         """Adopt the launcher of the running version, and remove the versions that nothing needs or runs."""
 
 
@@ -65,7 +65,7 @@ class SideBySide:
         self._prefix = prefix
         self._python, self.platform = _machine_python(prefix)
 
-    def installed(self) -> str:
+    def installed_version(self) -> str:
         version = launcher.installed(self._prefix)
         return version if self.has(version) else ""
 
@@ -105,7 +105,7 @@ class SideBySide:
         except install.InstallError as error:
             raise _refusal(error.message) from None
 
-    def tidy(self, needed: Container[str]) -> None:
+    def clean_up(self, needed: Container[str]) -> None:
         with (self._prefix / "install.lock").open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             versions = self._prefix / "versions"
@@ -113,7 +113,7 @@ class SideBySide:
             unneeded = [
                 one
                 for one in versions.glob("[0-9]*")
-                if one.name not in needed and one.name != self.installed()
+                if one.name not in needed and one.name != self.installed_version()
             ]
             commands = _commands() if unneeded else b""
             for folder in (one for one in unneeded if os.fsencode(one) + b"/" not in commands):

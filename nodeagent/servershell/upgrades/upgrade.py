@@ -29,7 +29,7 @@ TURN_S = 15.0  # an agent and its relay restart within this time
 TURNS = 8  # more servers with core roles or standbys at one site share their turns
 
 
-class Reach(enum.IntEnum):
+class Reachability(enum.IntEnum):
     """The furthest component that a server agent is in contact with."""
 
     NOTHING = 0
@@ -40,7 +40,7 @@ class Reach(enum.IntEnum):
 class Probation(msgspec.Struct, frozen=True):
     """What the old agent had achieved, and the new agent must achieve again."""
 
-    needs: Reach = Reach.NOTHING
+    needs: Reachability = Reachability.NOTHING
     ready: tuple[names.NodeName, ...] = ()
     """The worker processes of Tiercast's own roles that were ready."""
     starts: int = 0
@@ -50,7 +50,7 @@ class Probation(msgspec.Struct, frozen=True):
 class Failure(msgspec.Struct, frozen=True):
     version: str
     cause: str
-    needs: Reach = Reach.NOTHING
+    needs: Reachability = Reachability.NOTHING
     """What the failed version could not reach, until the previous version has shown that the line works."""
 
 
@@ -82,9 +82,9 @@ class Progress(msgspec.Struct, frozen=True):
         return labelled or self.installed or self.state.current
 
 
-def reported(
-    verdict: acks.Verdict, progress: Progress, wanted: str, roles: Iterable[messages.RoleAck]
-) -> acks.Verdict:
+def adjust_ack(
+    verdict: acks.AckContent, progress: Progress, wanted: str, roles: Iterable[messages.RoleAck]
+) -> acks.AckContent:
     """Return the server's ack, held back or failed if the server does not run the `wanted` version yet."""
     state, failure = progress.state, progress.state.failure
     if (wanted == state.current and state.trial is None) or verdict.outcome is messages.Outcome.REFUSED:
@@ -104,7 +104,7 @@ def reported(
     )
 
 
-def turn_s(expanded: expansion.Expanded, server: names.ServerName) -> float:
+def stagger_s(expanded: expansion.Expanded, server: names.ServerName) -> float:
     """Return how long a server waits before it switches, so that the relays, coordinators and standbys of a site do not
     all restart together.
     """
@@ -122,9 +122,15 @@ def _is_ready(worker: node.Node) -> bool:
     return worker.ack is not None and worker.ack.level is messages.Level.READY
 
 
-def begin(state: State, version: str, nodes: Mapping[names.NodeName, node.Node], reach: Reach) -> State:
+def begin(
+    state: State, version: str, nodes: Mapping[names.NodeName, node.Node], reach: Reachability
+) -> State:
     """Return the state with which the launcher tries a version."""
-    ready = tuple(sorted(name for name, one in nodes.items() if node_refresh.is_ours(one) and _is_ready(one)))
+    ready = tuple(
+        sorted(
+            name for name, one in nodes.items() if node_refresh.has_only_builtin_roles(one) and _is_ready(one)
+        )
+    )
     return State(version, state.current, Probation(reach, ready))
 
 
@@ -134,13 +140,17 @@ def needs_refresh(trial: Probation | None, nodes: Mapping[names.NodeName, node.N
     """
     expected = [nodes[name] for name in (() if trial is None else trial.ready) if name in nodes]
     return all(node_refresh.is_outdated(one) or _is_ready(one) for one in expected) and any(
-        node_refresh.is_ours(one) and node_refresh.is_outdated(one) for one in nodes.values()
+        node_refresh.has_only_builtin_roles(one) and node_refresh.is_outdated(one) for one in nodes.values()
     )
 
 
-def unready(trial: Probation, nodes: Mapping[names.NodeName, node.Node]) -> str:
+def describe_unready(trial: Probation, nodes: Mapping[names.NodeName, node.Node]) -> str:
     """Describe a worker process that was ready before the probation and is not ready with the new version."""
-    waiting = [nodes[name] for name in trial.ready if name in nodes and node_refresh.is_ours(nodes[name])]
+    waiting = [
+        nodes[name]
+        for name in trial.ready
+        if name in nodes and node_refresh.has_only_builtin_roles(nodes[name])
+    ]
     for worker in sorted(waiting, key=node_refresh.is_outdated):
         if node_refresh.is_outdated(worker) or not _is_ready(worker):
             details = [role.detail for role in (worker.ack.roles if worker.ack else ()) if role.detail]
@@ -149,14 +159,18 @@ def unready(trial: Probation, nodes: Mapping[names.NodeName, node.Node]) -> str:
     return ""
 
 
-def evaluate_probation(state: State, workers: str, reach: Reach, elapsed_s: float) -> tuple[State, str]:
+def evaluate_probation(
+    state: State, workers: str, reach: Reachability, elapsed_s: float
+) -> tuple[State, str]:
     """Return the next state of a probation, and what the probation still waits for. `workers` is the result of
-    `unready`.
+    `describe_unready`.
     """
     assert state.trial is not None
-    needs = Reach.NOTHING if workers or reach >= state.trial.needs else state.trial.needs
+    needs = Reachability.NOTHING if workers or reach >= state.trial.needs else state.trial.needs
     lacking = workers or (
-        f"no contact with {'its parent' if needs is Reach.PARENT else 'the coordinator'}" if needs else ""
+        f"no contact with {'its parent' if needs is Reachability.PARENT else 'the coordinator'}"
+        if needs
+        else ""
     )
     if not lacking and elapsed_s >= PROOF_S:
         return State(state.current, state.previous), ""
@@ -166,7 +180,7 @@ def evaluate_probation(state: State, workers: str, reach: Reach, elapsed_s: floa
     return msgspec.structs.replace(state, trial=started), lacking
 
 
-def after_failure(state: State, wanted: str, reach: Reach, elapsed_s: float) -> State:
+def after_failure(state: State, wanted: str, reach: Reachability, elapsed_s: float) -> State:
     """Return the state without a failure that no longer counts. `elapsed_s` is the time since this agent started."""
     failure = state.failure
     if failure is None or (failure.version == wanted and not (failure.needs and reach >= failure.needs)):

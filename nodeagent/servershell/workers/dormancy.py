@@ -15,7 +15,7 @@ from coordinator.propagation.protocol import messages
 SINCE = 5  # the protocol version of the first worker process that handles SIGUSR1
 
 
-def is_untroubled(ack: messages.AckState | None) -> bool:
+def is_healthy(ack: messages.AckState | None) -> bool:
     """Return whether a worker process reports that all of its roles are ready and have no warning."""
     if ack is None or ack.level is not messages.Level.READY or ack.outcome is not messages.Outcome.OK:
         return False
@@ -36,13 +36,13 @@ class Dormancy:
     def ask_to_leave(self) -> None:
         self.is_leaving, self._is_outdated = True, False
 
-    def disconnected(self, last: messages.AckState | None) -> None:
+    def on_disconnected(self, last: messages.AckState | None) -> None:
         """Note that the process has closed its connection, after reporting `last`."""
-        if self.is_leaving and not self._is_outdated and is_untroubled(last):
+        if self.is_leaving and not self._is_outdated and is_healthy(last):
             self.stand_in = last
             self._renumber()
 
-    def exited(self) -> None:
+    def on_exited(self) -> None:
         """Note the exit of a process that was asked to leave. Without a stand-in, the process starts again at once."""
         self.is_leaving, self.is_dormant = False, self.stand_in is not None
 
@@ -50,7 +50,7 @@ class Dormancy:
         """Let the process start again for a run."""
         self.is_dormant = False
 
-    def reported(self, ack: messages.AckState | None) -> None:
+    def on_report(self, ack: messages.AckState | None) -> None:
         """Note a report of the running process, which replaces the stand-in unless the roles are still starting."""
         if ack is not None and (
             ack.level is messages.Level.READY
@@ -63,7 +63,7 @@ class Dormancy:
         """Discard the stand-in, so that the process starts and reports like any other."""
         self.is_dormant, self._is_outdated, self.stand_in = False, True, None
 
-    def follow(self, version: names.Version, digest: names.Digest) -> None:
+    def set_revision(self, version: names.Version, digest: names.Digest) -> None:
         """Note the revision that the server runs. If it changes the roles, the caller must call `end`."""
         self._revision = version, digest
         self._renumber()

@@ -74,7 +74,7 @@ class Node:
     @ack.setter
     def ack(self, ack: messages.AckState | None) -> None:
         self._ack = ack
-        self.dormancy.reported(ack)
+        self.dormancy.on_report(ack)
         self._has_drained |= bool(self.draining)
 
     @property
@@ -149,7 +149,7 @@ class Node:
         elif self._has_drained and process.deadline is not None and now >= process.deadline:
             process.deadline, self._has_drained = now + limits.NODE_STOP_TIMEOUT_S, bool(self.draining)
 
-    def greeted(self, speaks: int, unreadable: tuple[str, ...]) -> None:
+    def on_hello(self, speaks: int, unreadable: tuple[str, ...]) -> None:
         """Record the protocol version of the running process, and the keys that it does not know in the document that
         it is about to be offered.
         """
@@ -162,16 +162,16 @@ class Node:
         """Whether the process must be replaced, because it cannot read the document that changes its roles."""
         return bool(self.unreadable) and self._has_new_roles
 
-    def linked(self, link: names.LinkId, ack: messages.AckState | None) -> None:
+    def on_connected(self, link: names.LinkId, ack: messages.AckState | None) -> None:
         """Record that the worker process has connected to the server agent, and store the acknowledgement that it
         sent.
         """
         self.link, self.silent, self._unheard_since = link, "", None
         self.update_ack(ack)
 
-    def unlinked(self) -> None:
+    def on_disconnected(self) -> None:
         """Record that the worker process's connection has closed."""
-        self.dormancy.disconnected(self._ack)
+        self.dormancy.on_disconnected(self._ack)
         self.link, self.ack = None, None
 
     def update_ack(self, ack: messages.AckState | None) -> None:
@@ -193,7 +193,7 @@ class Node:
         if planned != self.planned:
             if self.adopted and self.planned is not None and planned is not None:
                 self.replacement.note_change(self.planned, planned, self._ack)
-            self.configured()
+            self.on_configured()
             self._has_new_roles |= self.planned is not None
         self.planned, self.last_planned = planned, planned or self.last_planned
         if self.adopted and self._cannot_resolve_references(self.ack):
@@ -208,7 +208,7 @@ class Node:
         return any(role.references for role in self.planned.roles)
 
     @property
-    def older(self) -> bool:
+    def is_legacy(self) -> bool:
         """Whether the worker process runs an older release that supports only the active revision. Such a process
         cannot run another revision, for example that of a staged rollout.
         """
@@ -241,7 +241,7 @@ class Node:
                     self.adopted = False
                     self.replacement.reset()
                     self.ack, self.link = None, None
-                    self.greeted(messages.PROTOCOL, ())
+                    self.on_hello(messages.PROTOCOL, ())
                     self.exit_problem = "" if wanted else detail
                     self.restarts += not wanted
                     self.is_recovering = not wanted
@@ -253,7 +253,7 @@ class Node:
                     pass
         return tuple(o for o in outputs if isinstance(o, machine.Spawn | machine.Signal))
 
-    def configured(self) -> None:
+    def on_configured(self) -> None:
         """Record that a new configuration has arrived. Earlier crashes do not count against the new
         configuration.
         """
@@ -261,7 +261,7 @@ class Node:
         self.renewed = True
         self.dormancy.end()
 
-    def reached(self, version: names.Version) -> messages.Level:
+    def level_for(self, version: names.Version) -> messages.Level:
         """Return the worker process's progress with `version`, such as `applied` or `ready`. The result is
         `accepted` if the process has not reported on that version.
         """

@@ -59,7 +59,7 @@ data of another worker process.
 """
 
 
-class _Good(msgspec.Struct):
+class _LastGood(msgspec.Struct):
     """A role's last good parameters, as stored on disk. This module reads them only to find the names of the role's
     files.
     """
@@ -83,9 +83,9 @@ def prepare(
     with _MOVING:
         for folder in sorted(directory.parent.iterdir()):
             if set(_working_in(folder)).intersection(roles) and not (sharing and folder == directory):
-                take_along(folder, state)
+                migrate_legacy_data(folder, state)
         try:
-            shared_data.rescue(state, on_server)
+            shared_data.move_out_of_removed(state, on_server)
         except OSError as problem:
             _LOG.error(
                 "leaving shared data in the folder of a removed role", reason=redaction.reason(problem)
@@ -98,7 +98,7 @@ def prepare(
 def note_names(state: pathlib.Path, nodes: Iterable[topology.Node]) -> None:
     """Let `state/<role>/` follow the renames of the programs in the planned worker processes."""
     programs = (one for node in nodes for one in node.roles if one.type in references.PROGRAMS)
-    state_links.follow(state, {one.identity: one.name for one in programs})
+    state_links.record_names(state, {one.identity: one.name for one in programs})
 
 
 def _working_in(directory: pathlib.Path) -> list[str]:
@@ -115,7 +115,7 @@ def remove(directory: pathlib.Path) -> None:
     content.
     """
     with _MOVING:
-        take_along(directory, directory.parents[1] / "state")
+        migrate_legacy_data(directory, directory.parents[1] / "state")
         _delete_own_files(directory)
 
 
@@ -142,7 +142,7 @@ def _is_state_link(path: pathlib.Path) -> bool:
     return path.is_symlink() and path.readlink().is_relative_to(path.parents[2] / "state")
 
 
-def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
+def migrate_legacy_data(directory: pathlib.Path, state: pathlib.Path) -> None:
     """Move program data from a worker process's folder, where release 0.1.0 kept it, to the roles' directories in
     `state/`. The worker process must be stopped. `shared_data` explains what happens to files that several roles
     use.
@@ -190,7 +190,7 @@ def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
         ):
             with safe_files.open_folder(link.parent, link.parent) as folder:
                 folder.rename(link.name, _free_name(folder, link.name))
-        shared_data.point(link, destination)
+        shared_data.replace_link(link, destination)
     with safe_files.open_folder(destination.parent, destination.parent) as folder:
         _move(path, folder)
     path.symlink_to(destination)
@@ -206,7 +206,7 @@ def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str])
                 link.symlink_to(path.readlink())
 
 
-def leave_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
+def create_downgrade_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
     """Create links in each worker process's folder to its programs' data in `state/`, so that the programs find
     their data if the server is downgraded to release 0.1.0.
     """
@@ -216,7 +216,7 @@ def leave_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
 
 
 def remove_program_links(nodes: pathlib.Path) -> None:
-    """Remove the links that `leave_links` of an earlier release has created for a program with its own user. The program
+    """Remove the links that `create_downgrade_links` of an earlier release has created for a program with its own user. The program
     has chosen their names, so one of them could stand for a file of the worker process.
     """
     for path in nodes.glob("*@*/*"):
@@ -294,7 +294,7 @@ def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
 def _listed_files(directory: pathlib.Path, role: str) -> Collection[str]:
     """Return the names of the files that Tiercast wrote for the role."""
     try:
-        good = msgspec.json.decode((directory / "last-good" / f"{role}.json").read_bytes(), type=_Good)
+        good = msgspec.json.decode((directory / "last-good" / f"{role}.json").read_bytes(), type=_LastGood)
         return msgspec.json.decode(good.params.get("files", b"{}"), type=dict[str, msgspec.Raw])
     except (OSError, msgspec.DecodeError):
         return ()

@@ -22,7 +22,7 @@ def is_outdated(item: node.Node) -> bool:
     return item.ack is not None and item.ack.program != program.VERSION
 
 
-def is_ours(item: node.Node) -> bool:
+def has_only_builtin_roles(item: node.Node) -> bool:
     """Return whether a worker process runs only Tiercast's own roles. A refresh skips worker processes with users'
     roles, unless the user passes `--all`.
     """
@@ -51,7 +51,11 @@ class Refresh:
         """Begin a rolling restart of the worker processes that run another version than the server agent. Processes
         that run users' roles are included only if `everything` is set.
         """
-        result = [item for item in nodes.values() if is_outdated(item) and (everything or is_ours(item))]
+        result = [
+            item
+            for item in nodes.values()
+            if is_outdated(item) and (everything or has_only_builtin_roles(item))
+        ]
         self._waiting = [
             item.name for item in sorted(result, key=lambda item: (_runs_coordinator(item), item.name))
         ]
@@ -60,7 +64,7 @@ class Refresh:
         """Add worker processes to the rolling restart, regardless of the version that they run."""
         self._waiting += [name for name in node_names if name not in self._waiting]
 
-    def held(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
+    def next_to_stop(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
         """Take the next step of the rolling restart. Return the name of the worker process that must stop now, or
         None if no process must stop.
         """

@@ -22,7 +22,7 @@ _UNKNOWN = names.NO_VERSION, ""
 Output = events.AssessChange | events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped
 
 
-class Steered(msgspec.Struct, frozen=True):
+class ReconcileResult(msgspec.Struct, frozen=True):
     """The result of one step in starting and stopping worker processes. `settled` means that no unwanted process is
     running any more, so the wanted processes may receive their configuration.
     """
@@ -122,7 +122,7 @@ class WorkerSet:
             case events.NodeNotStarted(name, detail):
                 return self._handle_process_event(name, machine.SpawnFailed(detail), now)
             case events.NodeExited(name, ended):
-                return self._exited(name, ended, now)
+                return self._on_exited(name, ended, now)
             case events.Idle() | events.Due():
                 return self._change_dormancy(event)
             case events.ChangeAssessed() | events.ReplaceNode():
@@ -145,7 +145,7 @@ class WorkerSet:
         return [events.SignalNode(item.name, item.process.process, machine.SIGUSR1, group=False)]
 
     @property
-    def assessing(self) -> frozenset[str]:
+    def assessing_applications(self) -> frozenset[str]:
         """The applications whose processes must not receive their configuration yet; see `replacement`."""
         return frozenset(
             item.application
@@ -173,13 +173,13 @@ class WorkerSet:
                 item.ack = None
         return outputs
 
-    def _exited(self, name: names.NodeName, ended: effects.Exit, now: float) -> list[Output]:
+    def _on_exited(self, name: names.NodeName, ended: effects.Exit, now: float) -> list[Output]:
         item = self.nodes.get(name)
         if item is not None and item.dormancy.is_leaving and item.process.process == ended.process:
-            item.unlinked()
-            item.dormancy.exited()
+            item.on_disconnected()
+            item.dormancy.on_exited()
             item.process.handle(
-                machine.Want(machine.DesiredState.STOPPED), now
+                machine.SetDesired(machine.DesiredState.STOPPED), now
             )  # no signal is needed any more
         return self._handle_process_event(name, machine.Exited(ended), now)
 
@@ -197,12 +197,12 @@ class WorkerSet:
         return (
             item.can_exit_between_runs
             and not (item.dormancy.is_leaving or item.dormancy.stand_in)
-            and dormancy.is_untroubled(item.ack)
-            and item.reached(self._revisions.get(item.application, _UNKNOWN)[0]) is messages.Level.READY
+            and dormancy.is_healthy(item.ack)
+            and item.level_for(self._revisions.get(item.application, _UNKNOWN)[0]) is messages.Level.READY
             and self._awaited.isdisjoint(item.roles)
         )
 
-    def follow(
+    def set_revision(
         self,
         version: names.Version,
         digest: names.Digest,
@@ -214,14 +214,14 @@ class WorkerSet:
         for item in (item for item in self.nodes.values() if item.application == application):
             if has_other_zone or not self._awaited.isdisjoint(item.roles):
                 item.dormancy.end()
-            item.dormancy.follow(version, digest)
+            item.dormancy.set_revision(version, digest)
         self._revisions[application] = version, timezone
 
     def stop(self) -> None:
         """Stop every worker process, and then the server agent."""
         self._stopping = True
 
-    def rest(self, *, on: bool) -> None:
+    def set_suspended(self, *, on: bool) -> None:
         """If `on` is true, stop every worker process and keep them stopped while the server agent keeps running. If
         `on` is false, let the processes start again.
         """
@@ -259,13 +259,13 @@ class WorkerSet:
                     pass
         return outputs
 
-    def steer(self, now: float) -> Steered:
+    def converge(self, now: float) -> ReconcileResult:
         """Take the next step in starting the wanted worker processes and stopping the unwanted ones."""
         idle = self._stopping or self._resting
         self._stop_order_deadline = None
         if not self.began or (self.waits and not idle):
-            return Steered((), settled=False)
-        restarting = None if idle else self.refresh.held(self.nodes)
+            return ReconcileResult((), settled=False)
+        restarting = None if idle else self.refresh.next_to_stop(self.nodes)
         outputs = [] if idle else self._advance_replacements()
         wanted = frozenset(
             name
@@ -274,7 +274,7 @@ class WorkerSet:
         )
         actions = reconcile.reconcile(wanted, {n: item.process.state for n, item in self.nodes.items()})
         for name in self._in_stop_order(actions.stop, now):
-            stop = machine.Want(machine.DesiredState.STOPPED)
+            stop = machine.SetDesired(machine.DesiredState.STOPPED)
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
         proceeding = frozenset[str]()
         if actions.stop and not idle:
@@ -285,19 +285,21 @@ class WorkerSet:
         for name in sorted(self.nodes):
             if self.nodes[name].renewed:
                 self.nodes[name].renewed = False
-                outputs += self._supervise(name, self.nodes[name].process.handle(machine.Renewed(), now))
+                outputs += self._supervise(
+                    name, self.nodes[name].process.handle(machine.ParamsChanged(), now)
+                )
             item = self.nodes[name]
-            if name in wanted and (item.outdated or item.blocks_change or (self.chooses and item.older)):
+            if name in wanted and (item.outdated or item.blocks_change or (self.chooses and item.is_legacy)):
                 outputs += self._replace(name, now)
         if not actions.settled:
-            return Steered(tuple(outputs), settled=False, proceeding=proceeding)
+            return ReconcileResult(tuple(outputs), settled=False, proceeding=proceeding)
         return self._finish_step(outputs, wanted)
 
     def _start(self, missing: Iterable[names.NodeName], now: float) -> list[Output]:
         outputs: list[Output] = []
         for item in map(self.nodes.__getitem__, missing):
-            if not (item.dormancy.is_dormant or item.application in self.assessing):
-                run = machine.Want(machine.DesiredState.RUNNING)
+            if not (item.dormancy.is_dormant or item.application in self.assessing_applications):
+                run = machine.SetDesired(machine.DesiredState.RUNNING)
                 outputs += self._supervise(item.name, item.process.handle(run, now))
         return outputs
 
@@ -355,7 +357,7 @@ class WorkerSet:
         deadline = self._stops_began + limits.NODE_STOP_TIMEOUT_S
         roles = {name: plan.roles if (plan := self.nodes[name].last_planned) else () for name in unwanted}
         hosts: dict[str, str] = {role.name: name for name, hosted in roles.items() for role in hosted}
-        free = stop_order.first(
+        free = stop_order.first_to_stop(
             {
                 name: [
                     hosts.get(other, "")
@@ -378,10 +380,10 @@ class WorkerSet:
         self.nodes[name].ack, self.nodes[name].unreadable = None, ()
         outputs: list[Output] = []
         for wanted in (machine.DesiredState.STOPPED, machine.DesiredState.RUNNING):
-            outputs += self._supervise(name, self.nodes[name].process.handle(machine.Want(wanted), now))
+            outputs += self._supervise(name, self.nodes[name].process.handle(machine.SetDesired(wanted), now))
         return outputs
 
-    def _finish_step(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> Steered:
+    def _finish_step(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> ReconcileResult:
         """Clean up once all unwanted worker processes have stopped. If the server is shutting down, report that the
         server agent may exit. Otherwise, stop tracking the unwanted processes and request the deletion of their
         directories.
@@ -389,9 +391,9 @@ class WorkerSet:
         if self._stopping:
             self._stopping = False
             self.began = False
-            return Steered((*outputs, events.AllStopped()), settled=False)
+            return ReconcileResult((*outputs, events.AllStopped()), settled=False)
         stopped = (name for name, item in self.nodes.items() if item.process.state is machine.State.STOPPED)
         unwanted = [name for name in stopped if name not in wanted and not self._resting]
         for name in unwanted:
             del self.nodes[name]
-        return Steered((*outputs, *(events.NodeGone(name) for name in unwanted)), settled=True)
+        return ReconcileResult((*outputs, *(events.NodeGone(name) for name in unwanted)), settled=True)

@@ -15,11 +15,11 @@ class Excerpts:
         self._documents = documents or site_documents.Documents(bodies.get)
         self._unknown_keys: dict[tuple[names.Digest, int], tuple[str, ...]] = {}
 
-    def of_site(self, digest: names.Digest, own: objects.Admission | None) -> expansion.Expanded | None:
+    def for_site(self, digest: names.Digest, own: objects.Admission | None) -> expansion.Expanded | None:
         """Return the excerpt for this server's site, or None if the server lacks the document."""
-        return self._documents.site(digest, own)
+        return self._documents.site_excerpt(digest, own)
 
-    def of_worker(
+    def for_worker(
         self, digest: names.Digest, own: objects.Admission | None, hello: messages.Hello
     ) -> bytes | None:
         """Return the encoded excerpt for a worker process, or None if the process must get the whole document. That
@@ -27,7 +27,7 @@ class Excerpts:
         """
         if hello.speaks < versions.since("frame", messages.Excerpt.__name__):
             return None
-        site, node = self.of_site(digest, own), self._documents.node(digest, own, hello.name)
+        site, node = self.for_site(digest, own), self._documents.node(digest, own, hello.name)
         core_types = () if node is None else {placed.type for placed in node.roles} & set(model.CORE_TYPES)
         if site is None or node is None or core_params.MIC in core_types or core_params.WS in core_types:
             return None

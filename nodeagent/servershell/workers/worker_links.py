@@ -80,7 +80,7 @@ class WorkerLinks:
                 child = self.publisher.children.get(link)
                 item = self._node_of(child)
                 if child is not None and item is not None:
-                    item.linked(link, child.ack)
+                    item.on_connected(link, child.ack)
             case publisher.ChildAck(link, state):
                 item = self._node_of(self.publisher.children.get(link))
                 if item is not None and item.link == link:
@@ -89,7 +89,7 @@ class WorkerLinks:
                 self._verifier.on_disconnect(child.link)
                 item = self._node_of(child)
                 if item is not None and item.link == child.link:
-                    item.unlinked()
+                    item.on_disconnected()
 
     def _node_of(self, child: publisher.Child | None) -> node.Node | None:
         if child is None or child.hello.kind is not messages.ChildKind.NODE:
@@ -110,10 +110,10 @@ class WorkerLinks:
                 self._workers.nodes[names.NodeName(hello.name)],
                 self.publisher.content_for(hello).digest,
             )
-            item.greeted(hello.speaks, self._excerpts.unknown_keys(digest, hello.speaks))
+            item.on_hello(hello.speaks, self._excerpts.unknown_keys(digest, hello.speaks))
             return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))
         return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")
 
     def _excerpt_for(self, child: publisher.Child) -> bytes | None:
         digest = self.publisher.content_for(child.hello).digest
-        return self._excerpts.of_worker(digest, self._admission(), child.hello)
+        return self._excerpts.for_worker(digest, self._admission(), child.hello)

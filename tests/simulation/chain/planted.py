@@ -68,7 +68,7 @@ def alter(owner, name, change):
 @bug("branch name=b1; release options='--confirm 10s'; wait seconds=3; cut_line site=b1; wait seconds=42")
 def unconfirmed_change_stays():
     replace(revert_timer.RevertTimer, "deadline", None)
-    replace(revert_timer.RevertTimer, "expires", returning(False))
+    replace(revert_timer.RevertTimer, "poll_expired", returning(False))
 
 
 @bug(
@@ -198,7 +198,7 @@ def slow_download_outlasts_the_window():
     "wait seconds=50"
 )
 def agent_forgets_its_revision():
-    replace(running.Running, "restore", returning(None))
+    replace(running.RevisionTracker, "restore", returning(None))
 
 
 @bug("branch name=b1; branch name=b2; release options='--stages rest --stage-time 3s'; wait seconds=15")
@@ -311,14 +311,16 @@ def revert_lacks_its_artifact():
         previous = target.unconfirmed and target.unconfirmed.previous.digest
         return [digest for digest in digests if digest != previous or digest == runs]
 
-    replace(running.Running, "_missing_for_revert", returning(""))
+    replace(running.RevisionTracker, "_missing_for_revert", returning(""))
     alter(needs, "revisions", omit_previous)
 
 
 @bug(stored("power_cut_between_two_releases"))
 def power_cut_starts_an_older_release():
-    begin = role_state.Slot.__init__
-    replace(role_state.Slot, "__init__", lambda self, name, good, _latest: begin(self, name, good, None))
+    begin = role_state.RoleMachine.__init__
+    replace(
+        role_state.RoleMachine, "__init__", lambda self, name, good, _latest: begin(self, name, good, None)
+    )
 
 
 @bug("branch name=b1 servers=3 relays=2; cut_relay_line site=b1 relay=a; expect_site_online site=b1")

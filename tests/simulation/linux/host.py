@@ -70,7 +70,7 @@ def _install_processes():
     process_tree.adopt_orphans = lambda **_named: False
     process_tree.exited_children = frozenset
     control_group.root = lambda: None
-    child_setup.heed_signals, child_setup.permits = (lambda: None), (lambda _bounds: True)
+    child_setup.reset_ignored_signals, child_setup.can_set_bounds = (lambda: None), (lambda _bounds: True)
     syscalls.inotify_init = _deny_inotify
     lock.holder = _lock_holder
 

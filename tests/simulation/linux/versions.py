@@ -28,7 +28,7 @@ class Versions:
     def __init__(self):
         self.state, self._present = upgrade.State(SOURCE), {SOURCE}
 
-    def installed(self):
+    def installed_version(self):
         return SOURCE
 
     def has(self, version):
@@ -48,7 +48,7 @@ class Versions:
     async def check(self, version):
         await anyio.sleep(0.5)
 
-    def tidy(self, needed):
+    def clean_up(self, needed):
         self._present = {version for version in self._present if version in needed or version == SOURCE}
 
 

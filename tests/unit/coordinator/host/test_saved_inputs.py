@@ -167,9 +167,9 @@ LINE = join_lines.JoinToken("a" * 64, "b" * 12, "c" * 64)
 def test_a_join_line_is_what_was_meant(form: str, given: Given) -> None:
     requests: list[join_server.JoinOptions] = []
 
-    def join(_layout: object, wanted: join_server.JoinOptions, _means: object) -> join_server.Joined:
+    def join(_layout: object, wanted: join_server.JoinOptions, _means: object) -> join_server.JoinResult:
         requests.append(wanted)
-        return join_server.Joined(names.ServerId("id"), "n1", "parked")
+        return join_server.JoinResult(names.ServerId("id"), "n1", "parked")
 
     given.patched.setattr(join_server, "join", join)
     words = ["-", "--at", "127.0.0.1:1", "--dir", str(given.file.parent / "n1"), "-o", "json"]

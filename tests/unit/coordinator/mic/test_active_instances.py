@@ -30,10 +30,13 @@ def nodes(tmp_path: pathlib.Path) -> pathlib.Path:
 
 
 def wanted(
-    grant: Grant | None, params: process_params.ProcessParams, present: mode_tracker.Part, now_s: float
-) -> mode_tracker.Part:
+    grant: Grant | None,
+    params: process_params.ProcessParams,
+    present: mode_tracker.InstanceMode,
+    now_s: float,
+) -> mode_tracker.InstanceMode:
     machine = mode_tracker.ModeTracker(present, procfs.boot_id())
-    machine.take(grant)
+    machine.set_grant(grant)
     return machine.desired_mode(now_s, 10.0, has_rivals=params.lease is not None)
 
 
@@ -46,7 +49,7 @@ def carry_out_decision(
 ) -> protocol.InstanceReport:
     decision = protocol.Decision(REDIS, mode, "10.2.0.12", lease_s)
     decisions = protocol.Decisions(ID, 1, orders.Number(), contact_s, (decision,))
-    (answer,) = active_roles.carry_out(settings.Layout(nodes.parent), workers, decisions).roles
+    (answer,) = active_roles.apply_legacy_decisions(settings.Layout(nodes.parent), workers, decisions).roles
     return answer
 
 
@@ -107,7 +110,7 @@ def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathl
     ],
 )
 def test_without_a_decision_one_with_rivals_does_not_start(
-    lease: str | None, present: mode_tracker.Part, part: mode_tracker.Part
+    lease: str | None, present: mode_tracker.InstanceMode, part: mode_tracker.InstanceMode
 ) -> None:
     params = msgspec.structs.replace(CONTENDS, lease=lease)
     assert wanted(None, params, present, 5.0) == part

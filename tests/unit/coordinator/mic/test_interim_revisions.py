@@ -62,7 +62,7 @@ def receive(system, name, held, frames, revision=None):
     bodies, server = encoding.BodyCache(), system.agents[name].id
     bodies.add(held.content.digest, held.body)
     taking = object_verifier.Verifier(held.content, bodies, mic_world.CLUSTER, site_reader.check_readable)
-    chooser = running.Running(server, taking, names.NO_VERSION)
+    chooser = running.RevisionTracker(server, taking, names.NO_VERSION)
     if revision is not None:
         chooser.content = held.content.with_running(
             msgspec.structs.replace(held.content.target.content.active, revision=revision)

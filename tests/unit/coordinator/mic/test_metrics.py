@@ -148,8 +148,8 @@ NOW = server_status.Status(
 
 def test_a_server_names_its_nodes_roles_and_programs() -> None:
     histories = {"web1": program_messages.History(1_700_000_000.0, {"crash": 4, "change": 1})}
-    machine = own_metrics.Machine(1.5, 10**9, {NO_SUCH_PID: 4096})
-    found = tuple(own_metrics.families(NOW, histories, machine))
+    machine = own_metrics.ResourceUsage(1.5, 10**9, {NO_SUCH_PID: 4096})
+    found = tuple(own_metrics.metric_families(NOW, histories, machine))
     assert all(family.is_valid for family in found)
     shown = values(found)
     assert shown["tiercast_server_revision"] == 7
@@ -172,7 +172,7 @@ def test_what_the_machine_does_not_tell_is_left_out(tmp_path: Any) -> None:
     assert set(found.memory_bytes) == {0}
     gone = own_metrics.measure(settings.Layout(tmp_path / "nowhere"), ())
     assert gone.free_bytes is None
-    assert "tiercast_server_disk_free_bytes" not in values(tuple(own_metrics.families(NOW, {}, gone)))
+    assert "tiercast_server_disk_free_bytes" not in values(tuple(own_metrics.metric_families(NOW, {}, gone)))
 
 
 def test_every_state_of_a_server_says_something_about_its_roles() -> None:

@@ -142,7 +142,7 @@ def test_a_machine_with_several_addresses_requires_an_explicit_address(tmp_path,
 
 def test_a_service_that_cannot_be_installed_leaves_a_server_that_can_be_run(tmp_path, monkeypatch):
     monkeypatch.setattr(
-        install_service, "MACHINE", install_service.Machine(tmp_path / "none", tmp_path, (), "true")
+        install_service, "MACHINE", install_service.Systemd(tmp_path / "none", tmp_path, (), "true")
     )
     result = without_options(tmp_path, monkeypatch, ("127.0.83.1",), "--now")
     assert isinstance(result.exception, errors.NotFoundError)

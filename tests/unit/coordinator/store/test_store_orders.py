@@ -67,7 +67,7 @@ async def test_copy_resumes_after_a_machine_crash_without_a_coordinator(
     monkeypatch.setattr(copies, "_has_mic", lambda: has_mic[0])
     copies._copy(orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "10.1.0.1", (("10.1.0.2", 7401),)))
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(copies.keep)
+        tasks.start_soon(copies.supervise)
         launcher.running.clear()
         with anyio.fail_after(20):
             while not launcher.running:  # noqa: ASYNC110 a list sends no event
@@ -76,7 +76,7 @@ async def test_copy_resumes_after_a_machine_crash_without_a_coordinator(
     has_mic[0] = True
     launcher.running.clear()
     with anyio.move_on_after(0.02):
-        await copies.keep()
+        await copies.supervise()
     assert launcher.running == [], "mic runs here"
 
 
@@ -94,8 +94,8 @@ async def test_the_store_is_not_deleted_while_the_coordinator_is_still_stopping(
     delete = orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "", ())
     (tmp_path / "store").mkdir()
     with pytest.raises(errors.InUseError):
-        await copies.carry_out(delete)
+        await copies.execute(delete)
     assert (tmp_path / "store").exists()
     worker.process.state = machine.State.STOPPED
-    await copies.carry_out(delete)
+    await copies.execute(delete)
     assert not (tmp_path / "store").exists()

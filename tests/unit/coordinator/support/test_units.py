@@ -14,7 +14,12 @@ from nodeagent.roles import greeter_type, process_params
 )
 def test_options_and_the_document_read_the_same_durations(text, seconds):
     params = msgspec.convert({"command": ["x"], "start_timeout": text}, process_params.ProcessParams)
-    assert process_params.patience_s(params) == durations.seconds(text) == leases.seconds(text, 0) == seconds
+    assert (
+        process_params.ready_timeout_s(params)
+        == durations.seconds(text)
+        == leases.seconds(text, 0)
+        == seconds
+    )
     assert msgspec.convert({"stage_time": text}, model.Rollout).stage_time == text
 
 
@@ -35,8 +40,8 @@ def test_other_sizes_are_rejected(text):
 
 def test_new_spellings_are_reported_for_released_servers_only():
     params = {"start_timeout": "1m30s", "stop": {"timeout": "5s"}, "limits": {"memory": "1.5G"}}
-    assert process_params.newer(params, 3) == ("start_timeout=1m30s", "limits.memory=1.5G")
-    assert process_params.newer(params, units.PROTOCOL) == ()
+    assert process_params.unsupported_params(params, 3) == ("start_timeout=1m30s", "limits.memory=1.5G")
+    assert process_params.unsupported_params(params, units.PROTOCOL) == ()
     assert greeter_type.TYPE.newer({"delay": "1d"}, 3) == ("delay=1d",)
     document = model.Document(
         schema=model.SCHEMA,

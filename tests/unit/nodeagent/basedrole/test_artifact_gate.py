@@ -17,7 +17,7 @@ OLD, NEW = (
     )
     for n in "12"
 )
-STARTED = (events.RoleStarted(SHOP), events.Reported(SHOP, role.Report(role.Health.HEALTHY)))
+STARTED = (events.RoleStarted(SHOP), events.HealthReported(SHOP, role.Report(role.Health.HEALTHY)))
 
 
 class Worker:
@@ -45,12 +45,12 @@ def test_the_old_version_runs_without_a_timeout_until_the_new_one_has_arrived():
     assert worker.feed(events.Tick(), events.Retry()) == []
     assert (worker.ack.outcome, worker.ack.code) == (messages.Outcome.OK, messages.ARTIFACT_PENDING)
     assert worker.ack.artifacts == (OLD.params["artifacts"]["app"],)
-    assert worker.feed(events.Awaiting({})) == [events.Apply(SHOP, OLD, NEW)]
+    assert worker.feed(events.AwaitingChanged({})) == [events.Apply(SHOP, OLD, NEW)]
 
 
 def test_a_role_reports_the_artifacts_of_an_earlier_run_until_that_run_has_ended():
     worker, newest = Worker(), msgspec.structs.replace(NEW, params={"artifacts": {"app": "shop/3"}})
-    finishing = events.Reported(SHOP, role.Report(role.Health.HEALTHY, role.EARLIER_RUN))
+    finishing = events.HealthReported(SHOP, role.Report(role.Health.HEALTHY, role.EARLIER_RUN))
     worker.feed(configured(1, OLD), *STARTED)
     for revision, wanted in ((2, NEW), (3, newest)):
         worker.feed(configured(revision, wanted), events.RoleAppliedHot(SHOP), finishing)
@@ -62,7 +62,7 @@ def test_a_role_reports_the_artifacts_of_an_earlier_run_until_that_run_has_ended
 
 def test_a_restart_or_a_reboot_during_the_download_starts_the_old_version():
     worker = Worker()
-    assert worker.feed(events.Recalled((OLD,)), configured(2, NEW, awaits=True), *STARTED) == [
+    assert worker.feed(events.LastGoodLoaded((OLD,)), configured(2, NEW, awaits=True), *STARTED) == [
         events.Start(SHOP, OLD)
     ]
     assert worker.feed(events.Restart(SHOP), events.RoleStopped(SHOP))[-1] == events.Start(SHOP, OLD)
@@ -71,7 +71,7 @@ def test_a_restart_or_a_reboot_during_the_download_starts_the_old_version():
 def test_a_new_role_starts_only_with_its_artifacts():
     worker = Worker()
     assert worker.feed(configured(1, NEW, awaits=True)) == []
-    assert worker.feed(events.Awaiting({})) == [events.Start(SHOP, NEW)]
+    assert worker.feed(events.AwaitingChanged({})) == [events.Start(SHOP, NEW)]
 
 
 def test_a_rollback_during_the_download_restarts_nothing():
@@ -91,7 +91,7 @@ def test_a_rollback_during_the_download_restarts_nothing():
 )
 def test_a_server_fails_only_if_its_download_needs_an_operator(waits, download, outcome, code):
     pending = messages.RoleAck(SHOP, messages.Level.ACCEPTED, messages.Outcome.OK, messages.ARTIFACT_PENDING)
-    verdict = acks.Verdict(
+    verdict = acks.AckContent(
         names.Version(1, 2), "", messages.Level.ACCEPTED, messages.Outcome.OK, roles=(pending,) * waits
     )
     verdict = acks.with_downloads(verdict, {SHOP: download})

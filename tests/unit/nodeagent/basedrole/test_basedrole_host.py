@@ -53,7 +53,7 @@ async def test_an_unannounced_change_is_seen_and_a_poll_without_one_costs_no_ste
     wanted = events.DesiredRole(names.RoleName("quiet1"), KIND, {}, *where)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(one.run)
-        one.take(role.View(names.Version(1, 1), names.Digest("0" * 64), b"{}"), [wanted])
+        one.configure(role.View(names.Version(1, 1), names.Digest("0" * 64), b"{}"), [wanted])
         with anyio.fail_after(PATIENCE_S):
             while not received or received[-1].level is not messages.Level.READY:  # noqa: ASYNC110 a list sends no event
                 await anyio.sleep(0.001)

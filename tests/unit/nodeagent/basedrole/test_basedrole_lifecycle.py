@@ -49,7 +49,7 @@ class Node:
                 match act:
                     case events.Acked(ack=ack):
                         self.ack = ack
-                    case events.Tell():
+                    case events.NotifyConfigured():
                         pass
                     case _:
                         self.done.append(act)
@@ -61,7 +61,9 @@ class Node:
 
     def running(self, revision: int = 1, **params: Any) -> "Node":
         self.feed(
-            configured(revision, wanted(**params)), events.RoleStarted(ONE), events.Reported(ONE, HEALTHY)
+            configured(revision, wanted(**params)),
+            events.RoleStarted(ONE),
+            events.HealthReported(ONE, HEALTHY),
         )
         assert self.says() == (revision, "ready", "ok", "")
         return self
@@ -73,7 +75,7 @@ def test_a_role_is_accepted_then_applied_then_ready() -> None:
     assert node.says() == (1, "accepted", "ok", "")
     node.feed(events.RoleStarted(ONE))
     assert node.says() == (1, "applied", "ok", "")
-    node.feed(events.Reported(ONE, HEALTHY))
+    node.feed(events.HealthReported(ONE, HEALTHY))
     assert node.says() == (1, "ready", "ok", "")
 
 
@@ -92,7 +94,7 @@ def test_an_unchanged_role_is_not_touched_and_its_ack_moves_to_the_new_version()
 
 def test_a_running_role_receives_every_view() -> None:
     node = Node().running(a=1)
-    assert events.Tell(ONE, view(2)) in node.machine.handle(configured(2, wanted(a=1)), 0.0)
+    assert events.NotifyConfigured(ONE, view(2)) in node.machine.handle(configured(2, wanted(a=1)), 0.0)
 
 
 def test_new_parameters_are_applied_hot() -> None:
@@ -100,7 +102,7 @@ def test_new_parameters_are_applied_hot() -> None:
     assert node.feed(configured(2, wanted(a=2)))[-1] == events.Apply(ONE, wanted(a=1), wanted(a=2))
     node.feed(events.RoleAppliedHot(ONE))
     assert node.says() == (2, "applied", "ok", "")
-    node.feed(events.Reported(ONE, HEALTHY))
+    node.feed(events.HealthReported(ONE, HEALTHY))
     assert node.says() == (2, "ready", "ok", "")
 
 
@@ -131,7 +133,7 @@ def test_a_retry_tries_refused_parameters_again() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)), events.RoleRefused(ONE, "params", "no"))
     assert node.feed(events.Retry()) == [events.Apply(ONE, wanted(a=1), wanted(a=2))]
-    node.feed(events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleAppliedHot(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (2, "ready", "ok", "")
 
 
@@ -139,7 +141,7 @@ def test_a_restart_that_fails_goes_back_to_the_last_good_parameters() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)), events.RoleRestartNeeded(ONE), events.RoleStopped(ONE))
     assert node.feed(events.RoleRefused(ONE, "port_taken", "by another")) == [events.Start(ONE, wanted(a=1))]
-    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (2, "accepted", "refused", "port_taken")
     assert node.ack is not None
     assert node.ack.roles[0].detail == "by another; the last good parameters are running"
@@ -166,27 +168,27 @@ def test_a_first_start_that_is_refused_is_tried_again_slower_and_slower() -> Non
         assert node.feed(events.Tick()) == [events.Start(ONE, wanted(a=1))]
     assert pauses == sorted(pauses)
     assert pauses[-1] == pytest.approx(limits.RESTART_BACKOFF_MAX_S)
-    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (1, "ready", "ok", "")
 
 
 def test_a_role_that_fails_under_new_parameters_goes_back_to_the_last_good_ones() -> None:
     node = Node().running(a=1)
-    node.feed(configured(2, wanted(a=2)), events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(configured(2, wanted(a=2)), events.RoleAppliedHot(ONE), events.HealthReported(ONE, HEALTHY))
     node.now = role_state.GOOD_AFTER_S - 1
     failed = role.Report(role.Health.FAILED, "crash_loop", "ended 3 times")
-    assert node.feed(events.Reported(ONE, failed)) == [events.Stop(ONE, "crash")]
+    assert node.feed(events.HealthReported(ONE, failed)) == [events.Stop(ONE, "crash")]
     assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, wanted(a=1))]
-    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (2, "accepted", "failed", "crash_loop")
 
 
 def test_parameters_that_were_healthy_for_long_are_the_good_ones() -> None:
     node = Node().running(a=1)
-    node.feed(configured(2, wanted(a=2)), events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(configured(2, wanted(a=2)), events.RoleAppliedHot(ONE), events.HealthReported(ONE, HEALTHY))
     node.now = role_state.GOOD_AFTER_S
-    assert node.feed(events.Tick()) == [events.Remember(ONE, wanted(a=2))]
-    assert node.feed(events.Reported(ONE, role.Report(role.Health.FAILED, "crash_loop"))) == []
+    assert node.feed(events.Tick()) == [events.SaveLastGood(ONE, wanted(a=2))]
+    assert node.feed(events.HealthReported(ONE, role.Report(role.Health.FAILED, "crash_loop"))) == []
     assert node.says() == (2, "accepted", "failed", "crash_loop")
 
 
@@ -194,7 +196,7 @@ def test_parameters_that_were_healthy_for_long_are_the_good_ones() -> None:
 def test_unconfirmed_parameters_become_good_only_with_the_confirmation(is_confirmed, fallback) -> None:
     node = Node().running(a=1)
     unconfirmed = events.Configured(msgspec.structs.replace(view(2), is_unconfirmed=True), (wanted(a=2),))
-    node.feed(unconfirmed, events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(unconfirmed, events.RoleAppliedHot(ONE), events.HealthReported(ONE, HEALTHY))
     node.now = role_state.GOOD_AFTER_S
     assert node.feed(events.Tick()) == []
     if is_confirmed:
@@ -206,7 +208,7 @@ def test_unconfirmed_parameters_become_good_only_with_the_confirmation(is_confir
 def test_parameters_that_failed_are_no_good_ones() -> None:
     node = Node()
     node.feed(configured(1, wanted(a=1)), events.RoleStarted(ONE))
-    node.feed(events.Reported(ONE, role.Report(role.Health.FAILED, "crash_loop")))
+    node.feed(events.HealthReported(ONE, role.Report(role.Health.FAILED, "crash_loop")))
     node.feed(configured(2, wanted(a=2)), events.RoleRefused(ONE, "params", "no"))
     assert node.ack is not None
     assert node.ack.roles[0].detail == "no; the previous parameters are running"
@@ -215,14 +217,16 @@ def test_parameters_that_failed_are_no_good_ones() -> None:
 
 def test_remembered_parameters_are_fallen_back_on_in_the_next_life() -> None:
     node = Node()
-    node.feed(events.Recalled((wanted(a=1),)), configured(2, wanted(a=2)))
+    node.feed(events.LastGoodLoaded((wanted(a=1),)), configured(2, wanted(a=2)))
     assert node.feed(events.RoleRefused(ONE, "params", "no")) == [events.Start(ONE, wanted(a=1))]
 
 
 def test_a_node_that_was_given_up_starts_with_the_remembered_parameters() -> None:
     node = Node()
-    given_up = events.GivenUp("crash_loop", "the node ended 3 times")
-    started = node.feed(events.Recalled((wanted(a=1),)), events.Configured(view(2), (wanted(a=2),), given_up))
+    given_up = events.CrashLoop("crash_loop", "the node ended 3 times")
+    started = node.feed(
+        events.LastGoodLoaded((wanted(a=1),)), events.Configured(view(2), (wanted(a=2),), given_up)
+    )
     assert started == [events.Start(ONE, wanted(a=1))]
     assert node.says() == (2, "accepted", "failed", "crash_loop")
 
@@ -232,7 +236,7 @@ def test_a_newer_configuration_supersedes_one_in_progress_and_nothing_in_between
     node.feed(configured(2, wanted(a=2)))
     assert node.feed(configured(3, wanted(a=3)), configured(4, wanted(a=4))) == [events.Cancel(ONE)] * 2
     assert node.feed(events.RoleAppliedHot(ONE)) == [events.Apply(ONE, wanted(a=2), wanted(a=4))]
-    node.feed(events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleAppliedHot(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (4, "ready", "ok", "")
 
 
@@ -255,13 +259,13 @@ def test_a_refusal_of_superseded_parameters_does_not_count_against_the_desired_o
 def test_a_change_taken_back_before_the_restart_restarts_nothing() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)), configured(3, wanted(a=1)))
-    assert node.feed(events.RoleRestartNeeded(ONE), events.Reported(ONE, HEALTHY)) == []
+    assert node.feed(events.RoleRestartNeeded(ONE), events.HealthReported(ONE, HEALTHY)) == []
     assert node.says() == (3, "ready", "ok", "")
 
 
 def test_ready_is_lowered_the_moment_the_role_is_not_healthy() -> None:
     node = Node().running(a=1)
-    node.feed(events.Reported(ONE, role.Report(role.Health.DEGRADED, "probe_failed", "no answer")))
+    node.feed(events.HealthReported(ONE, role.Report(role.Health.DEGRADED, "probe_failed", "no answer")))
     assert node.says() == (1, "applied", "ok", "")
     assert node.ack is not None
     assert node.ack.roles[0].code == "probe_failed"
@@ -273,14 +277,14 @@ def test_a_role_that_never_gets_healthy_has_failed_after_the_ready_time_out() ->
     node.now = limits.READY_TIMEOUT_S
     node.feed(events.Tick())
     assert node.says() == (1, "applied", "failed", "ready_timeout")
-    node.feed(events.Reported(ONE, HEALTHY))
+    node.feed(events.HealthReported(ONE, HEALTHY))
     assert node.says() == (1, "ready", "ok", "")
 
 
 def test_the_node_is_as_far_as_its_slowest_role_and_as_well_as_its_worst() -> None:
     node = Node()
     node.feed(configured(1, wanted("one"), wanted("two")))
-    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY), events.RoleStarted(TWO))
+    node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY), events.RoleStarted(TWO))
     assert node.says() == (1, "applied", "ok", "")
     node.feed(events.RoleFailed(TWO, "exception", "boom"))
     assert node.says() == (1, "accepted", "failed", "exception")
@@ -291,7 +295,7 @@ def test_the_node_is_as_far_as_its_slowest_role_and_as_well_as_its_worst() -> No
 def test_a_role_that_is_not_wanted_any_more_is_stopped_and_leaves_the_ack() -> None:
     node = Node()
     node.feed(configured(1, wanted("one"), wanted("two")), events.RoleStarted(ONE), events.RoleStarted(TWO))
-    node.feed(events.Reported(ONE, HEALTHY), events.Reported(TWO, HEALTHY))
+    node.feed(events.HealthReported(ONE, HEALTHY), events.HealthReported(TWO, HEALTHY))
     assert node.feed(configured(2, wanted("one"))) == [events.Stop(TWO, "stop")]
     assert node.says() == (2, "ready", "ok", "")
 
@@ -319,7 +323,7 @@ def test_a_node_without_roles_stops_at_once() -> None:
         events.RoleRefused(ONE, "params", "no"),
         events.RoleFailed(ONE, "exception", "boom"),
         events.RoleStopped(ONE),
-        events.Reported(ONE, HEALTHY),
+        events.HealthReported(ONE, HEALTHY),
     ],
 )
 def test_every_event_is_taken_in_every_phase(phase: role_state.Phase, event: events.RoleInput) -> None:
@@ -352,7 +356,7 @@ def test_the_word_of_a_role_for_its_health_is_passed_on() -> None:
     node = Node().running(a=1)
     assert node.ack is not None
     assert node.ack.roles[0].health == "healthy"
-    node.feed(events.Reported(ONE, role.Report(role.Health.DEGRADED, "slow", "half of it answers")))
+    node.feed(events.HealthReported(ONE, role.Report(role.Health.DEGRADED, "slow", "half of it answers")))
     assert node.says() == (1, "applied", "ok", "")
     assert node.ack.roles[0].health == "degraded"
     node.feed(configured(2, wanted(a=2)))
@@ -361,11 +365,11 @@ def test_the_word_of_a_role_for_its_health_is_passed_on() -> None:
 
 def test_a_role_that_runs_and_has_failed_is_started_anew_on_request() -> None:
     node = Node().running(a=1)
-    node.feed(events.Reported(ONE, role.Report(role.Health.FAILED, "crash_loop", "ended 3 times")))
+    node.feed(events.HealthReported(ONE, role.Report(role.Health.FAILED, "crash_loop", "ended 3 times")))
     assert node.says() == (1, "accepted", "failed", "crash_loop")
     assert node.feed(events.Retry()) == [events.Stop(ONE, "request")]
     assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, wanted(a=1))]
-    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (1, "ready", "ok", "")
     assert node.feed(events.Retry()) == []
 
@@ -379,17 +383,17 @@ def test_what_the_machine_alone_refuses_is_tried_again_and_the_role_runs_on() ->
     assert node.feed(events.Tick()) == [events.Apply(ONE, wanted(a=1), wanted(a=2))]
     assert node.feed(events.RoleRefused(ONE, "disk_full", "no room", passes=True)) == []
     node.now += limits.RESTART_BACKOFF_MAX_S
-    node.feed(events.Tick(), events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.Tick(), events.RoleAppliedHot(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (2, "ready", "ok", "")
 
 
 def test_changed_files_are_reported_and_repaired_by_a_retry() -> None:
     node = Node().running(a=1)
-    node.feed(events.Reported(ONE, role.Report(role.Health.HEALTHY, role.DRIFT, "changed: a.conf")))
+    node.feed(events.HealthReported(ONE, role.Report(role.Health.HEALTHY, role.DRIFT, "changed: a.conf")))
     assert node.ack is not None
     assert (node.says()[1:3], node.ack.roles[0].code) == (("ready", "ok"), role.DRIFT)
     assert node.feed(events.Retry()) == [events.Apply(ONE, wanted(a=1), wanted(a=1))]
-    node.feed(events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleAppliedHot(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.ack.roles[0].code == ""
 
 
@@ -411,7 +415,7 @@ def test_a_restart_on_request_starts_the_same_parameters_again_and_lowers_the_ac
     assert first[0].ack.level is messages.Level.ACCEPTED
     assert first[1:] == (events.Stop(ONE, "request"),)
     assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, wanted(a=1))]
-    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     assert node.says() == (1, "ready", "ok", "")
 
 
@@ -423,7 +427,7 @@ def test_a_restart_on_request_waits_for_a_change_and_needs_none_while_the_role_s
     assert node.feed(events.Restart(ONE)) == []
     assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, wanted(a=2))]
     assert node.feed(events.Restart(ONE)) == []
-    assert node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY)) == []
+    assert node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY)) == []
 
 
 def test_a_restart_on_request_tries_again_what_was_refused() -> None:

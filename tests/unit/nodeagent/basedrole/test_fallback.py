@@ -22,7 +22,9 @@ def program(release, database=None, **params):
 
 def node_with(first):
     node = Node()
-    node.feed(events.Configured(view(1), (first,)), events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    node.feed(
+        events.Configured(view(1), (first,)), events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY)
+    )
     return node
 
 
@@ -31,8 +33,10 @@ def fail(node, broken, **more):
     node.feed(
         events.Configured(view(2), (broken,), **more), events.RoleRestartNeeded(ONE), events.RoleStopped(ONE)
     )
-    (start,) = node.feed(events.RoleStarted(ONE), events.Reported(ONE, FAILED), events.RoleStopped(ONE))[-1:]
-    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    (start,) = node.feed(
+        events.RoleStarted(ONE), events.HealthReported(ONE, FAILED), events.RoleStopped(ONE)
+    )[-1:]
+    node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     return start.wanted
 
 
@@ -72,7 +76,9 @@ def client(release, password):
 def test_a_fallback_tries_the_new_password_and_then_the_old_one():
     node = node_with(client("good", 1))
     assert fail(node, client("broken", 2)) == client("good", 2)
-    assert node.feed(events.Reported(ONE, FAILED), events.RoleStopped(ONE))[-1].wanted == client("good", 1)
+    assert node.feed(events.HealthReported(ONE, FAILED), events.RoleStopped(ONE))[-1].wanted == client(
+        "good", 1
+    )
 
 
 def test_a_program_that_fails_with_only_a_new_password_returns_to_the_old_one():

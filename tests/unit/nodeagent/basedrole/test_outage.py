@@ -20,16 +20,16 @@ def after(node, seconds):
 
 
 def restart(node):
-    node.feed(events.Restart(ONE), events.RoleStopped(ONE), STARTED, events.Reported(ONE, NOT_READY))
+    node.feed(events.Restart(ONE), events.RoleStopped(ONE), STARTED, events.HealthReported(ONE, NOT_READY))
 
 
 def test_a_role_that_stops_serving_by_itself_has_an_unplanned_outage_until_it_serves_again():
     node = Node().running()
-    node.feed(events.Reported(ONE, NOT_READY))
+    node.feed(events.HealthReported(ONE, NOT_READY))
     assert [after(node, outage.NOTICE_S - 1), after(node, 1)] == ["", messages.UNPLANNED]
     restart(node)
     assert after(node, 1) == messages.UNPLANNED
-    node.feed(events.Reported(ONE, HEALTHY))
+    node.feed(events.HealthReported(ONE, HEALTHY))
     assert after(node, 0) == ""
 
 
@@ -37,7 +37,7 @@ def test_a_start_is_slow_only_in_comparison_with_the_earlier_starts():
     node = Node()
     node.feed(configured(1, wanted()), STARTED)
     assert after(node, 100) == messages.NORMAL_START
-    node.feed(events.Reported(ONE, HEALTHY))
+    node.feed(events.HealthReported(ONE, HEALTHY))
     restart(node)
     assert [after(node, 229), after(node, 1)] == [messages.NORMAL_START, messages.SLOW_START]
 
@@ -57,5 +57,5 @@ def test_earlier_parameters_that_stop_serving_during_a_download_are_an_unplanned
     change = configured(2, wanted(a=2))
     node.feed(events.Configured(change.view, change.roles, awaiting={ONE: messages.ARTIFACT_PENDING}))
     assert after(node, 100) == ""
-    node.feed(events.Reported(ONE, NOT_READY))
+    node.feed(events.HealthReported(ONE, NOT_READY))
     assert after(node, 10) == messages.UNPLANNED

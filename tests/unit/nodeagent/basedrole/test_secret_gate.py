@@ -18,19 +18,19 @@ def test_a_reboot_between_the_revision_and_the_value_starts_the_old_version(tmp_
         for pin in pins
     )
     cache.write(pins[0], payloads[0])
-    assert start_gate.awaiting(None, cache, [old]) == {}
-    slot = role_state.Slot(name, old)
-    assert slot.want(new, None, 0.0, awaits=start_gate.awaiting(None, cache, [new])[name]) == (
+    assert start_gate.blocked_roles(None, cache, [old]) == {}
+    slot = role_state.RoleMachine(name, old)
+    assert slot.set_desired(new, None, 0.0, awaits=start_gate.blocked_roles(None, cache, [new])[name]) == (
         events.Start(name, old),
     )
     slot.handle(events.RoleStarted(name), 0.0)
     assert (slot.ack().outcome, slot.ack().code) == (messages.Outcome.OK, role.SECRET_MISSING)
     assert slot.ack().secrets == (pins[0],)
     cache.write(pins[1], payloads[1])
-    assert start_gate.awaiting(None, cache, [new]) == {}
-    assert slot.supplied("", 1.0) == (events.Apply(name, old, new),)
+    assert start_gate.blocked_roles(None, cache, [new]) == {}
+    assert slot.set_awaiting("", 1.0) == (events.Apply(name, old, new),)
     (tmp_path / "secrets" / pins[1]).write_bytes(b"damaged")
-    assert start_gate.awaiting(None, cache, [new]) == {name: role.SECRET_MISSING}
+    assert start_gate.blocked_roles(None, cache, [new]) == {name: role.SECRET_MISSING}
 
 
 def test_a_role_that_was_healthy_only_briefly_can_start_with_its_old_secret_after_a_reboot():
@@ -42,12 +42,12 @@ def test_a_role_that_was_healthy_only_briefly_can_start_with_its_old_secret_afte
         )
         for pin in pins
     )
-    slot = role_state.Slot(name, None)
-    slot.want(old, None, 0.0)
+    slot = role_state.RoleMachine(name, None)
+    slot.set_desired(old, None, 0.0)
     assert slot.handle(events.RoleStarted(name), 0.0) == ()
-    healthy = events.Reported(name, role.Report(role.Health.HEALTHY))
-    assert slot.handle(healthy, 1.0) == (events.Remember(name, old),)
+    healthy = events.HealthReported(name, role.Report(role.Health.HEALTHY))
+    assert slot.handle(healthy, 1.0) == (events.SaveLastGood(name, old),)
     assert slot.handle(healthy, 2.0) == ()
 
-    rebooted = role_state.Slot(name, old)
-    assert rebooted.want(new, None, 0.0, awaits=role.SECRET_MISSING) == (events.Start(name, old),)
+    rebooted = role_state.RoleMachine(name, old)
+    assert rebooted.set_desired(new, None, 0.0, awaits=role.SECRET_MISSING) == (events.Start(name, old),)

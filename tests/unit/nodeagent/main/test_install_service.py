@@ -40,7 +40,7 @@ class World:
         booted, units, shipped = root / "booted", root / "units", root / "shipped"
         for folder in (booted, units, shipped, root / "c1" / "identity"):
             folder.mkdir(parents=True)
-        self.machine = install_service.Machine(booted, units, (shipped,), str(script))
+        self.machine = install_service.Systemd(booted, units, (shipped,), str(script))
         self.layout = settings.Layout(root / "c1")
 
     def install(self, unit: str = "tiercast", user: str | None = None, **more: bool) -> list[str]:
@@ -119,7 +119,7 @@ def test_a_dry_run_needs_neither_systemd_nor_root_and_changes_nothing(
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     world.machine.booted.rmdir()
-    assert systemd_unit.server_of(world.install(dry_run=True)[0]) == str(world.layout.root)
+    assert systemd_unit.server_directory(world.install(dry_run=True)[0]) == str(world.layout.root)
     assert list(world.machine.units.iterdir()) == []
 
 
@@ -176,7 +176,7 @@ def test_a_service_that_does_not_start_is_reported_with_its_reason(world: World)
 
 
 def test_every_character_of_a_path_means_itself() -> None:
-    text = systemd_unit.text(systemd_unit.Unit("/opt/100% my/tiercast", '/srv/a $HOME "b" \\c', "root"))
+    text = systemd_unit.render(systemd_unit.Unit("/opt/100% my/tiercast", '/srv/a $HOME "b" \\c', "root"))
     unit = read(text)
     words = shlex.split(unit["Service"]["ExecStart"].replace("$$", "$").replace("%%", "%"))
     assert words == ["/opt/100% my/tiercast", "server", "run", "--dir", '/srv/a $HOME "b" \\c']
@@ -191,14 +191,14 @@ def test_every_character_of_a_path_means_itself() -> None:
 @pytest.mark.parametrize(("user", "version"), [("root", 255), ("root", 252), ("shop", 255)])
 def test_the_companion_unit_outlasts_the_agent_and_stops_the_programs_at_shutdown(user, version) -> None:
     unit = systemd_unit.Unit("/opt/tiercast/bin/tiercast", "/srv/n1", user, version)
-    assert "%N-programs.service" in read(systemd_unit.text(unit))["Unit"]["After"]
-    service = read(systemd_unit.programs_text(unit))["Service"]
+    assert "%N-programs.service" in read(systemd_unit.render(unit))["Unit"]["After"]
+    service = read(systemd_unit.render_programs_unit(unit))["Service"]
     assert service["ExecStop"] == "-/opt/tiercast/bin/tiercast server stop --on-shutdown --dir /srv/n1"
     assert service["User"] == user
     assert ("Delegate" in service) is unit.has_programs_unit is ("RemainAfterExit" not in service)
 
 
 def test_programs_are_stopped_with_the_service_only_where_the_machine_shuts_down(world: World) -> None:
-    assert not install_service.shuts_down(world.machine)
+    assert not install_service.is_shutting_down(world.machine)
     world.active.write_text("stopping\n", encoding="utf-8")
-    assert install_service.shuts_down(world.machine)
+    assert install_service.is_shutting_down(world.machine)

@@ -62,7 +62,7 @@ class Mic:
         self.keys: dict[str, names.ServerId] = {}
 
     def granted(
-        self, _wanted: mechanics.JoinOptions, key_pem: bytes, _means: mechanics.Means
+        self, _wanted: mechanics.JoinOptions, key_pem: bytes, _means: mechanics.Dependencies
     ) -> tuple[join_client.ServerAddress, names.ClusterId, join_messages.Grant]:
         key = certificates.key_digest(certificates.private_key(key_pem).public_key())
         if self.keys and key not in self.keys:
@@ -80,8 +80,8 @@ class Mic:
         return PLACE, CLUSTER, grant
 
 
-def means() -> mechanics.Means:
-    return mechanics.Means(mic_world.Clock(), mic_world.Random(), lambda _s: None, lambda _text: None)
+def means() -> mechanics.Dependencies:
+    return mechanics.Dependencies(mic_world.Clock(), mic_world.Random(), lambda _s: None, lambda _text: None)
 
 
 @pytest.fixture
@@ -93,13 +93,13 @@ def test_a_join_killed_at_any_write_can_be_repeated_and_gives_the_same_server(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, killing: Killing
 ) -> None:
     first = Mic()
-    monkeypatch.setattr(mechanics, "_granted", first.granted)
+    monkeypatch.setattr(mechanics, "_obtain_grant", first.granted)
     mechanics.join(settings.Layout(tmp_path / "whole"), WANTED, means())
     points = killing.points
     assert points >= 14
     for until in range(1, points + 1):
         mic, layout = Mic(), settings.Layout(tmp_path / str(until))
-        monkeypatch.setattr(mechanics, "_granted", mic.granted)
+        monkeypatch.setattr(mechanics, "_obtain_grant", mic.granted)
         killing.at(until)
         with pytest.raises(KilledError):
             mechanics.join(layout, WANTED, means())

@@ -94,7 +94,7 @@ class Machine:
 
     def leave(self) -> join_messages.Left:
         """The command, as a person says it."""
-        reported = leave_system.rehearsed(self.layout)
+        reported = leave_system.dry_run(self.layout)
         leave_system.leave(self.layout, lambda _text: None)
         return reported
 
@@ -150,7 +150,7 @@ def test_a_leave_killed_at_any_point_continues_when_it_is_repeated(
         with pytest.raises(KilledError):
             machine.leave()
         if machine.left == 0:
-            assert leave_system.begun(machine.layout) is None
+            assert leave_system.saved_response(machine.layout) is None
         if not machine.is_gone():
             assert machine.leave().name == "n1", until
         assert machine.is_gone(), until
@@ -201,6 +201,6 @@ def test_one_that_has_left_is_not_run_again_and_no_other_joins_before_it_is_gone
         run_server.run(machine.layout, None, "info")
     assert "server leave" in raised.value.hint
     with pytest.raises(errors.InUseError, match="has left"):
-        mechanics._before(machine.layout, join_lines.JoinToken("0" * 64, "1" * 16, "2" * 64))
+        mechanics._earlier_result(machine.layout, join_lines.JoinToken("0" * 64, "1" * 16, "2" * 64))
     machine.leave()
     assert machine.is_gone()

@@ -98,7 +98,7 @@ def test_the_installation_stays_for_the_unit_of_another_server(world, tmp_path):
 
 
 def test_an_installation_that_a_process_still_uses_is_kept_with_an_error(world, monkeypatch):
-    monkeypatch.setattr(purge, "_users", lambda _prefix: ["4711"])
+    monkeypatch.setattr(purge, "_using_processes", lambda _prefix: ["4711"])
     monkeypatch.setattr(purge, "EXIT_S", purge.POLL_INTERVAL_S)
     with pytest.raises(errors.InUseError, match="process 4711"):
         uninstall(world, "--purge", "--yes")

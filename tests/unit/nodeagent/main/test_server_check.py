@@ -16,7 +16,7 @@ ADDRESS = "127.0.84.1"
 
 def rows(
     root: pathlib.Path, address: str | None = ADDRESS, wall: float = 1_790_000_000.0
-) -> dict[str, check_machine.Row]:
+) -> dict[str, check_machine.CheckResult]:
     clock = mic_world.Clock()
     clock.now = wall - 1_700_000_000.0
     return {
@@ -96,8 +96,8 @@ def test_a_server_that_does_not_answer_the_clock_query_fails_the_check(tmp_path:
 
 def test_it_exits_1_where_something_fails_and_says_it_in_json_and_as_a_table() -> None:
     bad = (
-        check_machine.Row("a", "ok", "fine", "never shown"),
-        check_machine.Row("disk", "fail", "full", "empty it"),
+        check_machine.CheckResult("a", "ok", "fine", "never shown"),
+        check_machine.CheckResult("disk", "fail", "full", "empty it"),
     )
     assert (check_machine.exit_code(bad), check_machine.exit_code(bad[:1])) == (1, 0)
     assert json.loads(check_machine.as_json(bad))["ok"] is False

@@ -51,7 +51,7 @@ class World:
         monkeypatch.setattr(activity, "SYNCED_EVERY_S", 0.002)
 
     @functools.cached_property
-    def activity(self) -> activity.Activity:
+    def activity(self) -> activity.ModeController:
         """Created in the event loop."""
         return self.create()
 
@@ -76,16 +76,16 @@ class World:
         control = activity.ProgramControl(
             lambda: now, self._start, self._stop, lambda: self.acts.append("kill"), lambda: None
         )
-        return activity.Activity(control, mode_tracker.STOPPED, timer)
+        return activity.ModeController(control, mode_tracker.STOPPED, timer)
 
     def _start(self) -> None:
         self.acts.append(" ".join(self.activity.command(PARAMS).argv))
-        self.activity.spawned(effects.ProcessId(4711, 1, ""))
+        self.activity.on_spawned(effects.ProcessId(4711, 1, ""))
 
     async def _stop(self, timeout_s: float) -> None:
         self.acts.append(("stop", timeout_s))
         await anyio.sleep(0.01)
-        self.activity.exited(self.exit_status, requested=True)
+        self.activity.on_exited(self.exit_status, requested=True)
 
     async def _run(self, _launcher: Any, command: effects.Command, _within_s: float) -> captured.Outcome:
         answers = self.outcomes[command.argv[0]]
@@ -145,7 +145,7 @@ async def test_a_standby_whose_synced_does_not_say_yes_does_not_count_as_synced(
         tasks.cancel_scope.cancel()
     assert state.detail.startswith(detail)
     assert len(state.detail) <= 200
-    assert (state.synced_s, world.activity.synced) == (0.0, False)
+    assert (state.synced_s, world.activity.is_synced) == (0.0, False)
 
 
 async def test_a_synced_command_that_hangs_delays_no_decision(world: World) -> None:
@@ -231,16 +231,16 @@ async def test_a_crashed_program_waits_for_a_synced_standby_even_after_its_host_
     world: World, has_spare: bool
 ) -> None:
     world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=has_spare))
-    assert world.activity.first()
-    assert world.activity.exited(-9, requested=False) == has_spare
-    assert world.create().first() != has_spare
+    assert world.activity.enter_initial_mode()
+    assert world.activity.on_exited(-9, requested=False) == has_spare
+    assert world.create().enter_initial_mode() != has_spare
 
 
 async def test_a_standby_that_never_gets_synced_is_degraded(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.decide(STANDBY)
-    assert world.activity.first()
+    assert world.activity.enter_initial_mode()
     assert world.activity.report(role.Report(role.Health.HEALTHY)).health is role.Health.PROGRESSING
     monkeypatch.setattr(activity, "FIRST_SYNC_S", 0.0)
     report = world.activity.report(role.Report(role.Health.HEALTHY))
@@ -265,7 +265,7 @@ async def test_a_decision_that_cannot_be_read_for_a_moment_ends_nothing(
             while len(tries) < 5:  # noqa: ASYNC110 a list sends no event
                 await anyio.sleep(0.001)
         tasks.cancel_scope.cancel()
-    assert world.activity.present == mode_tracker.ACTIVE
+    assert world.activity.current_mode == mode_tracker.ACTIVE
     assert world.acts[-1] == "run"
 
 
@@ -283,7 +283,7 @@ async def test_a_standby_that_has_everything_is_ready_though_it_serves_no_one(
 ) -> None:
     monkeypatch.setattr(activity, "SYNCED_EVERY_S", 60.0)
     world.activity._tracker.present = (
-        mode_tracker.ACTIVE if mode is Mode.ACTIVE else mode_tracker.Part(mode, "10.2.0.12")
+        mode_tracker.ACTIVE if mode is Mode.ACTIVE else mode_tracker.InstanceMode(mode, "10.2.0.12")
     )
     world.activity._replication.synced_s = active_state.now_s() if synced else 0.0
     silent = role.Report(role.Health.PROGRESSING, "not_ready", "connection refused")
@@ -297,10 +297,10 @@ def last_state(world: World) -> active_state.State:
 async def test_a_killed_stop_is_no_crash_and_is_remembered_with_its_position(world: World) -> None:
     world.outcomes["position"] = [captured.Outcome(0, "42")]
     world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
-    assert world.activity.first()
-    assert not world.activity.exited(-9, requested=True)
-    await world.activity.ended()
-    assert world.create().first()
+    assert world.activity.enter_initial_mode()
+    assert not world.activity.on_exited(-9, requested=True)
+    await world.activity.on_stopped()
+    assert world.create().enter_initial_mode()
     state = last_state(world)
     assert (state.planned, state.position, state.stop_problem) == (
         True,
@@ -311,9 +311,9 @@ async def test_a_killed_stop_is_no_crash_and_is_remembered_with_its_position(wor
 
 async def test_a_program_that_is_killed_for_its_probe_has_crashed(world: World) -> None:
     world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
-    assert world.activity.first()
-    assert world.activity.exited(-9, requested=True, is_hung=True)
-    await world.activity.ended()
+    assert world.activity.enter_initial_mode()
+    assert world.activity.on_exited(-9, requested=True, is_hung=True)
+    await world.activity.on_stopped()
     assert not last_state(world).planned
 
 
@@ -325,19 +325,19 @@ async def test_the_standbys_of_a_hanging_program_are_exempt_while_it_is_stopped(
             with anyio.fail_after(20):
                 while (await world.until(Mode.ACTIVE)).starting != is_exempt:  # noqa: ASYNC110 a file sends no event
                     await anyio.sleep(0.001)
-            world.activity.hangs()
+            world.activity.on_hung()
         tasks.cancel_scope.cancel()
     assert last_state(world).starting
 
 
 async def test_the_role_host_does_not_start_an_instance_without_its_marker(world: World) -> None:
     world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 2)))
-    data = instance_data.Data(world.node, "")
+    data = instance_data.InstanceData(world.node, "")
     data.mark(standby.Marker("a", 1))
-    assert not world.activity.first()
+    assert not world.activity.enter_initial_mode()
     assert world.activity.report(role.Report(role.Health.STOPPED)).code == "data_missing"
     data.mark(standby.Marker("a", 3))
-    assert world.activity.first()
+    assert world.activity.enter_initial_mode()
     (world.node / instance_data.MARKER).unlink()
     with pytest.raises(OSError, match="missing"):
         world.activity.check_data()
@@ -346,7 +346,7 @@ async def test_the_role_host_does_not_start_an_instance_without_its_marker(world
 def test_a_standby_is_synced_only_after_several_checks_in_a_row() -> None:
     replication, seen = mode_tracker.Replication(0.0), []
     for now_s, succeeded in enumerate((True, True, False, True, True, True, False, True), 1):
-        replication.checked(now_s, succeeded=succeeded)
+        replication.record_check(now_s, succeeded=succeeded)
         seen.append(replication.synced_s)
     assert seen == [0, 0, 0, 0, 0, 6, 6, 6]
 
@@ -359,7 +359,7 @@ async def test_a_standby_that_stays_out_of_sync_is_degraded_unless_a_secret_is_b
     world: World, monkeypatch: pytest.MonkeyPatch, excuse: str, health: role.Health, was_synced: bool
 ) -> None:
     world.decide(Grant(Mode.STANDBY, "10.2.0.12", excuse=excuse))
-    assert world.activity.first()
+    assert world.activity.enter_initial_mode()
     began_s = active_state.now_s()
     world.activity._replication.synced_s = began_s if was_synced else 0.0
     monkeypatch.setattr(active_state, "now_s", lambda: began_s + activity.OUT_OF_SYNC_S + 1)
@@ -372,10 +372,10 @@ MARKED = Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Ma
 def run_with_data(world: World) -> pathlib.Path:
     """Start the marked, active instance with one file, which is returned."""
     (world.node / "dump").write_text("sales")
-    instance_data.Data(world.node, "").mark(MARKED.marker)
+    instance_data.InstanceData(world.node, "").mark(MARKED.marker)
     world.decide(MARKED)
-    assert world.activity.first()
-    world.activity.spawned(effects.ProcessId(4711, 1, ""))
+    assert world.activity.enter_initial_mode()
+    world.activity.on_spawned(effects.ProcessId(4711, 1, ""))
     return world.node / "dump"
 
 
@@ -388,8 +388,8 @@ def apart(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
 
 async def starts_again(world: World) -> bool:
     instance = world.create()
-    await instance.inspect()
-    return instance.first()
+    await instance.inspect_data()
+    return instance.enter_initial_mode()
 
 
 async def test_older_files_keep_the_program_waiting_until_the_agent_has_compared_it(apart: World) -> None:
@@ -418,8 +418,8 @@ async def test_older_files_start_if_nobody_will_compare_them(apart: World, grant
 async def test_after_a_planned_stop_the_position_decides(apart: World, position, is_older, starts) -> None:
     apart.outcomes["position"] = [captured.Outcome(0, "42"), captured.Outcome(0, position)]
     file = run_with_data(apart)
-    apart.activity.exited(0, requested=True)
-    await apart.activity.ended()
+    apart.activity.on_exited(0, requested=True)
+    await apart.activity.on_stopped()
     if is_older:
         os.utime(file, (1, 1))
     assert await starts_again(apart) == starts
@@ -433,10 +433,10 @@ async def test_a_program_that_empties_its_folder_when_it_stops_starts_again_at_o
     file = run_with_data(apart)
     if not is_drained_by_the_stop:
         file.unlink()
-    apart.activity.end()
+    apart.activity.stop_following()
     file.unlink(missing_ok=True)
-    apart.activity.exited(0, requested=True)
-    await apart.activity.ended()
+    apart.activity.on_exited(0, requested=True)
+    await apart.activity.on_stopped()
     assert await starts_again(apart) == is_drained_by_the_stop
     apart.decide(replace(MARKED, cleared=True))
     assert await starts_again(apart)
@@ -448,12 +448,12 @@ async def test_a_program_that_empties_its_folder_when_it_stops_starts_again_at_o
 def test_a_power_cut_may_undo_the_latest_write_but_copies_no_file(
     apart, monkeypatch, is_copied, is_data_only, expected_s
 ):
-    file, data = apart.node / "dump", instance_data.Data(apart.node, "")
+    file, data = apart.node / "dump", instance_data.InstanceData(apart.node, "")
     file.write_text("sales")
     noted_s = int(file.stat().st_mtime) + (-3600 if is_copied else 3600)  # before or after the file's ctime
     os.utime(file, (noted_s, noted_s))
     watch = data_watch.DataWatch(apart.node, "redis1")
-    watch.accept(data)
+    watch.reset_baseline(data)
     os.utime(file, (noted_s - 9, noted_s - 9))
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
     assert watch.regression_s(data, is_data_only=is_data_only) == expected_s
@@ -471,11 +471,11 @@ def test_a_power_cut_may_undo_the_latest_write_but_copies_no_file(
     ids=["floating point", "microseconds", "tar", "zip", "older file"],
 )
 def test_a_copy_that_cuts_the_times_of_files_is_not_an_old_image(apart, copied_ns, expected_s):
-    file, data = apart.node / "dump", instance_data.Data(apart.node, "")
+    file, data = apart.node / "dump", instance_data.InstanceData(apart.node, "")
     file.write_text("sales")
     os.utime(file, ns=(0, 1001_123456789))
     watch = data_watch.DataWatch(apart.node, "redis1")
-    watch.accept(data)
+    watch.reset_baseline(data)
     os.utime(file, ns=(0, copied_ns))
     assert watch.regression_s(data, is_data_only=True) == expected_s
 
@@ -484,9 +484,9 @@ async def test_a_standby_with_older_files_loses_its_marker(apart: World) -> None
     os.utime(run_with_data(apart), (1, 1))
     apart.decide(STANDBY)
     instance = apart.create()
-    assert instance.first()
+    assert instance.enter_initial_mode()
     instance.check_data()
-    assert instance_data.Data(apart.node, "").marker() == standby.Marker()
+    assert instance_data.InstanceData(apart.node, "").marker() == standby.Marker()
 
 
 @pytest.mark.parametrize("cause", ["fence file", "pre_start"])
@@ -495,9 +495,9 @@ async def test_an_instance_that_cannot_start_reports_that_it_is_blocked(world: W
     if cause == "fence file":
         (world.node / active_state.FENCE).mkdir()
     else:
-        assert world.activity.first()
+        assert world.activity.enter_initial_mode()
         world.activity.check_data()
-        world.activity.start_failed()
+        world.activity.on_start_failed()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
         state = await world.until(Mode.STOPPED if cause == "fence file" else Mode.ACTIVE)
@@ -508,8 +508,8 @@ async def test_an_instance_that_cannot_start_reports_that_it_is_blocked(world: W
 async def test_a_forced_instance_stays_accepted_once_its_marker_is_recorded_again(apart: World) -> None:
     apart.outcomes["position"] = [captured.Outcome(0, "42"), captured.Outcome(0, "7")]
     run_with_data(apart)
-    apart.activity.exited(0, requested=True)
-    await apart.activity.ended()
+    apart.activity.on_exited(0, requested=True)
+    await apart.activity.on_stopped()
     apart.decide(replace(MARKED, marker=None))
     assert await starts_again(apart)
     apart.decide(MARKED)

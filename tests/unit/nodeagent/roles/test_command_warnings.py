@@ -30,7 +30,7 @@ def test_the_quick_check_misses_no_command_with_a_warning() -> None:
     for _ in range(30_000):
         words = ["".join(rng.choices(PARTS, k=rng.randint(1, 3))) for _ in range(rng.randint(1, 3))]
         command = [rng.choice(["/bin/run", "{files}/run", *PARTS[8:9]]), *words]
-        wanted = list(command_warnings.of_command(("command",), command, ""))
-        assert list(command_warnings.found(command, {}, "")) == wanted, command
+        wanted = list(command_warnings.for_command(("command",), command, ""))
+        assert list(command_warnings.for_program(command, {}, "")) == wanted, command
         warnings += bool(wanted)
     assert warnings > 5_000

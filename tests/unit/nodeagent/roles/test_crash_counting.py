@@ -12,7 +12,7 @@ from nodeagent.supervision import machine
 def crash_loops(run_s, status):
     """Return the crash loops that the supervisor reports for five runs of this length."""
     supervisor, now, found = machine.Machine(machine.Policy()), 0.0, []
-    supervisor.handle(machine.Want(machine.DesiredState.RUNNING), now)
+    supervisor.handle(machine.SetDesired(machine.DesiredState.RUNNING), now)
     for pid in range(5):
         process = effects.ProcessId(pid, 0, "boot")
         supervisor.handle(machine.Started(process), now)

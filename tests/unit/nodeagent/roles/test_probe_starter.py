@@ -88,14 +88,14 @@ async def test_a_command_with_a_mount_namespace_of_its_own_always_runs_directly(
     spawn, started = role.launcher.spawn, []
     role.launcher.spawn = lambda command: started.append(command.argv) or spawn(command)
     for _ in range(5):
-        assert (await role.run("true")).good
+        assert (await role.run("true")).is_success
     assert started == [("true",)] * 5
 
 
 async def test_a_command_that_prints_more_than_a_pipe_holds_finishes(role):
     await role.starter()
     outcome = await role.run("seq", "100000")
-    assert outcome.good
+    assert outcome.is_success
     assert outcome.output.endswith("99999 / 100000")
 
 
@@ -110,7 +110,7 @@ async def test_a_command_that_times_out_is_killed(role):
 async def test_what_a_command_leaves_behind_is_killed(role):
     await role.starter()
     outcome = await role.run("sh", "-c", "sleep 1000 & echo $!")
-    assert outcome.good
+    assert outcome.is_success
     assert await has_exited(int(outcome.output))
 
 
@@ -118,7 +118,7 @@ async def test_a_leftover_in_another_process_group_is_killed_within_a_few_runs(r
     await role.starter()
     outcome = await role.run("bash", "-c", "set -m; sleep 1000 & echo $!")
     for _ in range(probe_starter.SCAN_RUNS):
-        assert (await role.run("true")).good
+        assert (await role.run("true")).is_success
     assert await has_exited(int(outcome.output))
 
 
@@ -139,7 +139,7 @@ async def test_a_command_sees_a_working_directory_that_was_replaced(role, tmp_pa
     await role.starter()
     (tmp_path / "home").rename(tmp_path / "old")
     (tmp_path / "home" / "new").mkdir(parents=True)
-    assert (await role.run("test", "-d", "new")).good
+    assert (await role.run("test", "-d", "new")).is_success
 
 
 async def test_a_hanging_command_delays_no_other_and_ends_with_the_role(role, tmp_path):
@@ -152,7 +152,7 @@ async def test_a_hanging_command_delays_no_other_and_ends_with_the_role(role, tm
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(hang)
             await ticks.poll_until((tmp_path / "home" / "began").exists, 0.01)
-            assert (await role.run("true")).good
+            assert (await role.run("true")).is_success
             await role.probes.close()
     assert [one.status for one in outcomes] == [-signal.SIGKILL]
     assert procfs.stat(pid) is None
@@ -163,5 +163,5 @@ async def test_a_starter_that_cannot_work_is_tried_less_and_less_often(role, mon
     spawn, attempts = role.launcher.spawn, []
     role.launcher.spawn = lambda command: attempts.append(command.argv[0]) or spawn(command)
     for _ in range(20):
-        assert (await role.run("true")).good
+        assert (await role.run("true")).is_success
     assert attempts.count("/no/such/python") == 3

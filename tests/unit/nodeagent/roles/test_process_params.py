@@ -79,17 +79,17 @@ def test_other_durations_are_no_durations(text: str) -> None:
 def test_a_lease_can_be_shortened_together_with_the_stop_timeout() -> None:
     old = params(standby=["b"], stop={"timeout": "20s"}, lease="40s")
     new = params(standby=["b"], stop={"timeout": "5s"}, lease="15s")
-    assert not process_params.hot(old, new)
-    assert not process_params.hot(new, old)
+    assert not process_params.can_reload(old, new)
+    assert not process_params.can_reload(new, old)
 
 
 def test_only_a_change_of_files_with_a_reload_signal_is_hot() -> None:
     old = params(files={"a": "1"}, reload="SIGHUP")
-    assert process_params.hot(old, params(files={"a": "2", "b": "3"}, reload="SIGHUP"))
-    assert not process_params.hot(old, params(files={"a": "2"}))
-    assert not process_params.hot(old, params(files={"a": "2"}, reload="SIGUSR1"))
-    assert not process_params.hot(old, params(files={"a": "2"}, reload="SIGHUP", directory="/tmp"))
-    assert not process_params.hot(params(files={"a": "1"}), params(files={"a": "2"}))
+    assert process_params.can_reload(old, params(files={"a": "2", "b": "3"}, reload="SIGHUP"))
+    assert not process_params.can_reload(old, params(files={"a": "2"}))
+    assert not process_params.can_reload(old, params(files={"a": "2"}, reload="SIGUSR1"))
+    assert not process_params.can_reload(old, params(files={"a": "2"}, reload="SIGHUP", directory="/tmp"))
+    assert not process_params.can_reload(params(files={"a": "1"}), params(files={"a": "2"}))
 
 
 def test_the_probed_port_is_the_port_of_the_role() -> None:
@@ -237,4 +237,7 @@ def test_a_host_header_that_resembles_an_address_gets_a_warning(host, address, w
     ("timeout", "protocol", "newer"), [("40s", 6, ()), ("6m", 6, ("stop.timeout=6m",)), ("6m", 7, ())]
 )
 def test_an_older_server_does_not_get_a_long_stop(timeout, protocol, newer):
-    assert process_params.newer({"command": ["run"], "stop": {"timeout": timeout}}, protocol) == newer
+    assert (
+        process_params.unsupported_params({"command": ["run"], "stop": {"timeout": timeout}}, protocol)
+        == newer
+    )

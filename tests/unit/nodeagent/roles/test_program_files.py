@@ -12,8 +12,8 @@ from nodeagent.roles.programs import program_files
 PLACE = {name: f"<{name}>" for name in placeholders.NAMES}
 
 
-def texts(**given: str) -> dict[str, program_files.Text]:
-    return {name: program_files.Text(text.encode()) for name, text in given.items()}
+def texts(**given: str) -> dict[str, program_files.FileSpec]:
+    return {name: program_files.FileSpec(text.encode()) for name, text in given.items()}
 
 
 def put(files: program_files.Files, **given: str) -> None:
@@ -43,7 +43,7 @@ def test_what_somebody_else_wrote_under_a_listed_name_is_set_aside(tmp_path: pat
     (files.directory / "one").write_text("edited", encoding="utf-8")
     (files.directory / "two").write_text("edited too", encoding="utf-8")
     (files.directory / "three").write_text("the program's", encoding="utf-8")
-    assert files.changed(texts(one="1", two="2")) == ("one", "two")
+    assert files.changed_names(texts(one="1", two="2")) == ("one", "two")
     put(files, one="1", three="3")
     assert present(files) == {"one": "1", "three": "3"}
     aside = {path.read_text(encoding="utf-8") for path in (tmp_path / "files" / "app.aside").iterdir()}
@@ -84,7 +84,7 @@ def test_a_dry_run_shows_new_files_with_those_of_the_program_and_is_removed(tmp_
     put(files, one="1")
     (files.directory / "certs").mkdir()
     with files.scratch_directory() as place:
-        files.fill(place, texts(one="new"))
+        files.fill_scratch(place, texts(one="new"))
         assert (place / "one").read_text(encoding="utf-8") == "new"
         assert (place / "certs").is_dir()
     assert not place.exists()
@@ -94,15 +94,15 @@ def test_a_dry_run_shows_new_files_with_those_of_the_program_and_is_removed(tmp_
 
 def test_a_file_has_the_requested_mode_and_a_change_of_it_is_seen(tmp_path: pathlib.Path) -> None:
     files = program_files.Files(tmp_path, "app")
-    wanted = {"run.sh": program_files.Text(b"#!/bin/sh\n", 0o750)}
+    wanted = {"run.sh": program_files.FileSpec(b"#!/bin/sh\n", 0o750)}
     files.stage(wanted)
     files.swap(wanted)
     assert (files.directory / "run.sh").stat().st_mode & 0o777 == 0o750
     (files.directory / "run.sh").chmod(0o600)
-    assert files.changed(wanted) == ("run.sh",)
+    assert files.changed_names(wanted) == ("run.sh",)
     files.stage(wanted)
     files.swap(wanted)
-    assert files.changed(wanted) == ()
+    assert files.changed_names(wanted) == ()
 
 
 @pytest.mark.parametrize(

@@ -95,12 +95,14 @@ class Server:
         self._take(tuple(one.raw for one in signed), body)
         if staged:
             chunk = self._chunk(staged[1])
-            self._perform(self.shell.imported(self.shell.verifier.on_chunk(names.LinkId(0), chunk), self.now))
+            self._perform(
+                self.shell.on_imported(self.shell.verifier.on_chunk(names.LinkId(0), chunk), self.now)
+            )
         self.wait()
 
     def _take(self, raws, body):
         outputs = self.shell.verifier.on_offer(names.LinkId(0), messages.Offer(raws, self._chunk(body)))
-        self._perform(self.shell.imported(outputs, self.now))
+        self._perform(self.shell.on_imported(outputs, self.now))
 
     def _chunk(self, body):
         bodies = encoding.BodyCache()
@@ -134,7 +136,7 @@ class Server:
                     self.bodies.update([output.body] if output.body else [])
                     self.feed(hop.Stored(output.ticket))
                     self._stored = self.shell.content
-                case events.Keep(kept):
+                case events.SaveRunning(kept):
                     self.kept = msgspec.msgpack.decode(msgspec.msgpack.encode(kept), type=type(kept))
                 case events.ReadClock():
                     self.feed(events.WallClock(self.wall))

@@ -40,7 +40,7 @@ class Instance:
             str(self.directory) if self.is_named else "",
             expects_files=self.expects_files,
         )
-        reported = active_roles.state(
+        reported = active_roles.instance_state(
             self.layout, (), "r1", storage, lambda reported: self.marking.due(record, R1, reported, now)
         )
         return reported.marker
@@ -125,7 +125,7 @@ def test_a_folder_that_the_program_has_emptied_has_lost_nothing(tmp_path, is_nam
     if when == "running":
         instance.marker(recorded(marker), Mode.ACTIVE)
     else:
-        instance_data.Data(instance.state, None, None).note_stop()
+        instance_data.InstanceData(instance.state, None, None).note_stop()
     assert instance.marker(recorded(marker), Mode.STOPPED).continues(marker)
 
 
@@ -180,7 +180,7 @@ def test_a_standby_that_refills_an_emptied_folder_does_not_get_its_marker_back(
 ) -> None:
     instance = Instance(tmp_path)
     instance.marker(UNMARKED, Mode.ACTIVE)
-    data = instance_data.Data(instance.state, str(instance.directory))
+    data = instance_data.InstanceData(instance.state, str(instance.directory))
     (instance.state / "dump").unlink()
     data.unmark_if_emptied()
     (instance.state / "dump").write_text("nothing")
@@ -195,7 +195,10 @@ def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_
     stopped = active_state.State(Mode.STOPPED, active_state.own_process())
     active_state.write_state(layout.nodes / "node", "r1", stopped)
     running = [active_roles.WorkerSummary("node", ("r1",), stopped=False)]
-    assert active_roles.state(layout, running, "r1", active_roles.Storage(is_plain=is_plain)).mode == mode
+    assert (
+        active_roles.instance_state(layout, running, "r1", active_roles.Storage(is_plain=is_plain)).mode
+        == mode
+    )
 
 
 @pytest.mark.parametrize(
@@ -205,7 +208,7 @@ def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_
 def test_data_that_was_copied_without_its_marker_is_recognised_by_its_content(tmp_path, files, is_same):
     instance = Instance(tmp_path, is_named=True)
     record = recorded(marker := instance.marker(UNMARKED, Mode.ACTIVE))
-    data = instance_data.Data(instance.state, "", str(instance.directory))
+    data = instance_data.InstanceData(instance.state, "", str(instance.directory))
     data.note_stop()
     shutil.rmtree(instance.directory)
     instance.directory.mkdir()

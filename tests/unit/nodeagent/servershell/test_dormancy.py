@@ -33,18 +33,18 @@ class Server:
         self.workers.plan(
             [topology.Node(NAME, (role(**params),)), *(topology.Node(one.name, (one,)) for one in others)]
         )
-        self.workers.follow(self.version, "digest", zone)
+        self.workers.set_revision(self.version, "digest", zone)
 
     def start(self):
         """Start the job's process if the agent wants that, and return whether it resumes."""
-        outputs = self.workers.steer(0.0).outputs
+        outputs = self.workers.converge(0.0).outputs
         spawn = next((one for one in outputs if isinstance(one, events.SpawnNode) and one.name == NAME), None)
         if spawn is not None:
             self.workers.handle_event(events.NodeStarted(NAME, PROCESS), 0.0)
         return spawn and spawn.resumes
 
     def report(self, level, outcome=messages.Outcome.OK):
-        verdict = acks.Verdict(
+        verdict = acks.AckContent(
             self.version, "digest", level, outcome, roles=(messages.RoleAck("backup", level, outcome),)
         )
         self.workers.nodes[NAME].update_ack(verdict.state(names.Epoch(1, 1)))
@@ -53,12 +53,12 @@ class Server:
         return self.workers.handle_event(events.Idle(NAME), 0.0)
 
     def exit(self):
-        self.workers.nodes[NAME].unlinked()
+        self.workers.nodes[NAME].on_disconnected()
         self.workers.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, None)), 0.0)
 
     @property
     def is_ready(self):
-        return self.workers.nodes[NAME].reached(self.version) is messages.Level.READY
+        return self.workers.nodes[NAME].level_for(self.version) is messages.Level.READY
 
 
 @pytest.fixture

@@ -29,30 +29,30 @@ class Server:
     def __init__(self, root):
         self.root, self.state = root, root / "state" / "backup"
         self.state.mkdir(parents=True)
-        self.terms = exec_requests.Terms("n1", "north", CONSENT, {"backup": "backup"})
+        self.terms = exec_requests.ExecPolicy("n1", "north", CONSENT, {"backup": "backup"})
         self.requests = exec_requests.ExecRequests(
             settings.Layout(root), launcher.LinuxLauncher(), clock.SystemRandom(), lambda: self.terms
         )
 
     async def start(self, *command, ticket="", timeout_s=60, terminal=None, **more):
-        ticket = ticket or await self.requests.ticket(None)
+        ticket = ticket or await self.requests.issue_ticket(None)
         await self.requests.start(exec_orders.Start(*HEAD, ticket, command, timeout_s, terminal, **more))
         return ticket
 
     async def open(self, path, role="backup"):
-        ticket = await self.requests.ticket(None)
+        ticket = await self.requests.issue_ticket(None)
         await self.requests.open(exec_orders.Open(*HEAD, ticket, role, path))
         return ticket
 
     async def put(self, path, content, role="backup", **more):
-        ticket, digest = await self.requests.ticket(None), hashlib.sha256(content).hexdigest()
+        ticket, digest = await self.requests.issue_ticket(None), hashlib.sha256(content).hexdigest()
         await self.requests.put(
             exec_orders.Put(*HEAD, ticket, role, path, "prices.csv", len(content), digest, **more)
         )
         return ticket
 
     async def connect(self, port, **more):
-        ticket = await self.requests.ticket(None)
+        ticket = await self.requests.issue_ticket(None)
         await self.requests.connect(exec_orders.Connect(*HEAD, ticket, port, **more))
         return ticket
 
@@ -118,7 +118,7 @@ async def test_an_order_starts_nothing_twice_late_or_after_the_coordinator_has_q
 ):
     used = await server.start("true")
     assert await rejection(server.start("true", ticket=used)) == "not_started"
-    withheld = await server.requests.ticket(None)
+    withheld = await server.requests.issue_ticket(None)
     assert await rejection(server.read(withheld)) == "not_started"
     assert await rejection(server.start("true", ticket=withheld)) == "not_started"
     monkeypatch.setattr(limits, "EXEC_ORDER_S", -1)
@@ -129,7 +129,7 @@ async def test_an_order_starts_nothing_twice_late_or_after_the_coordinator_has_q
 async def test_a_withdrawn_permission_ends_every_process_and_rejects_earlier_tickets(server, who):
     ticket, earlier = (
         await server.start("sh", "-c", "setsid sleep 60 & echo $!; wait"),
-        await server.requests.ticket(None),
+        await server.requests.issue_ticket(None),
     )
     daemon = (await server.read(ticket)).data
     if who == "owner":

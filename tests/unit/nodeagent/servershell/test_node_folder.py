@@ -38,8 +38,8 @@ def old_node(root: pathlib.Path, *roles: str) -> pathlib.Path:
 
 def test_data_in_the_folder_of_a_node_moves_to_the_role_and_the_rest_goes(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
-    node_folder.take_along(directory, state)
-    node_folder.take_along(directory, state)
+    node_folder.migrate_legacy_data(directory, state)
+    node_folder.migrate_legacy_data(directory, state)
     assert (state / "redis" / "dump.rdb").read_text(encoding="utf-8") == "keys"
     assert (state / "redis" / "appendonly" / "1.aof").read_text(encoding="utf-8") == "more keys"
     node_folder.remove(directory)
@@ -52,7 +52,7 @@ def test_data_in_the_folder_of_a_node_moves_to_the_role_and_the_rest_goes(tmp_pa
 
 def test_programs_that_shared_a_folder_go_on_sharing(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis", "web"), tmp_path / "state"
-    node_folder.take_along(directory, state)
+    node_folder.migrate_legacy_data(directory, state)
     assert (state / "web" / "dump.rdb").read_text(encoding="utf-8") == "keys"
     assert (state / "redis" / "dump.rdb").samefile(state / "web" / "dump.rdb")
 
@@ -61,7 +61,7 @@ def test_data_is_never_put_over_data(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
     (state / "redis").mkdir(parents=True)
     (state / "redis" / "dump.rdb").write_text("newer keys", encoding="utf-8")
-    node_folder.take_along(directory, state)
+    node_folder.migrate_legacy_data(directory, state)
     found = {path.read_text(encoding="utf-8") for path in (state / "redis").glob("dump.rdb*")}
     assert found == {"keys", "newer keys"}
 
@@ -82,16 +82,16 @@ def run_by_released(directory: pathlib.Path, role: str, data: str, files: dict[s
 def test_a_program_finds_its_newest_data_after_every_downgrade_and_upgrade(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
     for turn in range(3):
-        node_folder.take_along(directory, state)
+        node_folder.migrate_legacy_data(directory, state)
         files = program_files.Files(state / "redis", "redis")
-        wanted = {"redis.conf": program_files.Text(b"port %d" % turn)}
+        wanted = {"redis.conf": program_files.FileSpec(b"port %d" % turn)}
         files.stage(wanted)
         files.swap(wanted)
         (state / "redis" / "users").write_text(f"made by this version {turn}", encoding="utf-8")
-        node_folder.leave_links(tmp_path / "nodes", state)
+        node_folder.create_downgrade_links(tmp_path / "nodes", state)
         assert (directory / "users").read_text(encoding="utf-8") == f"made by this version {turn}"
         run_by_released(directory, "redis", f"released {turn}", {"redis.conf": "port 6379"})
-        node_folder.take_along(directory, state)
+        node_folder.migrate_legacy_data(directory, state)
         assert (state / "redis" / "dump.rdb").read_text(encoding="utf-8") == f"released {turn}"
         assert [path.name for path in files.directory.iterdir()] == ["redis.conf"]
         assert files.directory.joinpath("redis.conf").read_text(encoding="utf-8") == "port 6379"
@@ -103,16 +103,16 @@ def test_a_program_finds_its_newest_data_after_every_downgrade_and_upgrade(tmp_p
 
 def test_links_to_what_is_gone_go_too(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
-    node_folder.take_along(directory, state)
+    node_folder.migrate_legacy_data(directory, state)
     (state / "redis" / "dump.rdb").unlink()
-    node_folder.leave_links(tmp_path / "nodes", state)
+    node_folder.create_downgrade_links(tmp_path / "nodes", state)
     assert not os.path.lexists(directory / "dump.rdb")
     assert (directory / "appendonly" / "1.aof").exists()
 
 
 def test_what_is_of_no_known_program_stays_in_the_folder(tmp_path: pathlib.Path) -> None:
     directory = old_node(tmp_path)
-    node_folder.take_along(directory, tmp_path / "state")
+    node_folder.migrate_legacy_data(directory, tmp_path / "state")
     node_folder.remove(directory)
     assert sorted(path.name for path in directory.iterdir()) == ["appendonly", "dump.rdb"]
 
@@ -121,11 +121,11 @@ def test_a_person_removes_the_data_of_one_role_that_has_gone(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     layout = settings.Layout(tmp_path)
-    node_folder.take_along(old_node(tmp_path, "redis"), layout.state)
+    node_folder.migrate_legacy_data(old_node(tmp_path, "redis"), layout.state)
     (layout.state / "mic1").mkdir()
     status = json.dumps({"nodes": [{"node": "web+db@10.0.0.1", "roles": [{"role": "web"}]}]}).encode()
-    assert clean.running(status) == {"web", "db"}
-    assert "redis " in clean.table(layout, clean.running(status))
+    assert clean.running_roles(status) == {"web", "db"}
+    assert "redis " in clean.table(layout, clean.running_roles(status))
     with pytest.raises(errors.InUseError):
         clean.clean(layout, "redis", frozenset({"redis"}), sure=True)
     for other in ("mic1", "nobody", "../ledger"):
@@ -143,10 +143,10 @@ def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Pa
     directory, state = tmp_path / "nodes" / "web@1", tmp_path / "state"
     (directory / "files" / "web").mkdir(parents=True)
     (directory / "data").write_text("1")
-    node_folder.take_along(directory, state)
+    node_folder.migrate_legacy_data(directory, state)
     (directory / "data").write_text("2")  # by the version before
     (directory / "files" / "web").mkdir(parents=True)
-    node_folder.take_along(directory, state)
+    node_folder.migrate_legacy_data(directory, state)
     assert (state / "web" / "data").read_text() == "2"
     assert not (state / "web" / "data.2").exists()
     node_folder.remove(directory)
@@ -157,7 +157,7 @@ def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Pa
 def shared_node(root):
     """Two programs of one node, after their files were moved as 0.2.0 moved them: all into the folder of `api`."""
     layout = settings.Layout(root)
-    node_folder.take_along(old_node(root, "api", "db", "web"), layout.state)
+    node_folder.migrate_legacy_data(old_node(root, "api", "db", "web"), layout.state)
     assert not (layout.state / "api" / "dump.rdb").is_symlink()
     return layout
 

@@ -19,7 +19,7 @@ def upgraded() -> node_set.WorkerSet:
     """Of a ServerShell that has adopted nodes of an older program."""
     made = test_workers_rest.running()
     for number, one in enumerate(made.nodes.values()):
-        one.linked(names.LinkId(number + 1), OLD)
+        one.on_connected(names.LinkId(number + 1), OLD)
     return made
 
 
@@ -27,7 +27,7 @@ def played(made: node_set.WorkerSet, ack: messages.AckState = NEW) -> list[str]:
     """The nodes that were restarted, in order; each is ready before the next one stops."""
     order: list[str] = []
     for _ in range(100):
-        outputs = made.steer(2.0).outputs
+        outputs = made.converge(2.0).outputs
         stopped = [one.name for one in outputs if isinstance(one, events.SignalNode)]
         assert len(stopped) <= 1
         for name in stopped:
@@ -36,7 +36,7 @@ def played(made: node_set.WorkerSet, ack: messages.AckState = NEW) -> list[str]:
         for one in outputs:
             if isinstance(one, events.SpawnNode):
                 made.handle_event(events.NodeStarted(one.name, NOW), 2.0)
-                made.nodes[one.name].linked(names.LinkId(99), ack)
+                made.nodes[one.name].on_connected(names.LinkId(99), ack)
     return order
 
 

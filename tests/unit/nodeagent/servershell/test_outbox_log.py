@@ -37,7 +37,7 @@ def undelivered(outbox):
     while (found := outbox.read(position))[1]:
         values += (entry.value for entry in found[1])
         position = messages.Position(found[0], found[1][-1].number)
-    assert outbox.after(messages.START).entries == len(values)
+    assert outbox.backlog_after(messages.START).entries == len(values)
     return values
 
 

@@ -121,5 +121,5 @@ def test_a_privileged_port_is_left_to_the_program_as_at_its_start(monkeypatch) -
         raise PermissionError(13, "Permission denied")
 
     monkeypatch.setattr(socket.socket, "bind", deny)
-    assert prepare_check.unbindable("127.0.0.1", 80) == "permission denied"
-    assert prepare_check.unbindable("127.0.0.1", 80, for_program=True) is None
+    assert prepare_check.bind_problem("127.0.0.1", 80) == "permission denied"
+    assert prepare_check.bind_problem("127.0.0.1", 80, for_program=True) is None

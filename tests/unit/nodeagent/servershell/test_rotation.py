@@ -38,17 +38,17 @@ def document(pin, *, has_standby=False, tuning="0"):
 
 def waiting(server, report, wall, **changes):
     """Return the wait of a server whose only partner has sent `report`, or is offline if that is None."""
-    shared, machine = rotation.of(document(OLD), document(NEW), server), deferral.Deferral()
-    machine.follow(planning.Schedule(5, "22:00-05:00", "UTC", rotation=shared, **changes), 0.0)
-    machine.read(wall, 0.0)
-    machine.partners_answered(dict.fromkeys(machine.next_partners(0.0), report) if report else {}, 0.0)
+    shared, machine = rotation.for_switch(document(OLD), document(NEW), server), deferral.Deferral()
+    machine.set_schedule(planning.Schedule(5, "22:00-05:00", "UTC", rotation=shared, **changes), 0.0)
+    machine.check_conditions(wall, 0.0)
+    machine.on_partner_reports(dict.fromkeys(machine.next_partners(0.0), report) if report else {}, 0.0)
     return machine
 
 
 def test_only_a_secret_that_several_servers_of_a_site_use_binds_them():
-    assert rotation.of(document(OLD), document(NEW), "a2").partners.keys() == {"a1"}
-    assert rotation.of(document(OLD), document(NEW), "b1") is None
-    assert rotation.of(document(OLD), document(OLD, tuning="1"), "a1") is None
+    assert rotation.for_switch(document(OLD), document(NEW), "a2").partners.keys() == {"a1"}
+    assert rotation.for_switch(document(OLD), document(NEW), "b1") is None
+    assert rotation.for_switch(document(OLD), document(OLD, tuning="1"), "a1") is None
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_only_a_secret_that_several_servers_of_a_site_use_binds_them():
 )
 def test_the_active_instance_goes_first_unless_its_settings_change_too(tuning, promoted, first):
     old, new = document(OLD, has_standby=True), document(NEW, has_standby=True, tuning=tuning)
-    assert [one for one in ("a1", "a2") if rotation.of(old, new, one, promoted).is_provider] == first
+    assert [one for one in ("a1", "a2") if rotation.for_switch(old, new, one, promoted).is_provider] == first
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_a_client_waits_for_a_database_that_still_has_the_old_password(report, i
 def test_a_client_does_not_wait_long_for_a_database_that_waits_for_the_client():
     machine = waiting("a2", replace(WAITING, reason="keep"), NIGHT)
     assert machine.wait.reason is restarts.Reason.SECRET
-    machine.read(NIGHT, rotation.PATIENCE_S)
+    machine.check_conditions(NIGHT, rotation.PATIENCE_S)
     assert machine.is_due
 
 

@@ -19,7 +19,7 @@ def test_a_secret_is_deleted_after_a_grace_period_unless_a_role_may_fall_back_to
 def test_a_failing_secret_is_requested_again_and_does_not_delay_the_others():
     needs = secret_needs.Needs()
     assert needs.decide(BOTH, (), (), 0.0).fetch == FIRST
-    needs.failed(FIRST.pin, 1.0, 0.0)
+    needs.record_failure(FIRST.pin, 1.0, 0.0)
     assert needs.decide(BOTH, (), (), 0.0).fetch == SECOND
     waiting = needs.decide(BOTH, {SECOND.pin}, (), 0.0)
     assert waiting.fetch is None

@@ -13,7 +13,7 @@ VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
 
 
-def verdict_after_acks(workers: node_set.WorkerSet, **problems: tuple[object, ...]) -> acks.Verdict:
+def verdict_after_acks(workers: node_set.WorkerSet, **problems: tuple[object, ...]) -> acks.AckContent:
     """Every node has reported its roles as ready, except for these."""
     for one in workers.nodes.values():
         reported = tuple(messages.RoleAck(name, *problems.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
@@ -64,9 +64,9 @@ def test_an_adopted_node_that_cannot_read_its_parameters_is_replaced_once(adopte
     verdict = verdict_after_acks(workers, **{one.roles[0]: refused})
     assert verdict.outcome is (messages.Outcome.OK if adopted else messages.Outcome.FAILED)
     assert verdict.level is messages.Level.ACCEPTED
-    signalled = [act for act in workers.steer(2.0).outputs if isinstance(act, events.SignalNode)]
+    signalled = [act for act in workers.converge(2.0).outputs if isinstance(act, events.SignalNode)]
     assert [act.name for act in signalled] == ([name] if adopted else [])
-    assert workers.steer(2.1).outputs == ()
+    assert workers.converge(2.1).outputs == ()
     if adopted:
         spawned = workers.handle_event(events.NodeExited(name, effects.Exit(test_workers_rest.RUNS, 0)), 3.0)
         assert isinstance(spawned[-1], events.SpawnNode)

@@ -54,5 +54,5 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
         _prepares_second_schema=lambda: False,
         _place=SimpleNamespace(ground=SimpleNamespace(clock=clock.SystemClock()), launcher=None),
     )
-    reported = await shell.ServerShell._check(cast("shell.ServerShell", one), None)
+    reported = await shell.ServerShell._check_prepared(cast("shell.ServerShell", one), None)
     assert reported == prepared_body.PrepareStatus(1, FIRST.digest, "held", (PROBLEM,))

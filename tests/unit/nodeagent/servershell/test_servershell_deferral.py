@@ -21,9 +21,9 @@ def utc(text):
 
 def start_time(schedule, arrival, step_s=60):
     machine = deferral.Deferral()
-    machine.follow(schedule, 0.0)
+    machine.set_schedule(schedule, 0.0)
     for now in range(0, 3 * 86400, step_s):
-        machine.read(utc(arrival) + now, now)
+        machine.check_conditions(utc(arrival) + now, now)
         if machine.is_due:
             return f"{dt.datetime.fromtimestamp(utc(arrival) + now, dt.UTC):%m-%d %H:%M}"
     return machine.status_note[1]
@@ -63,21 +63,21 @@ def test_an_unknown_time_zone_is_reported_and_never_guessed():
 @pytest.mark.parametrize("has_window", [True, False])
 def test_no_window_opens_while_the_clock_is_untrusted(has_window):
     machine, night = deferral.Deferral(), utc("2026-01-10 03:00")
-    machine.follow(NIGHTLY if has_window else replace(NIGHTLY, period=""), 0.0)
-    machine.read(night, 0.0, is_doubtful=True)
+    machine.set_schedule(NIGHTLY if has_window else replace(NIGHTLY, period=""), 0.0)
+    machine.check_conditions(night, 0.0, is_doubtful=True)
     assert machine.is_due != has_window
-    machine.read(night, 1.0)
+    machine.check_conditions(night, 1.0)
     assert machine.is_due
 
 
 @pytest.mark.parametrize(("held_s", "is_due"), [(120, True), (3600, False)])
 def test_a_held_server_follows_only_shortly_after_the_window(held_s, is_due):
     machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
-    machine.follow(replace(NIGHTLY, is_held=True), 0.0)
-    machine.read(last_minute, 0.0)
+    machine.set_schedule(replace(NIGHTLY, is_held=True), 0.0)
+    machine.check_conditions(last_minute, 0.0)
     assert not machine.is_due
-    machine.follow(NIGHTLY, held_s)
-    machine.read(last_minute + held_s, held_s)
+    machine.set_schedule(NIGHTLY, held_s)
+    machine.check_conditions(last_minute + held_s, held_s)
     assert machine.is_due is is_due
 
 
@@ -123,15 +123,15 @@ WITH_PEER = replace(
 def answers(*responses, reported=None):
     """Respond to a server's requests for a permit, repeating the last response, and return when it may start."""
     machine, remaining = deferral.Deferral(), list(responses)
-    machine.follow(WITH_PEER, 0.0)
+    machine.set_schedule(WITH_PEER, 0.0)
     for now in range(0, 3600, 2):
-        machine.read(utc("2026-01-10 03:59") + now, now)
+        machine.check_conditions(utc("2026-01-10 03:59") + now, now)
         if due := machine.next_request(now):
-            machine.answered(
+            machine.on_permit_response(
                 due[0],
                 remaining.pop(0) if len(remaining) > 1 else remaining[0],
                 now,
-                reported if machine.asks_peers(now) else None,
+                reported if machine.must_ask_peers(now) else None,
             )
         if machine.is_due:
             return now
@@ -164,13 +164,13 @@ def test_a_revision_passes_through_the_states_in_order():
     machine, night = deferral.Deferral(), utc("2026-01-10 01:00")
     schedule, states = replace(WITH_PEER, turn=1, checks=(("till", 60.0),)), []
     for step in (
-        lambda: machine.follow(replace(schedule, is_held=True), 0.0),
-        lambda: machine.read(utc("2026-01-09 12:00"), 0.0),
-        lambda: machine.read(night, 1.0),
-        lambda: (machine.follow(schedule, 2.0), machine.read(night, 2.0)),
-        lambda: machine.read(night, 2.0 + deferral.QUICK_TURN_S),
-        lambda: machine.program_answered(machine.next_question(6.0)[0], "", 6.0),
-        lambda: machine.answered(machine.next_request(6.0)[0], "", 6.0),
+        lambda: machine.set_schedule(replace(schedule, is_held=True), 0.0),
+        lambda: machine.check_conditions(utc("2026-01-09 12:00"), 0.0),
+        lambda: machine.check_conditions(night, 1.0),
+        lambda: (machine.set_schedule(schedule, 2.0), machine.check_conditions(night, 2.0)),
+        lambda: machine.check_conditions(night, 2.0 + deferral.QUICK_TURN_S),
+        lambda: machine.on_program_response(machine.next_question(6.0)[0], "", 6.0),
+        lambda: machine.on_permit_response(machine.next_request(6.0)[0], "", 6.0),
     ):
         states.append(machine.state)
         step()
@@ -179,32 +179,36 @@ def test_a_revision_passes_through_the_states_in_order():
 
 def test_a_permit_that_was_not_used_in_time_is_requested_once_more():
     machine, late = deferral.Deferral(), restart_permits.UNUSED_S
-    machine.follow(WITH_PEER, 0.0)
-    machine.read(utc("2026-01-10 01:00"), 0.0)
-    machine.answered(machine.next_request(0.0)[0], "", 0.0)
-    assert (machine.renews_permit(1.0), machine.renews_permit(late), machine.is_due) == (False, True, False)
-    machine.answered(machine.next_request(late)[0], "", late)
-    assert (machine.renews_permit(3 * late), machine.is_due) == (False, True)
+    machine.set_schedule(WITH_PEER, 0.0)
+    machine.check_conditions(utc("2026-01-10 01:00"), 0.0)
+    machine.on_permit_response(machine.next_request(0.0)[0], "", 0.0)
+    assert (machine.renew_expired_permit(1.0), machine.renew_expired_permit(late), machine.is_due) == (
+        False,
+        True,
+        False,
+    )
+    machine.on_permit_response(machine.next_request(late)[0], "", late)
+    assert (machine.renew_expired_permit(3 * late), machine.is_due) == (False, True)
 
 
 def test_a_permit_for_an_earlier_schedule_is_ignored():
     machine, schedule = deferral.Deferral(), replace(NIGHTLY, permit=restart_permits.Request(5, "", 1, ()))
-    machine.follow(schedule, 0.0)
-    machine.read(utc("2026-01-10 03:00"), 0.0)
+    machine.set_schedule(schedule, 0.0)
+    machine.check_conditions(utc("2026-01-10 03:00"), 0.0)
     number, _ = machine.next_request(0.0)
-    machine.follow(replace(schedule, is_held=True), 1.0)
-    machine.answered(number, "", 1.0)
+    machine.set_schedule(replace(schedule, is_held=True), 1.0)
+    machine.on_permit_response(number, "", 1.0)
     assert not machine.is_due
 
 
 @pytest.mark.parametrize(("arrives_s", "is_due"), [(30, True), (90, False)])
 def test_a_revision_starts_only_if_its_download_ends_within_the_window(arrives_s, is_due):
     machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
-    machine.follow(replace(NIGHTLY, lacks="the artifact shop/2"), 0.0)
-    machine.read(last_minute, 0.0)
+    machine.set_schedule(replace(NIGHTLY, lacks="the artifact shop/2"), 0.0)
+    machine.check_conditions(last_minute, 0.0)
     assert (machine.is_due, "download of the artifact shop/2" in machine.status_note[1]) == (False, True)
-    machine.follow(NIGHTLY, arrives_s)
-    machine.read(last_minute + arrives_s, arrives_s)
+    machine.set_schedule(NIGHTLY, arrives_s)
+    machine.check_conditions(last_minute + arrives_s, arrives_s)
     assert machine.is_due is is_due
 
 
@@ -216,11 +220,11 @@ def test_a_freeze_ends_by_the_clock_of_the_server():
 @pytest.mark.parametrize(("replicas_down", "start_s"), [("shop on a1", deferral.TURN_S), (None, 0)])
 def test_an_unconfirmed_revision_does_not_wait_long_for_other_replicas(replicas_down, start_s):
     machine, permit = deferral.Deferral(), restart_permits.Request(4, "", 1, ())
-    machine.follow(planning.Schedule(4, "", "UTC", permit=permit, is_overdue=True), 0.0)
+    machine.set_schedule(planning.Schedule(4, "", "UTC", permit=permit, is_overdue=True), 0.0)
     for now in range(0, 100, 2):
-        machine.read(0.0, now)
+        machine.check_conditions(0.0, now)
         if not machine.is_due and (due := machine.next_request(now)):
-            machine.answered(due[0], replicas_down, now)
+            machine.on_permit_response(due[0], replicas_down, now)
         if machine.is_due:
             break
     assert now == start_s
@@ -233,11 +237,11 @@ def test_an_unconfirmed_revision_does_not_wait_long_for_other_replicas(replicas_
 )
 def test_a_busy_program_postpones_the_restart(busy_s, give_up_s, result):
     machine = deferral.Deferral()
-    machine.follow(replace(NIGHTLY, checks=(("till", give_up_s),)), 0.0)
+    machine.set_schedule(replace(NIGHTLY, checks=(("till", give_up_s),)), 0.0)
     for now in range(2, 300, 2):
-        machine.read(utc("2026-01-10 03:59") + now, now)
+        machine.check_conditions(utc("2026-01-10 03:59") + now, now)
         if question := machine.next_question(now):
-            machine.program_answered(question[0], "a sale is open" if now < busy_s else "", now)
+            machine.on_program_response(question[0], "a sale is open" if now < busy_s else "", now)
         if machine.is_due:
             break
         assert now > 10 or "till postpones its restart" in machine.status_note[1]
@@ -257,17 +261,17 @@ def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replic
 
 def test_a_denied_permit_names_the_replica_that_is_down():
     machine = deferral.Deferral()
-    machine.follow(replace(NIGHTLY, permit=restart_permits.Request(5, "digest", 1, ())), 0.0)
-    machine.read(utc("2026-01-10 01:00"), 0.0)
-    machine.answered(machine.next_request(0.0)[0], "shopa2 on a2", 0.0)
+    machine.set_schedule(replace(NIGHTLY, permit=restart_permits.Request(5, "digest", 1, ())), 0.0)
+    machine.check_conditions(utc("2026-01-10 01:00"), 0.0)
+    machine.on_permit_response(machine.next_request(0.0)[0], "shopa2 on a2", 0.0)
     assert "cannot start until shopa2 on a2 is ready" in machine.status_note[1]
 
 
 def test_a_closed_window_is_checked_with_the_heartbeats_and_still_opens_on_time():
     machine, opens_at, readings = deferral.Deferral(), 10.5, []
-    machine.follow(NIGHTLY, 0.3)
+    machine.set_schedule(NIGHTLY, 0.3)
     while not machine.is_due:
         readings.append(now := machine.deadline)
-        assert machine.asks_for_time(now)
-        machine.read(utc("2026-01-10 21:00") - opens_at + now, now)
+        assert machine.poll_clock_due(now)
+        machine.check_conditions(utc("2026-01-10 21:00") - opens_at + now, now)
     assert readings == [0.3, 2, 4, 6, 8, 10, 11]

@@ -56,8 +56,8 @@ def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, sp
     cluster.come(shell, LINK, "process 100", made.hello(cluster.KINDS.NODE, cluster.NODE, speaks=speaks), 1.0)
     shell.verifier.bodies.add(model.digest(body), body)
     shell.verifier.content = shell.content.with_objects((record, target))
-    outputs = (*shell._changed(2.0), *shell.handle(events.Tick(), 2.0))
-    verdict = shell._verdict()
+    outputs = (*shell._on_content_changed(2.0), *shell.handle(events.Tick(), 2.0))
+    verdict = shell._build_ack()
     assert bool(cluster.sent_frames(outputs, messages.Offer)) is is_offered
     assert verdict.code == ("" if is_offered else "old_worker")
     assert verdict.workers == (messages.OldWorker(cluster.NODE, speaks),)
@@ -70,7 +70,7 @@ def test_a_worker_process_that_cannot_read_the_document_is_replaced_if_its_roles
     first, *others = worker.planned.roles
     changed = msgspec.structs.replace(first, params={**first.params, "port": 9999})
     worker.plan(msgspec.structs.replace(worker.planned, roles=(changed, *others)))
-    worker.greeted(3, ("keys",))
+    worker.on_hello(3, ("keys",))
     assert len(signals(list(shell.handle(events.Tick(), 2.0)))) == 1
     assert signals(list(shell.handle(events.Tick(), 2.5))) == []
 
@@ -161,7 +161,7 @@ def test_nodes_go_on_while_the_document_that_wants_them_is_lost(made: cluster.Cl
     assert (shell.status(30.0).state, "is damaged" in shell.status(30.0).detail) == ("placed", True)
     shell.verifier.bodies.add(made.digest, made.body)
     shell.verifier.content = made.own("n1")
-    outputs = [*shell._changed(31.0), *ticking(shell, 31.0, 40.0)]
+    outputs = [*shell._on_content_changed(31.0), *ticking(shell, 31.0, 40.0)]
     assert signals(outputs) == []
     assert shell.nodes[cluster.NODE].planned is not None
 

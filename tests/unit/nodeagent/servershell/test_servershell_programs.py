@@ -44,7 +44,7 @@ async def test_a_log_is_read_and_a_new_line_waited_for(tmp_path: pathlib.Path) -
     server = Server(tmp_path)
     assert await server.ask(operations.LOG.name, role="web1") == (program_messages.NO_LOG, None)
     writer = log_writer.Writer(server.logs / "web1.log", 10**6)
-    writer.begin(1)
+    writer.begin_run(1)
     writer.write(b"one\ntwo\n", 2000)
     code, page = await server.ask(operations.LOG.name, role="web1", tail=1, follow=True)
     assert (code, page["lines"]) == ("", [{"at": 2.0, "text": "two"}])
@@ -96,8 +96,8 @@ async def test_exits_of_one_role_are_whole_and_those_of_all_are_brief(tmp_path: 
     log = str(server.logs / "web1.log")
     known = program_messages.History()
     for at in (1.0, 2.0):
-        known = exits.ended(
-            exits.begun(known, at), program_messages.Exit(at + 0.5, exits.CRASH, 1, said=("fatal",))
+        known = exits.with_exit(
+            exits.with_start(known, at), program_messages.Exit(at + 0.5, exits.CRASH, 1, said=("fatal",))
         )
     exits.write(log, known)
     code, found = await server.ask(operations.EXITS.name, role="web1")

@@ -97,9 +97,9 @@ class Stand:
         own = credentials.Credentials(authority.Identity.load(self.disk), self.clock)
         env = driver.DriverEnv(self.clock, mic_world.Random(), own)
         acting = cast("Any", Acting(machine))
-        used = servershell_certificate_renewal.Renewing(self.layout, env, machine, acting, self.ask)
+        used = servershell_certificate_renewal.Renewer(self.layout, env, machine, acting, self.ask)
         if new_key is not None:
-            used.ask_now(new_key=new_key)
+            used.renew_now(new_key=new_key)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(used.run)
             yield own
@@ -276,14 +276,14 @@ async def test_a_clock_that_is_minutes_off_the_coordinators_is_reported(
     stand.clock.ahead_s = ahead_s
     own = credentials.Credentials(authority.Identity.load(stand.disk), stand.clock)
     env = driver.DriverEnv(stand.clock, mic_world.Random(), own)
-    used = servershell_certificate_renewal.Renewing(
+    used = servershell_certificate_renewal.Renewer(
         stand.layout, env, machine, cast("Any", Acting(machine)), stand.ask
     )
     detail = machine.status(stand.clock.monotonic()).detail
     assert detail == "" if not expected_text else f"{messages.CLOCK}: " in detail
     assert expected_text in detail
     stand.clock.ahead_s = 0.0  # somebody has set it
-    used._show(own)
+    used._apply_credentials(own)
     assert machine.status(stand.clock.monotonic()).detail == ""
 
 

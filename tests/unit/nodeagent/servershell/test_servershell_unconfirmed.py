@@ -20,15 +20,15 @@ def target(revision: int = 5, seconds: float | None = 60.0, seq: int = 1) -> obj
 
 def test_the_time_expires_once_and_a_confirmation_ends_it() -> None:
     one = revert_timer.RevertTimer(None)
-    assert one.follow(target(), 100.0)
+    assert one.update(target(), 100.0)
     assert one.deadline == 160.0
-    assert not one.expires(159.9)
-    assert one.expires(160.0)
-    assert not one.expires(161.0)
+    assert not one.poll_expired(159.9)
+    assert one.poll_expired(160.0)
+    assert not one.poll_expired(161.0)
     assert one.expired
-    assert not one.follow(target(seq=2), 162.0), "another target of the same revision gives no more time"
+    assert not one.update(target(seq=2), 162.0), "another target of the same revision gives no more time"
     assert one.expired
-    assert not one.follow(target(seconds=None, seq=3), 170.0)
+    assert not one.update(target(seconds=None, seq=3), 170.0)
     assert not one.expired
 
 
@@ -43,7 +43,7 @@ def test_it_goes_on_after_a_restart_of_servershell_and_ends_with_one_of_the_mach
     assert again.expired is (left is None)
     assert again.restarted is (left is None)
     assert again.deadline == (None if left is None else 140.0 + left)
-    assert not again.follow(target(), 140.0)
+    assert not again.update(target(), 140.0)
 
 
 def test_the_begin_of_another_revision_counts_for_nothing() -> None:

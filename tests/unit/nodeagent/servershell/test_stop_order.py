@@ -24,13 +24,13 @@ def running_chain():
     workers = node_set.WorkerSet()
     workers.began = True
     workers.plan(node for node in nodes if node.roles[0].name in {"db", "shop", "proxy"})
-    for spawn in workers.steer(1.0).outputs:
+    for spawn in workers.converge(1.0).outputs:
         workers.handle_event(events.NodeStarted(spawn.name, PROCESS), 1.0)
     return workers
 
 
 def signalled(workers, now):
-    return [output.name for output in workers.steer(now).outputs if isinstance(output, events.SignalNode)]
+    return [output.name for output in workers.converge(now).outputs if isinstance(output, events.SignalNode)]
 
 
 @pytest.mark.parametrize("stop", [node_set.WorkerSet.stop, lambda workers: workers.plan(())])
@@ -84,19 +84,19 @@ def test_other_processes_start_and_get_changes_while_a_removed_role_drains():
     db, proxy, shop = (workers.nodes[name].planned for name in sorted(workers.nodes))
     added = msgspec.structs.replace(db, name="new", roles=(msgspec.structs.replace(db.roles[0], name="new"),))
     workers.plan((db, shop, added, msgspec.structs.replace(proxy, name="moved")))
-    assert not workers.steer(2.0).settled
+    assert not workers.converge(2.0).settled
     leaving = draining(workers, "proxy")
-    step = workers.steer(2.0)
+    step = workers.converge(2.0)
     assert (step.settled, [output.name for output in step.outputs]) == (True, ["new"])
     verdict = acks.roll_up(names.NO_VERSION, "", workers.nodes, placed=True)
     assert (verdict.level, verdict.code) == (messages.Level.ACCEPTED, long_stops.DRAINING)
     assert sorted(role.role for role in verdict.roles) == ["db", "new", "proxy", "shop"]
     workers.handle_event(events.NodeExited(leaving.name, effects.Exit(PROCESS, 0)), 900.0)
-    assert [output.name for output in workers.steer(900.0).outputs] == ["moved", leaving.name]
+    assert [output.name for output in workers.converge(900.0).outputs] == ["moved", leaving.name]
 
 
 def test_a_cycle_does_not_block_the_stop():
-    assert stop_order.first({"a": ["b"], "b": ["a"]}) == {"a", "b"}
+    assert stop_order.first_to_stop({"a": ["b"], "b": ["a"]}) == {"a", "b"}
 
 
 def test_a_restart_waits_for_a_running_dependent_until_that_is_known_to_stay(tmp_path):
@@ -105,7 +105,7 @@ def test_a_restart_waits_for_a_running_dependent_until_that_is_known_to_stay(tmp
     orphans.record(tmp_path / "shop", "shop", effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
     marks = ready_marks.Marks(tmp_path / "shop")
     for version, changing, waits in ((old, (), True), (new, (), False), (new, ("shop",), True)):
-        marks.show([], ready_marks.Progress(version, {"shop": ("db",)}, changing))
+        marks.publish([], ready_marks.Progress(version, {"shop": ("db",)}, changing))
         assert ready_marks.has_changing_dependent(tmp_path, "db", new) is waits
         assert not ready_marks.has_changing_dependent(tmp_path, "other", new)
     orphans.record(tmp_path / "shop", "shop", PROCESS)  # the program has exited

@@ -7,7 +7,7 @@ from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks
 from nodeagent.servershell.upgrades import upgrade
-from nodeagent.servershell.upgrades.upgrade import Failure, Probation, Reach, State
+from nodeagent.servershell.upgrades.upgrade import Failure, Probation, Reachability, State
 
 Level, Outcome = messages.Level, messages.Outcome
 
@@ -15,11 +15,11 @@ Level, Outcome = messages.Level, messages.Outcome
 @pytest.mark.parametrize(
     ("needs", "workers", "reach", "result"),
     [
-        (Reach.NOTHING, "", Reach.NOTHING, "2"),
-        (Reach.PARENT, "", Reach.PARENT, "2"),
-        (Reach.PARENT, "", Reach.NOTHING, "1"),
-        (Reach.COORDINATOR, "", Reach.PARENT, "1"),
-        (Reach.NOTHING, "the relay is not ready", Reach.COORDINATOR, "1"),
+        (Reachability.NOTHING, "", Reachability.NOTHING, "2"),
+        (Reachability.PARENT, "", Reachability.PARENT, "2"),
+        (Reachability.PARENT, "", Reachability.NOTHING, "1"),
+        (Reachability.COORDINATOR, "", Reachability.PARENT, "1"),
+        (Reachability.NOTHING, "the relay is not ready", Reachability.COORDINATOR, "1"),
     ],
 )
 def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, result):
@@ -30,13 +30,13 @@ def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, 
 
 
 def test_a_line_that_fails_during_probation_is_not_held_against_the_version():
-    doubtful = State("1", failure=Failure("2", "cannot reach", Reach.COORDINATOR))
-    assert upgrade.after_failure(doubtful, "2", Reach.PARENT, 1e6) == doubtful
-    assert upgrade.after_failure(doubtful, "2", Reach.COORDINATOR, upgrade.LINE_S).failure is None
-    confirmed = upgrade.after_failure(doubtful, "2", Reach.COORDINATOR, 5.0)
+    doubtful = State("1", failure=Failure("2", "cannot reach", Reachability.COORDINATOR))
+    assert upgrade.after_failure(doubtful, "2", Reachability.PARENT, 1e6) == doubtful
+    assert upgrade.after_failure(doubtful, "2", Reachability.COORDINATOR, upgrade.LINE_S).failure is None
+    confirmed = upgrade.after_failure(doubtful, "2", Reachability.COORDINATOR, 5.0)
     assert confirmed.failure == Failure("2", "cannot reach")
-    assert upgrade.after_failure(confirmed, "2", Reach.COORDINATOR, 1e6) == confirmed
-    assert upgrade.after_failure(confirmed, "1", Reach.NOTHING, 1e6).failure is None
+    assert upgrade.after_failure(confirmed, "2", Reachability.COORDINATOR, 1e6) == confirmed
+    assert upgrade.after_failure(confirmed, "1", Reachability.NOTHING, 1e6).failure is None
 
 
 @pytest.mark.parametrize(
@@ -49,8 +49,8 @@ def test_a_line_that_fails_during_probation_is_not_held_against_the_version():
     ],
 )
 def test_a_server_is_ready_only_with_a_proven_version_but_its_roles_count_as_ready(state, expected):
-    ready = acks.Verdict(names.Version(1, 2), "digest", Level.READY, Outcome.OK)
+    ready = acks.AckContent(names.Version(1, 2), "digest", Level.READY, Outcome.OK)
     shop = messages.RoleAck("shop", Level.READY, Outcome.OK)
-    verdict = upgrade.reported(ready, upgrade.Progress("x86_64-3.11", state), "2", [shop])
+    verdict = upgrade.adjust_ack(ready, upgrade.Progress("x86_64-3.11", state), "2", [shop])
     assert (verdict.level, verdict.outcome, verdict.code) == expected
     assert role_states.unready_roles(verdict.state(names.Epoch(1, 1))) == frozenset()

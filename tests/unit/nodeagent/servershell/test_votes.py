@@ -47,7 +47,7 @@ def mode(root: pathlib.Path) -> str | None:
 
 async def test_a_promise_is_on_disk_before_it_is_reported(tmp_path: pathlib.Path) -> None:
     own = server(tmp_path)
-    own.from_coordinator("n2", [report(promised=(5, ""))])
+    own.on_coordinator_reports("n2", [report(promised=(5, ""))])
     (sent,) = records.decode(await own.reports(["group:g", "unknown"]))
     assert sent.vote == server(tmp_path).participants["group:g"].vote == records.Vote(RECORD, (5, ""))
     assert server(tmp_path, "after joining again").participants == {}
@@ -56,7 +56,7 @@ async def test_a_promise_is_on_disk_before_it_is_reported(tmp_path: pathlib.Path
 async def test_a_server_that_cannot_store_its_vote_stays_silent(tmp_path: pathlib.Path) -> None:
     own = server(tmp_path)
     (tmp_path / votes.FILE).mkdir()
-    own.from_coordinator("n2", [report()])
+    own.on_coordinator_reports("n2", [report()])
     await own.advance()
     assert (records.decode(await own.reports(["group:g"])), mode(tmp_path)) == ((), None)
 
@@ -68,10 +68,10 @@ async def test_a_damaged_file_leaves_the_server_waiting_for_the_coordinator(tmp_
 
 async def test_only_the_contacts_of_a_known_group_are_accepted(tmp_path: pathlib.Path) -> None:
     own, newer = server(tmp_path), report(replace(RECORD, serial=4))
-    assert not own.from_server("id1", [newer])
-    own.from_coordinator("n2", [report()])
-    assert not own.from_server("id9", [newer])
-    assert own.from_server("id1", [newer])
+    assert not own.on_server_reports("id1", [newer])
+    own.on_coordinator_reports("n2", [report()])
+    assert not own.on_server_reports("id9", [newer])
+    assert own.on_server_reports("id1", [newer])
 
 
 @pytest.mark.parametrize(
@@ -81,9 +81,9 @@ async def test_an_older_coordinator_is_obeyed_unless_the_site_votes(
     tmp_path: pathlib.Path, voters, expected: str
 ) -> None:
     own = server(tmp_path)
-    own.from_coordinator("n2", [report(replace(RECORD, settings=replace(SETTINGS, voters=voters)))])
+    own.on_coordinator_reports("n2", [report(replace(RECORD, settings=replace(SETTINGS, voters=voters)))])
     await own.advance()
-    await own.from_older_coordinator(
+    await own.apply_legacy_decisions(
         activity.Decisions("id2", 1, orders.Number(), 0.0, (activity.Decision("r2", "active"),))
     )
     await server(tmp_path).advance()
@@ -93,12 +93,12 @@ async def test_an_older_coordinator_is_obeyed_unless_the_site_votes(
 @pytest.mark.parametrize(("runs", "is_obeyed"), [((2, 3), False), ((3,), True), ((3, 4), True)])
 async def test_votes_that_have_missed_a_run_do_not_overrule_a_coordinator_of_0_2(tmp_path, runs, is_obeyed):
     own = server(tmp_path)
-    own.from_coordinator("n2", [report()])
+    own.on_coordinator_reports("n2", [report()])
     await own.advance()
     for run in runs:
         own = server(tmp_path, run=run)
         await own.advance()
-    await own.from_older_coordinator(
+    await own.apply_legacy_decisions(
         activity.Decisions("id2", 1, orders.Number(), 0.0, (activity.Decision("r2", "active"),))
     )
     await own.advance()
@@ -107,10 +107,12 @@ async def test_votes_that_have_missed_a_run_do_not_overrule_a_coordinator_of_0_2
 
 async def test_a_promotion_needs_a_confirmation_and_an_unreachable_holder(tmp_path: pathlib.Path) -> None:
     own, now = server(tmp_path), active_state.now_s()
-    own.from_coordinator("n2", [report()])
+    own.on_coordinator_reports("n2", [report()])
     assert promotion.respond(own, promotion.Request("r9"), now).refusal
     assert promotion.respond(own, promotion.Request("r2"), now).warning
-    own.from_server("id1", [replace(report(), instances=(activity.InstanceReport("r1", activity.ACTIVE),))])
+    own.on_server_reports(
+        "id1", [replace(report(), instances=(activity.InstanceReport("r1", activity.ACTIVE),))]
+    )
     assert promotion.respond(own, promotion.Request("r2", 1), now).refusal
     assert not own.intents
     promotion.respond(own, promotion.Request("r2", 1), now + 60.0)
@@ -146,7 +148,7 @@ async def test_a_holder_with_a_full_disk_stays_silent_after_its_lease_has_expire
 
     async def exchange():
         backs = (1, clock[0])
-        own.from_coordinator("n2", [records.Report(records.Vote(record), backs, backs=backs)])
+        own.on_coordinator_reports("n2", [records.Report(records.Vote(record), backs, backs=backs)])
         await own.advance()
         return records.decode(await own.reports(["group:g"]))
 

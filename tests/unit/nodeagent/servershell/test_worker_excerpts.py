@@ -39,7 +39,7 @@ class Pair:
         self.shell.verifier.bodies.add(model.digest(body), body)
         signed = self.made.pair(self.revision, model.digest(body), len(body))
         self.shell.verifier.content = self.shell.content.with_objects(signed)
-        self._from_shell((*self.shell._changed(1.0), *self.shell.handle(events.Tick(), 1.0)))
+        self._from_shell((*self.shell._on_content_changed(1.0), *self.shell.handle(events.Tick(), 1.0)))
         assert self.configured[-1].view.digest == model.digest(body)
         assert self.notes == []
         return body

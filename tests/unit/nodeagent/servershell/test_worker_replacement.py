@@ -35,18 +35,18 @@ def adopted(planned, reported):
     workers.began = True
     workers.handle_event(events.NodeAdopted(NAME, PROCESS), 1.0)
     workers.plan([planned])
-    workers.nodes[NAME].linked(names.LinkId(1), reported)
+    workers.nodes[NAME].on_connected(names.LinkId(1), reported)
     return workers
 
 
 def change(workers, planned, *, restarts):
     """Return the outputs that follow the assessment of a change."""
     workers.plan([planned])
-    (request,) = workers.steer(2.0).outputs
-    assert (request.planned, workers.assessing) == (planned, {"default"})
+    (request,) = workers.converge(2.0).outputs
+    assert (request.planned, workers.assessing_applications) == (planned, {"default"})
     workers.handle_event(events.ChangeAssessed(planned, restarts), 2.0)
-    assert not workers.assessing
-    return workers.steer(2.0).outputs
+    assert not workers.assessing_applications
+    return workers.converge(2.0).outputs
 
 
 def signals(outputs):
@@ -56,16 +56,16 @@ def signals(outputs):
 def test_a_change_that_restarts_the_program_replaces_its_process_once():
     workers = adopted(worker(command=["1"]), ack())
     assert signals(change(workers, worker(command=["2"]), restarts=True)) == [machine.SIGUSR1]
-    assert not workers.steer(2.0).settled, "the outdated process must not receive the change"
+    assert not workers.converge(2.0).settled, "the outdated process must not receive the change"
     workers.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 3.0)
-    assert [type(output) for output in workers.steer(3.0).outputs] == [events.SpawnNode]
+    assert [type(output) for output in workers.converge(3.0).outputs] == [events.SpawnNode]
     assert workers.nodes[NAME].restarts == 0
 
 
 def test_a_change_that_restarts_nothing_reaches_the_outdated_process():
     workers = adopted(worker(command=["1"]), ack())
     assert change(workers, worker(command=["1"], health={}), restarts=False) == ()
-    assert workers.steer(2.0).settled
+    assert workers.converge(2.0).settled
 
 
 def test_the_program_keeps_running_until_its_artifact_has_arrived():
@@ -75,7 +75,7 @@ def test_the_program_keeps_running_until_its_artifact_has_arrived():
         == ()
     )
     workers.stock = {"artifacts": frozenset({DIGEST})}
-    assert signals(workers.steer(3.0).outputs) == [machine.SIGUSR1]
+    assert signals(workers.converge(3.0).outputs) == [machine.SIGUSR1]
 
 
 def test_a_process_with_a_long_stop_keeps_reporting_while_it_stops():
@@ -87,36 +87,36 @@ def test_the_assessment_of_a_superseded_change_is_ignored():
     first, second = worker(command=["1"]), worker(command=["2"])
     workers = adopted(first, ack())
     workers.plan([second])
-    workers.steer(2.0)
+    workers.converge(2.0)
     workers.plan([first])
-    assert workers.steer(2.0).outputs == (events.AssessChange(first, first),)
+    assert workers.converge(2.0).outputs == (events.AssessChange(first, first),)
     workers.handle_event(events.ChangeAssessed(second, restarts=True), 2.0)
-    assert workers.steer(2.0).outputs == ()
+    assert workers.converge(2.0).outputs == ()
 
 
 @pytest.mark.parametrize(("version", "expected"), [("0.0.1", [machine.SIGUSR1]), (program.VERSION, [])])
 def test_a_refresh_restarts_only_an_outdated_process(version, expected):
     workers = adopted(worker(), ack(version=version))
     workers.plan([worker(refresh="1.0/5")])
-    assert signals(workers.steer(2.0).outputs) == expected
+    assert signals(workers.converge(2.0).outputs) == expected
 
 
 def test_the_refresh_of_an_earlier_upgrade_restarts_nothing():
-    assert adopted(worker(refresh="1.0/5"), ack()).steer(2.0).outputs == ()
+    assert adopted(worker(refresh="1.0/5"), ack()).converge(2.0).outputs == ()
 
 
 def test_a_refresh_lets_a_job_finish_its_run():
     workers = adopted(worker("job"), ack())
     workers.plan([worker("job", refresh="1.0/5")])
-    assert signals(workers.steer(2.0).outputs) == [machine.SIGUSR1]
+    assert signals(workers.converge(2.0).outputs) == [machine.SIGUSR1]
     assert workers.nodes[NAME].process.state is machine.State.RUNNING, "no stop timeout applies"
     workers.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 900.0)
-    assert [type(output) for output in workers.steer(900.0).outputs] == [events.SpawnNode]
+    assert [type(output) for output in workers.converge(900.0).outputs] == [events.SpawnNode]
 
 
 def test_a_crash_of_the_program_replaces_its_process():
     crashed = msgspec.structs.replace(READY, level=messages.Level.APPLIED, code="restarting")
-    assert signals(adopted(worker(), ack(crashed)).steer(2.0).outputs) == [machine.SIGTERM]
+    assert signals(adopted(worker(), ack(crashed)).converge(2.0).outputs) == [machine.SIGTERM]
 
 
 @pytest.mark.parametrize(
@@ -125,4 +125,4 @@ def test_a_crash_of_the_program_replaces_its_process():
 def test_a_current_process_a_job_and_a_coordinator_receive_their_change_as_usual(kind, version):
     workers = adopted(worker(kind, command=["1"]), ack(version=version))
     workers.plan([worker(kind, command=["2"])])
-    assert workers.steer(2.0) == node_set.Steered((), settled=True)
+    assert workers.converge(2.0) == node_set.ReconcileResult((), settled=True)

@@ -17,7 +17,7 @@ def running() -> node_set.WorkerSet:
     made = node_set.WorkerSet()
     made.began = True
     made.plan(topology.nodes(expansion.expand(builders.document()), NAME))
-    started = made.steer(1.0).outputs
+    started = made.converge(1.0).outputs
     assert started
     for one in started:
         assert isinstance(one, events.SpawnNode)
@@ -32,29 +32,29 @@ def end(made: node_set.WorkerSet) -> None:
 
 def test_at_rest_every_node_stops_and_the_server_goes_on() -> None:
     made = running()
-    made.rest(on=True)
-    signalled = [one for one in made.steer(2.0).outputs if isinstance(one, events.SignalNode)]
+    made.set_suspended(on=True)
+    signalled = [one for one in made.converge(2.0).outputs if isinstance(one, events.SignalNode)]
     assert len(signalled) == len(made.nodes)
     end(made)
-    quiet = made.steer(3.0)
+    quiet = made.converge(3.0)
     assert quiet.outputs == ()
     assert {one.process.state for one in made.nodes.values()} == {machine.State.STOPPED}
 
 
 def test_at_rest_it_does_not_say_that_it_runs_what_it_should() -> None:
     made = running()
-    made.rest(on=True)
-    made.steer(2.0)
+    made.set_suspended(on=True)
+    made.converge(2.0)
     end(made)
-    made.steer(3.0)
+    made.converge(3.0)
     verdict = acks.roll_up(names.Version(1, 1), names.Digest("d"), made.nodes, placed=True)
     assert verdict.level is messages.Level.ACCEPTED
 
 
 def test_taken_back_it_starts_everything_again() -> None:
     made = running()
-    made.rest(on=True)
-    made.steer(2.0)
+    made.set_suspended(on=True)
+    made.converge(2.0)
     end(made)
-    made.rest(on=False)
-    assert {type(one) for one in made.steer(3.0).outputs} == {events.SpawnNode}
+    made.set_suspended(on=False)
+    assert {type(one) for one in made.converge(3.0).outputs} == {events.SpawnNode}

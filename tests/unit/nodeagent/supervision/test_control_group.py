@@ -41,14 +41,14 @@ def test_members_are_those_of_the_role_or_of_the_whole_node(
 def test_limits_are_written_for_the_whole_tree_and_unenforceable_ones_are_reported(
     group: pathlib.Path,
 ) -> None:
-    assert control_group.limit(group, 64 * 1024**2, None) == ""
+    assert control_group.set_limits(group, 64 * 1024**2, None) == ""
     assert (group / "memory.max").read_text(encoding="ascii") == "67108864"
     assert (group.parent / "cgroup.subtree_control").read_text(encoding="ascii") == "+memory"
-    assert control_group.limit(group, None, 150) == ""
+    assert control_group.set_limits(group, None, 150) == ""
     assert (group / "cpu.max").read_text(encoding="ascii") == "150000 100000"
     assert (group / "memory.max").read_text(encoding="ascii") == "max"
     (group.parent.parent / "cgroup.subtree_control").unlink()
-    assert control_group.limit(group, None, 50) == "cpu: no such file or directory"
+    assert control_group.set_limits(group, None, 50) == "cpu: no such file or directory"
 
 
 def test_under_systemd_only_a_delegated_group_is_used(
@@ -60,7 +60,7 @@ def test_under_systemd_only_a_delegated_group_is_used(
     monkeypatch.setattr(control_group, "PROC", tmp_path)
     monkeypatch.setattr(control_group, "SYSTEMD", tmp_path)
     delegated = {tmp_path / "system.slice" / "tiercast.service"}
-    monkeypatch.setattr(control_group, "_delegated", lambda one: one in delegated)
+    monkeypatch.setattr(control_group, "_is_delegated", lambda one: one in delegated)
     find_root = control_group.root.__wrapped__
     assert find_root() == tmp_path / "system.slice" / "tiercast.service"
     delegated.clear()
@@ -78,7 +78,7 @@ def test_limits_never_enable_controllers_in_a_unit_that_systemd_could_not_restar
     delegated = {own}
     monkeypatch.setattr(control_group, "SYSTEMD", tmp_path)
     monkeypatch.setattr(control_group, "_own_group", lambda: own)
-    monkeypatch.setattr(control_group, "_delegated", delegated.__contains__)
+    monkeypatch.setattr(control_group, "_is_delegated", delegated.__contains__)
     monkeypatch.setattr(control_group, "root", control_group.root.__wrapped__)
     monkeypatch.setattr(control_group, "_systemd_version", lambda: 257)
     assert control_group.obstacle("memory") == ""

@@ -17,7 +17,7 @@ def written(path: pathlib.Path, *runs: str, limit: int = LIMIT) -> log_writer.Wr
     """Each line a second after the one before, from 1000 s on; every text is a run."""
     writer, at = log_writer.Writer(path, limit), 1_000_000
     for run in runs:
-        writer.begin(at)
+        writer.begin_run(at)
         for line in run.splitlines(keepends=True):
             writer.write(line.encode(), at)
             at += 1000
@@ -80,7 +80,7 @@ def test_both_files_stay_within_the_bound_and_nothing_between_them_is_missing(tm
 def test_pages_follow_one_another_over_rotations_and_say_what_is_lost(tmp_path: pathlib.Path) -> None:
     path = tmp_path / "a.log"
     writer = log_writer.Writer(path, LIMIT)
-    writer.begin(1)
+    writer.begin_run(1)
     seen: list[str] = []
     page = log_reader.read(path, program_messages.LogRange(follow=True))
     dice = random.Random(14)
@@ -154,26 +154,26 @@ def test_a_torn_index_costs_times_alone(tmp_path: pathlib.Path) -> None:
 
 def test_restarts_are_counted_by_why_and_an_end_that_nobody_saw_is_noted(tmp_path: pathlib.Path) -> None:
     log = str(tmp_path / "a.log")
-    known = exits.begun(exits.read(log), 10.0)
+    known = exits.with_start(exits.read(log), 10.0)
     assert known.restarts == {}
-    known = exits.ended(known, program_messages.Exit(12.5, exits.CRASH, 1, said=("fatal",)))
+    known = exits.with_exit(known, program_messages.Exit(12.5, exits.CRASH, 1, said=("fatal",)))
     assert known.exits[-1].ran_s == 2.5
-    exits.write(log, exits.begun(known, 13.0))
-    known = exits.begun(exits.read(log), 20.0)
+    exits.write(log, exits.with_start(known, 13.0))
+    known = exits.with_start(exits.read(log), 20.0)
     assert known.restarts == {"crash": 1, "lost": 1}
     assert [one.why for one in known.exits] == ["crash", "lost"]
-    known = exits.begun(exits.ended(known, program_messages.Exit(21.0, exits.STOP, 0)), 22.0)
+    known = exits.with_start(exits.with_exit(known, program_messages.Exit(21.0, exits.STOP, 0)), 22.0)
     assert known.restarts == {"crash": 1, "lost": 1}
     for number in range(30):
-        known = exits.begun(
-            exits.ended(known, program_messages.Exit(float(number), exits.CRASH, 1)), float(number)
+        known = exits.with_start(
+            exits.with_exit(known, program_messages.Exit(float(number), exits.CRASH, 1)), float(number)
         )
     assert len(known.exits) == exits.KEPT
     assert known.restarts["crash"] == 31
 
 
 def test_a_signal_is_logged_by_its_name() -> None:
-    assert [exits.of_status(one) for one in (0, 7, None, -9, -1000)] == [
+    assert [exits.split_status(one) for one in (0, 7, None, -9, -1000)] == [
         (0, ""),
         (7, ""),
         (None, ""),

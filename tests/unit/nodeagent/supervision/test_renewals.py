@@ -26,7 +26,7 @@ class Server:
 
     def grant(self, until_s, mode="active"):
         workers = [active_roles.WorkerSummary("node", ("db",), stopped=False)]
-        assert active_roles.write(self.layout, workers, voting.Order("db", mode, "", until_s, 7))
+        assert active_roles.write_grant(self.layout, workers, voting.Order("db", mode, "", until_s, 7))
 
     def report(self, mode, synced_s=0.0):
         self.host.write_state("db", State(mode, active_state.own_process(), synced_s))
@@ -101,7 +101,7 @@ def test_no_lease_and_no_state_is_valid_after_a_power_cut(server, monkeypatch, i
         memory_directory.remove_all(server.layout.root)
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
     instance = mode_tracker.ModeTracker(mode_tracker.STOPPED, procfs.boot_id())
-    instance.take(renewals.Channel(server.layout.root, server.node).read_grant("db"))
+    instance.set_grant(renewals.Channel(server.layout.root, server.node).read_grant("db"))
     assert [instance.desired_mode(now_s, 5.0, has_rivals=False) for now_s in (1.0, 60.0)] == [
         mode_tracker.STOPPED
     ] * 2

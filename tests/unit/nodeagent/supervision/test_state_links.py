@@ -10,7 +10,7 @@ from nodeagent.supervision import shared_data, state_links
 
 def start(state, role, identity):
     state.mkdir(exist_ok=True)
-    state_links.follow(state, {identity: role})
+    state_links.record_names(state, {identity: role})
     return state_links.create_directory(state, identity)
 
 
@@ -46,8 +46,8 @@ def test_a_link_that_a_user_has_made_stays(layout):
 def test_a_shared_file_is_handed_over_to_a_renamed_role(layout):
     (layout.state / "old").mkdir()
     (layout.state / "old" / "shared").write_text("prices")
-    shared_data.point(layout.state / "db" / "shared", layout.state / "old" / "shared")
-    shared_data.hand_over(layout.state, "old", {"db"})
+    shared_data.replace_link(layout.state / "db" / "shared", layout.state / "old" / "shared")
+    shared_data.move_out(layout.state, "old", {"db"})
     assert (layout.state / "db" / "shared").read_text() == "prices"
 
 

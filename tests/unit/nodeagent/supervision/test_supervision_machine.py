@@ -7,8 +7,8 @@ from nodeagent.supervision import machine
 
 PROCESS = effects.ProcessId(100, 7, "boot")
 OTHER = effects.ProcessId(200, 9, "boot")
-RUN = machine.Want(machine.DesiredState.RUNNING)
-STOP = machine.Want(machine.DesiredState.STOPPED)
+RUN = machine.SetDesired(machine.DesiredState.RUNNING)
+STOP = machine.SetDesired(machine.DesiredState.STOPPED)
 
 
 def exited(status: int | None = 1, process: effects.ProcessId = PROCESS) -> machine.Exited:
@@ -51,7 +51,7 @@ def test_the_table_has_a_cell_for_every_state_and_event() -> None:
         exited(),
         exited(process=OTHER),
         machine.Adopted(OTHER),
-        machine.Renewed(),
+        machine.ParamsChanged(),
         machine.Frozen(),
         machine.Tick(),
     ],
@@ -185,7 +185,7 @@ def test_other_parameters_start_at_once_and_their_crashes_are_counted_anew() -> 
     one.handle(machine.Started(PROCESS), 4.0)
     one.handle(exited(), 4.0)
     assert one.state is machine.State.BACKOFF
-    assert one.handle(machine.Renewed(), 4.0) == (machine.Spawn(),)
+    assert one.handle(machine.ParamsChanged(), 4.0) == (machine.Spawn(),)
     new: list[machine.Output] = []
     for now in (5.0, 6.0, 7.0):
         one.handle(machine.Started(PROCESS), now)
