@@ -25,7 +25,7 @@ DECIDED = port.KeyValue(keys.MOVE, msgspec.msgpack.encode(moves.Move(NEXT, (), d
 class EndedElsewhere:
     """A member that learns only at its next read that another one has ended the group."""
 
-    group = ("t0/s1",)
+    member_ids = ("t0/s1",)
     sealed: tuple[str, ...] = ()
     refused = False
 

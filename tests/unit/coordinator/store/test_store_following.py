@@ -34,7 +34,7 @@ class Links:
     def send(self, to: str, frame: messages.Frame) -> None:
         self.sent.append((to, frame))
 
-    def reaches(self, _other: str) -> bool:
+    def is_connected(self, _other: str) -> bool:
         return True
 
 

@@ -30,11 +30,11 @@ class Leading:
         proposal.accepted.set_result(log.Position(self._index, 1))
         return proposal
 
-    async def applied_to(self, _index: int) -> None: ...
+    async def wait_applied(self, _index: int) -> None: ...
 
     def record_contact(self, _sender: str) -> None: ...
 
-    def hand_to(self, other: str) -> None:
+    def transfer_leadership(self, other: str) -> None:
         self.handed.append(other)
 
 

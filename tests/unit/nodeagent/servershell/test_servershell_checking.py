@@ -25,7 +25,7 @@ class Machine:
         self.verifier = SimpleNamespace(holding=prepared_body.Prefetch())
         self.verifier.holding.set_revision(FIRST, held=True)
         self.admission = SimpleNamespace(name=names.ServerName("s1"))
-        self.prepared = b"first"
+        self.prepared_body = b"first"
         self.expanded = None
 
 
