@@ -1251,4 +1251,6 @@ BY_MODULE: dict[str, str] = {
     "nodeagent.supervision.supervisor": (
         "Keeper=ProcessSupervisor ProcessSupervisor.until=wait_for_state ProcessSupervisor.want=set_desired"
     ),
+    "tiercast.items": "in_batch=name_batch_keys in_listing=name_listing_keys",
+    "tiercast.transport": "typed=to_typed_error",
 }

@@ -147,7 +147,7 @@ async def lost(held: leases.Lease | leases.Lock) -> None:
 
 
 @contextlib.asynccontextmanager
-async def _holding(lock: leases.Lock) -> AsyncIterator[leases.Lock]:
+async def _hold_lock(lock: leases.Lock) -> AsyncIterator[leases.Lock]:
     await lock.enter(_ASYNCIO)
     try:
         yield lock
@@ -257,13 +257,13 @@ class Client:
         timeout: float | None = None,
     ) -> contextlib.AbstractAsyncContextManager[leases.Lock]:
         """Hold a lock for the duration of an `async with` block."""
-        return _holding(self.blocking.lock(name, ttl=ttl, timeout=timeout))
+        return _hold_lock(self.blocking.lock(name, ttl=ttl, timeout=timeout))
 
     def campaign(
         self, election: str, value: str | bytes, *, ttl: float = 30.0, timeout: float | None = None
     ) -> contextlib.AbstractAsyncContextManager[leases.Lock]:
         """Wait to become the leader of an election, and stay the leader for the duration of an `async with` block."""
-        return _holding(self.blocking.campaign(election, value, ttl=ttl, timeout=timeout))
+        return _hold_lock(self.blocking.campaign(election, value, ttl=ttl, timeout=timeout))
 
 
 class Local:
@@ -311,4 +311,4 @@ class Local:
         changes = agent.Watch(_ASYNCIO, self.blocking.path, key, prefix=prefix)
         with contextlib.closing(changes), local_socket.converting_errors():
             while True:
-                yield items.in_batch(msgspec.json.decode(await changes.next(), type=kv.LocalChanges))
+                yield items.name_batch_keys(msgspec.json.decode(await changes.next(), type=kv.LocalChanges))

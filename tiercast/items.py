@@ -21,16 +21,16 @@ class NamedItem(kv.Item, frozen=True, kw_only=True):
         return self.key
 
 
-def in_listing(listing: _Listing) -> _Listing:
+def name_listing_keys(listing: _Listing) -> _Listing:
     """Return the result of a read with the names of its keys."""
-    return msgspec.structs.replace(listing, items=tuple(map(_named, listing.items)))
+    return msgspec.structs.replace(listing, items=tuple(map(_with_name, listing.items)))
 
 
-def in_batch(batch: _Batch) -> _Batch:
+def name_batch_keys(batch: _Batch) -> _Batch:
     """Return a batch of changes with the names of its keys."""
-    events = tuple(msgspec.structs.replace(event, item=_named(event.item)) for event in batch.events)
+    events = tuple(msgspec.structs.replace(event, item=_with_name(event.item)) for event in batch.events)
     return msgspec.structs.replace(batch, events=events)
 
 
-def _named(item: kv.Item) -> kv.Item:
+def _with_name(item: kv.Item) -> kv.Item:
     return NamedItem(**msgspec.structs.asdict(item) | {"key": item.name}) if item.encoding else item

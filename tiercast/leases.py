@@ -109,7 +109,7 @@ class Lease:
 
     def _keep_alive(self) -> None:
         attempts, next_attempt, until = 0, 0.0, self._until
-        while not self.wait_lost(max(self._due, next_attempt) - _now()):
+        while not self.wait_lost(max(self._next_renewal_at, next_attempt) - _now()):
             if self._until != until:  # an attempt has succeeded in the meantime
                 attempts, until = 0, self._until
                 continue
@@ -123,7 +123,7 @@ class Lease:
             )
 
     @property
-    def _due(self) -> float:
+    def _next_renewal_at(self) -> float:
         """The time of the next renewal. On a slow line, renewals take at most half of the time."""
         interval_s = max(SHORTEST_INTERVAL_S, self.ttl_s - FAILOVER_S, 2 * self._took_s)
         return self._until - self.ttl_s + min(interval_s, self.ttl_s / RENEWALS)
@@ -211,7 +211,7 @@ class Lock:
             )
         deadline = math.inf if self._timeout is None else _now() + self._timeout
         try:
-            while not await self._advance(self._api.on(runtime), deadline):
+            while not await self._try_acquire(self._api.on(runtime), deadline):
                 if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
                     raise errors.TimedOutError(f"gave up waiting for the lock {self._name}")  # noqa: TRY301 leaves the queue
         except BaseException:
@@ -219,7 +219,7 @@ class Lock:
             raise
         self._is_first = True
 
-    async def _advance(self, api: transport.Transport, deadline: float) -> bool:
+    async def _try_acquire(self, api: transport.Transport, deadline: float) -> bool:
         """Make one attempt to acquire the lock, and return whether it succeeded.
 
         If this client is not yet in the lock's queue, it joins the queue first. If other clients are ahead in the

@@ -38,7 +38,7 @@ class Local:
         `reset` set. The watch continues after a restart of the server agent.
         """
         transactions.check_key(key)
-        return (items.in_batch(batch) for batch in local_socket.watch(self.path, key, prefix=prefix))
+        return (items.name_batch_keys(batch) for batch in local_socket.watch(self.path, key, prefix=prefix))
 
     def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
         """Set a key that this server reports, and return when it is on the server's disk. With `wait`, also wait up to
@@ -91,7 +91,7 @@ async def read(runtime: runtimes.Runtime, path: str, key: str, *, prefix: bool) 
     transactions.check_key(key)
     with local_socket.converting_errors():
         line = await agent.read(runtime, path, key, prefix=prefix)
-    return items.in_listing(msgspec.json.decode(line, type=kv.LocalKeys))
+    return items.name_listing_keys(msgspec.json.decode(line, type=kv.LocalKeys))
 
 
 async def write(

@@ -30,7 +30,7 @@ class Changes(msgspec.Struct, frozen=True):
 
 async def _read(api: transport.Transport, key: str, *, prefix: bool) -> kv.Ranged:
     transactions.check_key(key)
-    return items.in_listing(await key_requests.read_all(api.send, {"key": key, "prefix": prefix}))
+    return items.name_listing_keys(await key_requests.read_all(api.send, {"key": key, "prefix": prefix}))
 
 
 async def _commit(api: transport.Transport, request: kv.Txn) -> kv.Done:
@@ -63,7 +63,7 @@ async def txn(
     request = transactions.request(compare, success, failure)
     done = await _commit(api, request)
     responses = transactions.responses(request, done)
-    return msgspec.structs.replace(done, responses=tuple(map(items.in_listing, responses)))
+    return msgspec.structs.replace(done, responses=tuple(map(items.name_listing_keys, responses)))
 
 
 async def poll(
@@ -74,7 +74,7 @@ async def poll(
         if revision:
             batch = await key_requests.poll_changes(api.once().send, key, revision, prefix=prefix)
             if not batch.reset:
-                return Changes(batch.revision, items.in_batch(batch).events)
+                return Changes(batch.revision, items.name_batch_keys(batch).events)
         current = await _read(api, key, prefix=prefix)
     except errors.TiercastError as error:
         if not transport.is_temporary(error):

@@ -41,7 +41,7 @@ def wait(
         outcomes = [_of_release(poller, one, deadline) for one in applied.parts or (applied,)]
         return max(outcomes, key=lambda one: _SEVERITIES.get(one.state, len(_SEVERITIES)))
     except errors.TiercastError as error:
-        raise transport.typed(error) from None
+        raise transport.to_typed_error(error) from None
     finally:
         if poller.moved:
             on_move(poller.moved)

@@ -43,7 +43,7 @@ def is_temporary(error: errors.TiercastError) -> bool:
     return api_client.code_of(error) in errors.RECOVERABLE
 
 
-def typed(error: errors.TiercastError) -> errors.TiercastError:
+def to_typed_error(error: errors.TiercastError) -> errors.TiercastError:
     """Convert an error response of the API to the exception class for its code."""
     if not isinstance(error, api_client.ProblemError):
         return error
@@ -128,7 +128,7 @@ class Transport:
             try:
                 return _reject_cached(await self.attempt(ask))
             except errors.TiercastError as cause:
-                error, is_unanswered = typed(cause), api_client.code_of(cause) in _UNANSWERED
+                error, is_unanswered = to_typed_error(cause), api_client.code_of(cause) in _UNANSWERED
             if is_unanswered and ask.method != "GET":
                 error = errors.UnknownOutcomeError(
                     f"{error.message}; the change may or may not have been made"
