@@ -479,6 +479,7 @@ current location. Each of these old modules is a separate module object.
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "nodeagent.roles.programs.activity:Part": "nodeagent.roles.programs.mode_tracker:InstanceMode",
     "coordinator.cli.commands.remote.execute:Run": "coordinator.cli.commands.remote.runs:Run",
     "coordinator.cli.commands.remote.sessions:interruptible": "coordinator.cli.interrupts:interruptible",
     "coordinator.mic.artifacts.usage:is_downloading": "coordinator.propagation.server_facts:is_downloading",

@@ -83,7 +83,7 @@ class Credentials:
         return certificates.validity(self.identity.cert_pem)[1] < self._clock.wall()
 
     def _discard_contexts(self) -> None:
-        for attribute in ("server", "client"):
+        for attribute in ("server_context", "client"):
             self.__dict__.pop(attribute, None)
 
     @functools.cached_property

@@ -37,11 +37,8 @@ class Convergence(convergence.Convergence):
     def _copy(self, applications: frozenset[str]) -> convergence.Convergence:
         part = convergence.Convergence(applications)
         part.expect(self._target)
-        part.targets, part.in_maintenance, part._newer_sites = (
-            self.targets,
-            self.in_maintenance,
-            self._newer_sites,
-        )  # noqa: SLF001 the same class
+        part.targets, part.in_maintenance = self.targets, self.in_maintenance
+        part._newer_sites = self._newer_sites  # noqa: SLF001 the same class
         part.version, part.digest, part.rollout = self.version, self.digest, self.rollout
         part.activated, part.converged_at = self.activated, self.converged_at
         for server, facts in self.facts.items():

@@ -624,9 +624,8 @@ class ServerShell:
 
     async def _stop_leftovers(self, directory: pathlib.Path) -> None:
         """After a worker has exited, ask its remaining processes to stop, and kill them after the timeout."""
-        request = set(
-            orphans.recorded_processes(directory)
-        )  # the kernel has signalled them when the node ended
+        # the kernel has signalled them when the node ended
+        request = set(orphans.recorded_processes(directory))
         await orphans.signal_all(directory, None, machine.SIGTERM, limits.STOP_TIMEOUT_S, request)
         await anyio.to_thread.run_sync(orphans.kill_all, directory)
         if not self._mode.enabled:

@@ -121,8 +121,9 @@ def test_who_is_named_starts_fully_and_a_machine_that_joins_through_its_ic_goes_
         server = "n1" if name == "n2" else "c1"
         parent = f"{server} {PLACES[server].address}:{limits.PORT_IC}"
         two_site_cluster.until(
-            lambda: system.own(name).get("parent") == parent, f"{name} is at its site's IC"
-        )  # noqa: B023 waited for at once
+            lambda: system.own(name).get("parent") == parent,  # noqa: B023 waited for at once
+            f"{name} is at its site's IC",
+        )
     two_site_cluster.until(lambda: system.known("n2").get("sync") == "converged", "status says so")
 
 

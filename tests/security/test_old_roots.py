@@ -165,7 +165,7 @@ def test_a_handshake_that_began_before_the_ca_went_opens_nothing_after_it() -> N
         own = rotation.own(rotation.new, PARENT)
         before = own.server_context
         own.trust(rotation.roots[1:])
-        own.__dict__["server"] = before
+        own.__dict__["server_context"] = before
         report = LinkRecorder()
         server = await serve.serve(ADDRESS, 0, own, report)
         late = LinkRecorder()

@@ -84,9 +84,8 @@ class Process:
 
     def call(self, item: events.Input | Thunk) -> None:
         """One input, or another method of the machine, given the time."""
-        if isinstance(item, events.FrameReceived) and isinstance(
-            item.frame, messages.SplitAck
-        ):  # as the driver
+        # as the driver
+        if isinstance(item, events.FrameReceived) and isinstance(item.frame, messages.SplitAck):
             item = events.FrameReceived(item.link, split_acks.with_full_acks(item.frame))
         if self.alive:
             self._inbox.append(item)

@@ -250,7 +250,7 @@ CASES: tuple[Case, ...] = (
         (Act(("keep a role of type ic on the site 'central'",), documents=(_only_central,)),),
     ),
     Case(
-        "_twice",
+        "_may_run_twice",
         "D10",
         _move_db,
         (

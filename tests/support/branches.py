@@ -270,7 +270,7 @@ class Chain:
             owed = msgspec.structs.replace(owed, period=restarts.period(owed, own.site, new.document, active))
             switch = planning.Switch(own, pointer, old, new)
             schedule = planning.schedule(window, owed, switch, is_cut_off=not agent.line_is_up)
-        agent.deferral.follow(schedule, self.now)
+        agent.deferral.set_schedule(schedule, self.now)
         failed = (
             [role.role for role in agent.ack.roles if role.outcome == self.role_outcome] if agent.ack else []
         )
@@ -279,7 +279,7 @@ class Chain:
             replicas_down = self.permits[agent.site].decide(agent.name, due[1], new, self._row, self.now)
             agent.deferral.on_response(due[0], replicas_down, self.now)
         if agent.deferral.is_due:
-            agent.deferral.follow(None, self.now)
+            agent.deferral.set_schedule(None, self.now)
         return agent.deferral.schedule is None
 
     def _row(self, name):

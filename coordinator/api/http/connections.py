@@ -231,9 +231,8 @@ class Site(web.BaseSite):
         listener = socket.create_server((self._address, self._port), family=family, backlog=self._backlog)
         assert isinstance(self._runner, web.AppRunner)
         acceptor = _Acceptor(listener, self._runner, self._ssl_context, self._switch)
-        self._server = typing.cast(
-            "asyncio.AbstractServer", acceptor
-        )  # aiohttp uses only the two methods of `_Acceptor`
+        # aiohttp uses only the two methods of `_Acceptor`
+        self._server = typing.cast("asyncio.AbstractServer", acceptor)
 
 
 class _Acceptor:

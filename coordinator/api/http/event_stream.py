@@ -274,9 +274,8 @@ class _Viewer:
 
     async def _check(self) -> None:
         due = self._hub.now - self._checked >= RECHECK_S
-        while (
-            due or self._hub.recheck_count != self._recheck_count
-        ):  # another token may end during the question
+        # another token may end during the question
+        while due or self._hub.recheck_count != self._recheck_count:
             due, self._recheck_count = False, self._hub.recheck_count
             await self._ask_again()
 

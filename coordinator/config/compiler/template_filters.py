@@ -43,7 +43,7 @@ _EQUALITY = frozenset({"eq", "ne", "==", "!=", "equalto"})
 _FIELD = re.compile(r"%(?:\((?P<name>[^()%]*)\))?(?P<form>[-+ #0-9.]*[a-zA-Z%])")
 
 
-def check_condition(value: Any, line: int = 0) -> Any:  # noqa: ARG001, PT028 a released parameter
+def check_condition(value: Any, line: int = 0) -> Any:  # noqa: ARG001 a released parameter
     """Return a value that is used as a condition, and record a warning if the value only looks false."""
     if template_values.reads_as_false(value):
         _warn_boolean(value)

@@ -253,9 +253,8 @@ def _predict_after(step: Step, observed: kinds.ObservedState) -> kinds.ObservedS
     ]
     if away:
         live.append(transition.LiveDocument(None, before.document, away))
-    entry = document_pair.RequestOrigin(
-        local=observed.entry.local
-    )  # by then, clients may use another endpoint
+    # by then, clients may use another endpoint
+    entry = document_pair.RequestOrigin(local=observed.entry.local)
     return msgspec.structs.replace(observed, live=tuple(live), unready={}, entry=entry)
 
 

@@ -23,9 +23,8 @@ async def reconcile(ctx: context.RequestContext) -> float:
             if response.is_temporary and link in ctx.master.publisher.children:
                 ctx.master.relays_to_ask.add(link)
         elif await _merge(ctx, response):
-            ctx.dispatch_outputs(
-                ctx.master.request_report(link)
-            )  # its reports about these servers were ignored
+            # its reports about these servers were ignored
+            ctx.dispatch_outputs(ctx.master.request_report(link))
     return CHECK_S
 
 

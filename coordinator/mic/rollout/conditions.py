@@ -180,15 +180,8 @@ def _entries(
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
     relocating = _relocating_data(ctx, change.difference)
     downloading = rotations.awaiting_downloads(ctx, change.difference)
-    if not (
-        policy.window
-        or policy.keep
-        or policy.skip_frozen
-        or postponing
-        or relocating
-        or downloading
-        or earlier
-    ):
+    has_conditions = policy.window or policy.keep or policy.skip_frozen
+    if not (has_conditions or postponing or relocating or downloading or earlier):
         return ()
     servers = _affected(ctx, change)
     sharing = rotations.servers_sharing_secret(ctx, change.difference, has_stages=bool(policy.stages))

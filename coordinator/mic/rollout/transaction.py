@@ -107,9 +107,8 @@ class Transaction:
         self.operations += puts
 
     def _signed_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
-        leadership = (
-            self.ctx.leadership
-        )  # a plan builds a transaction even while this coordinator cannot commit
+        # a plan builds a transaction even while this coordinator cannot commit
+        leadership = self.ctx.leadership
         term = self.target.term if leadership is None else leadership.term
         target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, term=term, **changes)
         marked = dict.fromkeys(target.second_schema, True) | self._second_schema

@@ -297,18 +297,15 @@ async def status(
     await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     ctx = tracks.view_by_name(ctx, request.application)
     sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
-    wanted = sorted(name_lists.split(request.site) or sites)
-    _require_sites(wanted, sites)
+    _require_sites(wanted := sorted(name_lists.split(request.site) or sites), sites)
     entry, record = ctx.state.rollouts.get(ctx.state.rollout), ctx.root.state.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
-    remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
+    warned, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     failed_jobs = ctx.component(job_table.Table).failed_jobs(ctx.state.expanded, frozenset(wanted))
     old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
-    failover_state, shown = (
-        ctx.component(failover.FailoverState),
-        set(wanted) if only is not None or request.site else None,
-    )
+    failover_state = ctx.component(failover.FailoverState)
+    shown = set(wanted) if only is not None or request.site else None
     groups, problems = failover_state.states(shown), tracking.current(ctx.root, shown, request.application)
     return base.StatusView(
         version=ctx.state.version,
@@ -321,8 +318,8 @@ async def status(
         left_out=budget.left_out + len(parked[DETAILED:]),
         expelled=tuple(_expelled_view(ctx, admission) for admission in expelled[:EXPELLED_SHOWN]),
         expelled_count=len(expelled),
-        remarked=tuple(server_view(ctx, server) for server in remarked[:NAMED]),
-        remarked_count=len(remarked),
+        remarked=tuple(server_view(ctx, server) for server in warned[:NAMED]),
+        remarked_count=len(warned),
         failed_jobs=tuple(failed_jobs[:NAMED]),
         failed_jobs_count=len(failed_jobs),
         low_disks=tuple(low_disks[:NAMED]),

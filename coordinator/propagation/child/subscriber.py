@@ -235,9 +235,8 @@ class Subscriber:
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle one input. Inputs for connections that do not belong to this subscriber are ignored."""
-        if isinstance(
-            event, events.FrameReceived
-        ):  # faster than `match`, for the two inputs of every revision
+        # faster than `match`, for the two inputs of every revision
+        if isinstance(event, events.FrameReceived):
             return self._on_frame(event, now)
         if isinstance(event, events.Stored):
             outputs = self.verifier.on_stored(event.ticket, event.problem, event.lacks)
@@ -482,9 +481,8 @@ class Subscriber:
         if frame.boot > self.boot:
             outputs.append(RaiseBoot(frame.boot))
         if self.ack != attempt.shown:
-            outputs.append(
-                ResendRequired()
-            )  # the ack changed during the handshake, or was too long for the hello
+            # the ack changed during the handshake, or was too long for the hello
+            outputs.append(ResendRequired())
         if frame.numbers.target < self.verifier.content.numbers.target:
             outputs += self._offer_upward(attempt.link)
         return tuple(outputs)

@@ -40,9 +40,8 @@ process cannot connect to the coordinator, the server agent reports the explanat
 """
 RETRY_S: Final = 0.1  # the store accepts no writes while the end of the log is fetched
 POLL_INTERVAL_S: Final = 1.0
-SOON_S: Final = (
-    POLL_INTERVAL_S / 4
-)  # shorter interval while the coordinator is waiting for the progress report
+# shorter interval while the coordinator is waiting for the progress report
+SOON_S: Final = POLL_INTERVAL_S / 4
 # Free space needed in addition to the state, for a journal and the next snapshot.
 SPARE_BYTES: Final = 64 * 1024 * 1024
 NEEDED: Final = 2  # multiple of the state's size: the current and the next snapshot exist at the same time

@@ -136,9 +136,8 @@ class Releases:
         if self._releases is None and frozenset(needed.releases) != self._shell.running.stock.get(
             "releases", frozenset()
         ):
-            self._feed(
-                events.StockChanged("releases", frozenset(needed.releases))
-            )  # no revision waits for them
+            # no revision waits for them
+            self._feed(events.StockChanged("releases", frozenset(needed.releases)))
         if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
             "artifacts"
         ):

@@ -82,8 +82,7 @@ class Postponement:
             self._used_s[role] = self._used_s.get(role, 0.0) + now - self._postponed_at
         self._agreed.clear()
         self._postponed_at, self._ask_at, self._has_agreed = now, now + AGAIN_S, False
-        if not self.status_note.startswith(
-            f"{role} "
-        ):  # every new text is an ack that crosses the site's line
+        # every new text is an ack that crosses the site's line
+        if not self.status_note.startswith(f"{role} "):
             cause = reason[: limits.DETAIL_CHARACTERS // 3]
             self.status_note = f"{role} {restarts.POSTPONES} for up to {durations.format_duration(limit_s)} (restart_when: {cause})"

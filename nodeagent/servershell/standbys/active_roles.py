@@ -205,7 +205,7 @@ def instance_state(
     reported = next((states[mode] for mode in _WORDS if mode in states), None)
     if reported is not None:
         ago_s = active_state.now_s() - reported.synced_s if reported.synced_s else -1.0
-        instance_report = activity.InstanceReport(
+        report = activity.InstanceReport(
             role, _WORDS[reported.mode], ago_s, reported.detail, reported.crashed, reported.stop_problem,
             reported.position, follows=reported.follows, planned=reported.planned, starting=reported.starting,
             failing=reported.failing or 0 < reported.blocked_s < active_state.now_s() - BLOCKED_S,
@@ -215,22 +215,19 @@ def instance_state(
             kept = replace(kept, directory=reported.directory, data_directory=reported.data_directory or "")
     else:
         may_run = any(not worker.stopped and (role in worker.roles or not worker.roles) for worker in present)
-        instance_report = activity.InstanceReport(role, activity.UNKNOWN if may_run else activity.STOPPED)
+        report = activity.InstanceReport(role, activity.UNKNOWN if may_run else activity.STOPPED)
         if (stop := instance_data.read_stop(folder)) is not None:
-            instance_report = replace(
-                instance_report, stop_problem=stop.problem, position=stop.position, planned=True
-            )
+            report = replace(report, stop_problem=stop.problem, position=stop.position, planned=True)
         elif safe_files.exists(folder / active_state.RUNNING, folder):
-            instance_report = replace(instance_report, stop_problem=active_state.INTERRUPTED)
-    instance_report = replace(
-        instance_report,
-        was_active=safe_files.exists(active_state.path_in(folder, active_state.FENCE), folder),
+            report = replace(report, stop_problem=active_state.INTERRUPTED)
+    report = replace(
+        report, was_active=safe_files.exists(active_state.path_in(folder, active_state.FENCE), folder)
     )
     if due is None:
-        return instance_report
+        return report
     data = instance_data.InstanceData(folder, kept.directory, kept.data_directory)
     has_run = (
-        instance_report.was_active
+        report.was_active
         or data.has_content()
         or exits.history_path(str(layout.logs / f"{role}.log")).exists()
     )
@@ -238,19 +235,15 @@ def instance_state(
     # A stateful program has data even if that data is in a place that the document does not name.
     size_bytes = max(
         data.size_bytes(is_exact=kept.is_unchecked),
-        int(kept.is_stateful and instance_report.was_active and is_running),
+        int(kept.is_stateful and report.was_active and is_running),
     )
-    instance_report = replace(
-        instance_report, marker=data.marker(is_running=is_running), has_run=has_run, unchecked=kept.is_unchecked,
+    report = replace(
+        report, marker=data.marker(is_running=is_running), has_run=has_run, unchecked=kept.is_unchecked,
         size_bytes=size_bytes, declares_data=kept.declares_data,
     )  # fmt: skip
     # Some programs must find their data directory empty when they first start.
-    is_early = (
-        bool(kept.data_directory)
-        and instance_report.starting
-        and not (instance_report.marker and instance_report.marker.id)
-    )
-    return _write_due_marker(data, instance_report, due, kept, may_write=is_running and not is_early)
+    is_early = bool(kept.data_directory) and report.starting and not (report.marker and report.marker.id)
+    return _write_due_marker(data, report, due, kept, may_write=is_running and not is_early)
 
 
 def _write_due_marker(
@@ -271,9 +264,8 @@ def _write_due_marker(
     if marker is not None and not marker.id:
         marker = standby.Marker(secrets.token_hex(8), 1)
     try:
-        if (
-            marker is not None or instance_report.marker.id
-        ):  # the file also notes whether the folders contain data
+        # the file also notes whether the folders contain data
+        if marker is not None or instance_report.marker.id:
             data.mark(marker or instance_report.marker, expects_files=kept.expects_files)
     except OSError as error:
         return replace(

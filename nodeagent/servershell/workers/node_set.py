@@ -178,9 +178,8 @@ class WorkerSet:
         if item is not None and item.dormancy.is_leaving and item.process.process == ended.process:
             item.on_disconnected()
             item.dormancy.on_exited()
-            item.process.handle(
-                machine.SetDesired(machine.DesiredState.STOPPED), now
-            )  # no signal is needed any more
+            # no signal is needed any more
+            item.process.handle(machine.SetDesired(machine.DesiredState.STOPPED), now)
         return self._handle_process_event(name, machine.Exited(ended), now)
 
     def _change_dormancy(self, event: events.Idle | events.Due) -> list[Output]:

@@ -76,30 +76,24 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     saved = None if draft else plan_file.read(source)
     document_source = saved.source if saved else sources.from_arguments(source, draft)
     review.require_prompt(console, choice)
-    reviewed_plan, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
-    full_plan_command = (
-        "" if saved else plan.full_plan_command(source or (draft,), rollout.get("application", ""))
-    )
+    reviewed, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
+    plan_command = "" if saved else plan.full_plan_command(source or (draft,), rollout.get("application", ""))
     if saved is not None:
-        reviewed_plan = saved.to_plan
+        reviewed = saved.to_plan
         plan_file.check(saved, choice.if_revision, prepares=modes["prepare"])
         rollout = rollout if modes["prepare"] else rollout_options.with_saved(rollout, saved.rollout)
-        if (
-            not choice.yes
-            and not choice.dry_run
-            and not review.confirm_plan(console, reviewed_plan, choice, verb)
-        ):
+        if not choice.yes and not choice.dry_run and not review.confirm_plan(console, reviewed, choice, verb):
             return exits.Exit.OK
     elif not choice.yes and not choice.dry_run:
-        reviewed_plan = review.fetch_plan(
+        reviewed = review.fetch_plan(
             client, document_source, rollout | ({"strand": choice.strand} if choice.strand else {})
         )
-        if not review.confirm_plan(console, reviewed_plan, choice, verb, full_plan_command):
+        if not review.confirm_plan(console, reviewed, choice, verb, plan_command):
             return exits.Exit.OK
     request = {
         "source": document_source,
-        "if_revision": choice.if_revision or (reviewed_plan.base.revision if reviewed_plan else 0),
-        "if_generation": reviewed_plan.base.generation if reviewed_plan and not choice.if_revision else 0,
+        "if_revision": choice.if_revision or (reviewed.base.revision if reviewed else 0),
+        "if_generation": reviewed.base.generation if reviewed and not choice.if_revision else 0,
         "if_digest": saved.digest if saved else "",
         "if_base_digest": saved.base_digest if saved else "",
         "message": choice.message,
@@ -108,11 +102,11 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
         **rollout,
     }
     if not modes["prepare"]:
-        request |= in_steps.fields(reviewed_plan, choice.step, choice.strand)
+        request |= in_steps.fields(reviewed, choice.step, choice.strand)
     if saved is not None and saved.verdict == plan_file.STEPS:
         request.setdefault("steps", in_steps.ALL)
-    whole = full_plan_command if choice.dry_run or modes["prepare"] else change.SINCE
-    sender = change.Change(console, client, choice, whole, reviewed_plan)
+    whole = plan_command if choice.dry_run or modes["prepare"] else change.SINCE
+    sender = change.Change(console, client, choice, whole, reviewed)
     if modes["prepare"]:
         return sender.prepare(request, document_source)
     return sender.execute(f"{api_client.CFG}/apply", request, document_source)
@@ -165,7 +159,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     client = console.client()
     application = rollout.get("application", "")
     active, before = _find_rollback_target(console, client, to, application)
-    full_plan_command = (
+    plan_command = (
         plan.full_plan_command((str(before),), application)
         if application
         else f"tiercast diff {active.version.revision} {before} --full"
@@ -174,10 +168,10 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         choice.allow_removals is None and not console.mode
     ):  # a revision that already ran has no forgotten file
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
-    reviewed_plan = None
+    reviewed = None
     if not choice.yes and not choice.dry_run:
-        reviewed_plan = review.fetch_rollback_plan(client, sources.DocumentRef(revision=before), rollout)
-        if not review.confirm_plan(console, reviewed_plan, choice, "apply", full_plan_command):
+        reviewed = review.fetch_rollback_plan(client, sources.DocumentRef(revision=before), rollout)
+        if not review.confirm_plan(console, reviewed, choice, "apply", plan_command):
             return exits.Exit.OK
     request = {
         "to": before,
@@ -187,9 +181,9 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         "dry_run": choice.dry_run,
         "allow_removals": choice.removal_limit,
     }
-    request |= in_steps.fields(reviewed_plan, choice.step, choice.strand)
+    request |= in_steps.fields(reviewed, choice.step, choice.strand)
     request |= rollout
-    return change.Rollback(console, client, choice, full_plan_command, reviewed_plan).execute(
+    return change.Rollback(console, client, choice, plan_command, reviewed).execute(
         f"{api_client.CFG}/rollback", request, sources.DocumentRef(revision=before)
     )
 

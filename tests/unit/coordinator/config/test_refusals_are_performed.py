@@ -15,7 +15,7 @@ IN_STEPS = {"_mic_servers", "_mic_without_store", "_mic_site", "_addresses", "_s
 """Performed by the suite `migrations`, and those of mic by tests/integration/test_store_moves.py."""
 ELSEWHERE = {
     "_old_addresses": "it only warns",
-    "_way_in": "tests/integration/test_admin_endpoint_recovery.py",
+    "_admin_lockout": "tests/integration/test_admin_endpoint_recovery.py",
 }
 
 

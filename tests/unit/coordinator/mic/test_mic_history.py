@@ -332,9 +332,8 @@ async def test_a_rollback_goes_to_the_last_revision_that_is_known_to_run(world: 
     assert (code, answer["version"]) == ("", [1, 5])
     assert served.ctx.state.document == builders.document()
     _, response = await world.ask(served, Verb.HISTORY, base.History())
-    assert (
-        response["back"] == 4
-    )  # of no other document it is known that it ran; not 2 again, which is this one
+    # of no other document it is known that it ran; not 2 again, which is this one
+    assert response["back"] == 4
 
 
 @world_of

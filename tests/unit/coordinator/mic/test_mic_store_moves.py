@@ -26,14 +26,14 @@ class EndedElsewhere:
     """A member that learns only at its next read that another one has ended the group."""
 
     member_ids = ("t0/s1",)
-    sealed: tuple[str, ...] = ()
+    next_members: tuple[str, ...] = ()
     refused = False
 
     def local(self, _key: bytes) -> None:
         return None
 
     async def get(self, _key: bytes) -> port.KeyValue:
-        self.sealed = NEXT if self.refused else ()
+        self.next_members = NEXT if self.refused else ()
         return DECIDED
 
     async def seal(self, _members: tuple[str, ...]) -> int:
@@ -93,7 +93,7 @@ async def test_a_leadership_that_is_free_because_the_store_moves_is_not_acquired
 
     role._store = object()
     role._move = types.SimpleNamespace(
-        is_late=False, end_group=end_group, stays=lambda: True, over=lambda: None
+        has_missed_move=False, seal_group=end_group, is_in_next_group=lambda: True, mark_complete=lambda: None
     )
     role._begin_next, role._pass_on, role._stand_by = note("next"), note("pass"), note("by")
     role._become_leader = note("serve")

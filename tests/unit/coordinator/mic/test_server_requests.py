@@ -23,7 +23,7 @@ class Site:
     def __init__(self):
         ack = SimpleNamespace(epoch=names.Epoch(7, 0), program="0.2.0")
         facts = {server: SimpleNamespace(ack=ack, links=[1]) for server in SERVERS}
-        self.convergence = SimpleNamespace(facts=facts, asked={})
+        self.convergence = SimpleNamespace(facts=facts, targets={})
         self.served = SimpleNamespace(content=SimpleNamespace(admissions={}))
         self.pending = {}
         self.link = names.LinkId(1)

@@ -75,11 +75,11 @@ def test_the_shortcut_and_the_general_path_agree():
             machine.enable_prefetch()
         for revision in range(1, 30):
             if stores and rng.random() < 0.85:
-                step = ("stored", stores.pop().ticket, "no space" if rng.random() < 0.05 else "")
+                step = ("on_stored", stores.pop().ticket, "no space" if rng.random() < 0.05 else "")
             elif rng.random() < 0.1:
-                step = ("again",)
+                step = ("allow_refetch",)
             else:
-                step = ("offered", LINK, offer(rng, revision, bodies, both[0].content.digest))
+                step = ("on_offer", LINK, offer(rng, revision, bodies, both[0].content.digest))
             fast, general = (getattr(machine, step[0])(*step[1:]) for machine in both)
             assert fast == general, (seed, revision)
             assert (

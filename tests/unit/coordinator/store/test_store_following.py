@@ -179,7 +179,7 @@ class Route:
         self.answered: set[int] = set()
         """The sessions whose requests get a response."""
 
-    async def carry(self, data: bytes) -> mvcc.Result:
+    async def execute(self, data: bytes) -> mvcc.Result:
         command = commands.decode(data)
         if isinstance(command, commands.SessionOpen):
             self.sessions += 1
@@ -218,7 +218,7 @@ async def test_a_pending_request_is_not_settled_by_one_of_an_older_session() -> 
 
 async def test_a_seal_with_an_unknown_outcome_is_resolved_to_its_revision() -> None:
     class Doubting(Route):
-        async def carry(self, data: bytes) -> mvcc.Result:
+        async def execute(self, data: bytes) -> mvcc.Result:
             if not self.request_ids:
                 self.request_ids.append(commands.RequestId(0, 0))
                 raise pending.OutcomeUnknownError

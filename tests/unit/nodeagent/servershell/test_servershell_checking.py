@@ -6,7 +6,6 @@ from typing import cast
 import pytest
 
 from coordinator import names
-from coordinator.host import clock
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell import shell
@@ -49,10 +48,10 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
     one = SimpleNamespace(
         machine=machine,
         _catalogue={},
-        _releases=SimpleNamespace(of_prepared=downloaded),
+        _releases=SimpleNamespace(check_prepared=downloaded),
         _layout=None,
         _prepares_second_schema=lambda: False,
-        _place=SimpleNamespace(ground=SimpleNamespace(clock=clock.SystemClock()), launcher=None),
+        _env=SimpleNamespace(launcher=None),
     )
     reported = await shell.ServerShell._check_prepared(cast("shell.ServerShell", one), None)
     assert reported == prepared_body.PrepareStatus(1, FIRST.digest, "held", (PROBLEM,))
