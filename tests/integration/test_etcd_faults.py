@@ -523,3 +523,8 @@ async def test_a_restored_store_continues_above_a_revision_and_compacts_the_past
             (event,) = (await asyncio.wait_for(watch.next(), 60)).events
             assert event.item.mod_revision == result.revision > item.mod_revision
         assert (await store.scan(b"/", revision=item.mod_revision)).items == (item,)
+
+
+@PATIENT
+async def test_a_json_parser_that_uses_doubles_reads_new_lease_ids_exactly(store: port.Store) -> None:
+    assert all([0 < await store.grant(60) < 10**15 for _ in range(8)])

@@ -21,6 +21,7 @@ from coordinator.host import durations
 CURSOR_CHARACTERS = 400  # names of a site, a server and a node with separators
 
 _DRAFT = re.compile(r"d-[0-9a-z]{1,64}", re.ASCII)
+_LEASE_ID = re.compile(r"\d{1,19}", re.ASCII)
 _ETAG = re.compile(r'(?:W/)?"(\d{1,15})\.(\d{1,15})"', re.ASCII)
 
 
@@ -86,11 +87,16 @@ def _in_path(route: routes.Route, given: parameters.RequestParts, key: str) -> s
     if _fields(route.request)[_field(route, key)].type is not int:
         return parameters.name(given, key)
     text = given.path[key]
-    if not parameters.NUMBER.fullmatch(text):
+    if not (parameters.NUMBER.fullmatch(text) or (key == "lease" and _is_lease_id(text))):
         raise errors.NotFoundError(
             f"the request path contains an invalid {key} {text[:40]!r}", hint=f"give the {key} as a number"
         )
     return int(text)
+
+
+def _is_lease_id(text: str) -> bool:
+    """A lease ID is a signed 64-bit integer, as in etcd."""
+    return bool(_LEASE_ID.fullmatch(text)) and int(text) < 2**63
 
 
 def _in_query(route: routes.Route, given: parameters.RequestParts) -> dict[str, Any]:

@@ -37,7 +37,9 @@ from coordinator.store.backends.raft.disk import snapshot
 
 R = TypeVar("R")
 
-ID_BYTES: Final = 7  # size of lease and session ids, which must fit etcd's signed integer
+ID_BYTES: Final = 7  # random bytes of lease and session ids, which must fit etcd's signed integer
+# New lease IDs stay below this number, so that JSON parsers that use doubles, and older web roles, read them exactly.
+LEASE_IDS: Final = 10**15
 STAGE_S: Final = 60  # TTL of chunks whose transaction has not committed yet; longer than any call
 TIDY_EVERY: Final = 16  # number of large transactions between two cleanups of unused chunks
 _SEND: Final = {True: gateway.RetryMode.REPEATABLE, False: gateway.RetryMode.ONCE}
@@ -267,7 +269,7 @@ class EtcdStore:
             )
         await self._open_for_write()
         await leases.check_guard(self, guard)
-        lease = self._random_id()
+        lease = self._random_id() % LEASE_IDS or 1
         request = {"ID": lease, "TTL": math.ceil(ttl_s)}
         await self._send_once(messages.GRANT, request, errors.InUseError)
         return lease

@@ -209,3 +209,11 @@ def test_no_form_breaks_a_builder(route: routes.Route, body: bytes, media_type: 
         assert error.message  # noqa: PT017 either outcome is good; anything else is not
     else:
         assert isinstance(made, route.request)
+
+
+@pytest.mark.parametrize("verb", ["KV_KEEPALIVE", "KV_REVOKE"])
+def test_a_lease_id_in_the_path_may_have_63_bits(verb: str) -> None:
+    for lease in (1, 2**56 - 1, 2**63 - 1):
+        assert built(verb, given(path={"lease": str(lease)})).lease == lease
+    with pytest.raises(errors.NotFoundError):
+        built(verb, given(path={"lease": str(2**63)}))
