@@ -159,9 +159,7 @@ OUTBOX_KEPT_S = 7 * 86400.0  # after the delivery, so that a weekly backup of th
 OUTBOX_KEPT_BYTES = 1024**3  # of the delivered entries of one outbox; beyond it, the oldest go sooner
 REPORT_KEYS = 1000  # under one prefix of a server; one transaction can replace them all
 REPORT_BYTES = OUTBOX_ENTRY_BYTES + 64 * 1024  # under one prefix of a server; each change rewrites their file
-KV_REPEATABLE = (
-    200_000  # request ids remembered at a time, about 150 MB at every member: 220 a second continuously
-)
+KV_REPEATABLE = 200_000  # idempotency records per account, about 150 MB at every member; a session needs one
 
 # User accounts.
 PASSWORD_MEMORY_KIB = (

@@ -3,7 +3,6 @@
 Every attempt to send a change carries the same idempotency key, so the coordinator makes the change at most once.
 """
 
-import secrets
 import time
 from collections.abc import Iterator, Mapping
 
@@ -14,6 +13,7 @@ from coordinator.apitypes import base
 from coordinator.client import api_client, https
 from coordinator.client.portable import runtimes
 from coordinator.host import contexts
+from tiercast import sessions
 
 PAUSE_S = 0.25
 SILENT_S = 5  # a server's machine counts as down after this much silence; a brief packet loss ends sooner
@@ -111,7 +111,7 @@ class Transport:
             return await self._client.send(self.runtime, ask)
         return self._client.call(ask)
 
-    async def send(self, ask: api_client.Ask) -> api_client.Answer:
+    async def send(self, ask: api_client.Ask, call: sessions.Call | None = None) -> api_client.Answer:
         """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
         retries run out.
 
@@ -137,6 +137,8 @@ class Transport:
                 unknown_outcome, deadline = error, min(deadline, sent + REPEATABLE_S)
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:
                 raise unknown_outcome or error
+            if call is not None:
+                call.mark_repeated()
             await self.pause()
 
     async def submit(
@@ -144,7 +146,8 @@ class Transport:
     ) -> api_client.Answer:
         """Send a POST request with a JSON body and a new idempotency key. Raises the same errors as `send`."""
         data = b"" if body is None else msgspec.json.encode(body)
-        return await self.send(api_client.post(path, data, secrets.token_hex(16)))
+        with sessions.Call() as call:
+            return await self.send(api_client.post(path, data, call.key), call)
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
         """The blocking form of `send`."""

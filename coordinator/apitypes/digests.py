@@ -49,7 +49,7 @@ def transaction(txn: commands.Txn) -> bytes:
     """Serialise a key-value transaction for hashing. The hash shows whether a retry with the same request id is
     really the same transaction.
     """
-    return msgspec.msgpack.encode((commands.required_level(txn), _plain(txn)))
+    return commands.encode(txn)  # while transactions have only their first fields, which a test checks
 
 
 def domain_export(file: people.Carried) -> bytes:

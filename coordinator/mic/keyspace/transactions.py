@@ -8,7 +8,6 @@ acknowledged transaction is in the store, and a transaction whose outcome is unk
 import contextlib
 import hashlib
 import math
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
@@ -23,6 +22,7 @@ from coordinator.mic.keyspace import (
     compactions,
     quiet_ranges,
     quota,
+    request_records,
     server_keys,
     site_quota,
     write_lock,
@@ -37,8 +37,8 @@ TRIES = 8  # attempts for a transaction whose keys other clients change concurre
 LOCAL_WRITES = (
     256  # concurrent writes without request ids; a change of the configuration may have to wait for them
 )
-MARKER_TTL_S = 900.0  # a request may be repeated for two thirds of this time
-MARKER_RENEWED_S = 300.0
+MARKER_TTL_S = request_records.TTL_S
+MARKER_RENEWED_S = request_records.LEASE_USED_S
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both proceed
 
 
@@ -102,12 +102,8 @@ class Keyspace:
         self._session = 0
         self._number = 0
         self._in_flight: set[int] = set()
-        self._marker_lease = 0
-        self._marker_created_at = 0.0
-        self._remembered: deque[tuple[float, int]] = deque()
-        """The leases that make idempotency records (`_IdempotencyRecord`) expire. Each lease has its creation time and the
-        number of records attached to it.
-        """
+        self.records = request_records.Records()
+        self._granting = anyio.Lock()
         self.renewed: dict[int, float] = {}
         """The monotonic time of each lease's last renewal."""
 
@@ -178,10 +174,10 @@ class Keyspace:
         }
         reservation = await self.usage.reserve(puts)
         try:
-            if request or arguments.compare:
-                result = await self._run_branches(
-                    arguments, await self._idempotency_record(arguments, request) if request else None
-                )
+            if request:
+                result = await self._run_at_most_once(arguments, request)
+            elif arguments.compare:
+                result = await self._run_branches(arguments, None)
             elif not (result := await self._commit_once((), arguments.success, ())).succeeded:
                 raise leadership.deposed_error()  # the only condition was that the term has not ended
             reservation.revision = result.revision if puts else 0
@@ -218,7 +214,7 @@ class Keyspace:
 
     # --- transactions -----------------------------------------------------------------------------------------------
 
-    async def _run_branches(self, request: Branches, marker: "_IdempotencyRecord | None") -> port.TxnResult:
+    async def _run_branches(self, request: Branches, marker: request_records.Record | None) -> port.TxnResult:
         """Run a user's transaction, trying its success branch first.
 
         If the transaction's conditions do not hold, run its failure branch, provided that the compared keys have
@@ -234,7 +230,7 @@ class Keyspace:
             )
             other = await self._commit_once(
                 (*_marker_is_absent(marker), *unchanged_conditions),
-                _with_marker(request.failure, marker, b"0"),
+                _with_marker(request.failure, marker, succeeded=False),
                 (commands.read(keys.TERM),),
             )
             if other.succeeded:
@@ -249,7 +245,7 @@ class Keyspace:
         )
 
     async def _try_success_branch(
-        self, request: Branches, marker: "_IdempotencyRecord | None"
+        self, request: Branches, marker: request_records.Record | None
     ) -> tuple[port.TxnResult | None, dict[bytes, port.KeyValue | None]]:
         """Try to commit the success branch of a user's transaction.
 
@@ -265,7 +261,7 @@ class Keyspace:
         after = request.failure if needs_one_commit else tuple(map(commands.read, compared))
         conditions = (*_marker_is_absent(marker), *request.compare)
         result = await self._commit_once(
-            conditions, _with_marker(request.success, marker, b"1"), (*reads, *after)
+            conditions, _with_marker(request.success, marker, succeeded=True), (*reads, *after)
         )
         if result.succeeded:
             return msgspec.structs.replace(result, responses=_user_responses(result, request.success)), {}
@@ -339,57 +335,39 @@ class Keyspace:
 
     # --- requests that may be repeated ------------------------------------------------------------------------------
 
-    async def _idempotency_record(self, arguments: Branches, request: str) -> "_IdempotencyRecord":
-        now = self._clock.monotonic()
-        if not self._marker_lease or now - self._marker_created_at > MARKER_RENEWED_S:
-            self._marker_lease, self._marker_created_at = await self.grant(MARKER_TTL_S), now
-            self._remembered.append((now, 0))
-        while now - self._remembered[0][0] > MARKER_TTL_S:
-            self._remembered.popleft()
-        if sum(count for _made, count in self._remembered) >= limits.KV_REPEATABLE:
-            raise errors.BusyError(
-                f"too many requests with an Idempotency-Key (limit {limits.KV_REPEATABLE} in {MARKER_TTL_S / 60:.0f} minutes)",
-                hint="send requests without an Idempotency-Key, or combine several operations in one transaction",
-            )
-        created_at, count = self._remembered.pop()
-        self._remembered.append((created_at, count + 1))
+    async def _run_at_most_once(self, arguments: Branches, request: str) -> port.TxnResult:
+        if self.records.needs_lease(now := self._clock.monotonic()):
+            async with self._granting:
+                if self.records.needs_lease(now := self._clock.monotonic()):
+                    self.records.add_lease(await self.grant(request_records.TTL_S), now)
         txn = commands.Txn(arguments.compare, arguments.success, arguments.failure)
-        digest = hashlib.sha256(digests.transaction(txn)).digest()
-        return _IdempotencyRecord(
-            keys.kv_request(hashlib.sha256(request.encode()).hexdigest()), digest, self._marker_lease
-        )
+        record = self.records.begin(request, hashlib.sha256(digests.transaction(txn)).digest(), now)
+        stored = False
+        try:
+            if self.records.is_over_limit(record):
+                if (known := await self.store.get(record.key)) is None:
+                    raise request_records.limit_error(record.account)
+                return record.result(known)
+            result = await self._run_branches(arguments, record)
+            stored = not result.repeated
+        except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
+            stored = True
+            raise
+        finally:
+            self.records.end(record, stored=stored)
+        return result
 
 
-class _IdempotencyRecord(msgspec.Struct, frozen=True):
-    """The idempotency record of a request, which is stored together with the request's writes."""
-
-    key: bytes
-    digest: bytes
-    """The digest of the whole request, which detects an id that is reused for a different request."""
-    lease: int
-
-    def result(self, item: port.KeyValue) -> port.TxnResult:
-        """Rebuild the result of a request's first execution from its stored idempotency record. Raises
-        `ReusedKeyError` if the record belongs to a different request with the same idempotency key.
-        """
-        if item.value[1:] != self.digest:
-            raise errors.ReusedKeyError(
-                "this idempotency key was already used for a different change",
-                hint="use a new Idempotency-Key for each distinct request",
-            )
-        return port.TxnResult(item.value[:1] == b"1", item.mod_revision, repeated=True)
-
-
-def _marker_is_absent(marker: _IdempotencyRecord | None) -> tuple[commands.Compare, ...]:
+def _marker_is_absent(marker: request_records.Record | None) -> tuple[commands.Compare, ...]:
     return () if marker is None else (commands.compare_absent(marker.key),)
 
 
 def _with_marker(
-    operations: tuple[commands.Operation, ...], marker: _IdempotencyRecord | None, outcome: bytes
+    operations: tuple[commands.Operation, ...], marker: request_records.Record | None, *, succeeded: bool
 ) -> tuple[commands.Operation, ...]:
     if marker is None:
         return operations
-    return (*operations, commands.put(marker.key, outcome + marker.digest, lease=marker.lease))
+    return (*operations, *marker.operations(succeeded=succeeded))
 
 
 def _user_responses(

@@ -51,6 +51,17 @@ def test_a_write_is_repeated_with_the_same_idempotency_key():
     assert len({ask.headers["Idempotency-Key"] for ask in api.asks}) == 1
 
 
+def test_a_session_continues_until_one_of_its_requests_is_repeated():
+    done = {"revision": 7}
+    api = Api(done, errors.UnknownOutcomeError("lost"), done, done)
+    client = client_of(api)
+    for _ in range(3):
+        client.put("a", "1")
+    first, second, _retry, third = (ask.headers["Idempotency-Key"].split(":") for ask in api.asks)
+    assert (second[1], int(second[2])) == (first[1], int(first[2]) + 1)
+    assert third[1] != first[1]
+
+
 def test_an_unknown_outcome_is_not_reported_as_a_plain_failure():
     with pytest.raises(tiercast.UnknownOutcomeError):
         client_of(Api(errors.UnknownOutcomeError("lost"), errors.UnreachableError("down")), 0.05).put(

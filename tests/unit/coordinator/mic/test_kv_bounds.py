@@ -4,13 +4,16 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+import anyio
 import pytest
 
 from coordinator import limits
-from coordinator.apitypes import base, kv
+from coordinator.apitypes import base, digests, kv
 from coordinator.domains import accounts
 from coordinator.mic import service
-from coordinator.mic.keyspace import transactions
+from coordinator.mic.keyspace import request_records
+from coordinator.mic.state import keys
+from coordinator.store import commands
 from tests.support import builders, people_world
 
 pytestmark = pytest.mark.anyio
@@ -91,22 +94,75 @@ async def test_all_reads_of_a_transaction_share_one_answer(monkeypatch: pytest.M
         assert all(one["more"] for one in done["responses"])
 
 
-async def test_request_ids_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idempotency_records_are_limited_per_account(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "KV_REPEATABLE", 3)
     async with system() as (world, served):
         for number in range(3):
             await world.good(served, V.KV_PUT, K.Put(key="a", request=f"r{number}"))
         assert await world.refused(served, V.KV_PUT, K.Put(key="a", request="r4")) == "busy"
+        assert (await world.good(served, V.KV_PUT, K.Put(key="a", request="r2")))["repeated"]
+        await world.add(served, "ann", "operator")
+        ann = await world.narrowed(served, "ann", "kv:/kv/app/:rw")
+        await world.good(served, V.KV_PUT, K.Put(key="app/a", request="r4"), ann)
         await world.good(served, V.KV_PUT, K.Put(key="a"))
-        world.clock.now += transactions.MARKER_TTL_S + 1
+        world.clock.now += request_records.TTL_S + 1
         await world.good(served, V.KV_PUT, K.Put(key="a", request="r5"))
+
+
+def session_put(session: int, number: int) -> kv.Put:
+    return K.Put(key=f"k{session}", value=str(number), request=f"session:{session:032x}:{number}")
+
+
+async def test_a_session_keeps_one_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "KV_REPEATABLE", 8)
+
+    async def write(session: int) -> None:
+        for number in range(1, 40, 2):
+            await world.good(served, V.KV_PUT, session_put(session, number))
+
+    async with system() as (world, served):
+        async with anyio.create_task_group() as writers:
+            for session in range(4):
+                writers.start_soon(write, session)
+        assert len((await world.store.scan(keys.KV_REQUESTS)).items) == 4
+        assert served.ctx.kv.records.by_account(world.clock.now).total() == 4
+        assert served.ctx.kv.records.by_account(world.clock.now + request_records.TTL_S + 1).total() == 0
+
+
+async def test_a_request_of_a_session_takes_effect_once_even_if_it_comes_late_or_at_a_new_leader() -> None:
+    async with system() as (world, served):
+        await world.good(served, V.KV_PUT, session_put(1, 1))
+        second = await world.good(served, V.KV_PUT, session_put(1, 2))
+        assert await world.refused(served, V.KV_PUT, session_put(1, 1)) == "reused_key"
+        served.ctx.kv.records = request_records.Records()
+        assert await world.good(served, V.KV_PUT, session_put(1, 2)) == {**second, "repeated": True}
+        await world.good(served, V.KV_PUT, session_put(1, 3))
+        assert len((await world.store.scan(keys.KV_REQUESTS)).items) == 1
+        assert (await world.store.get(b"/kv/k1")).version == 3
+
+
+def test_a_record_stays_while_a_copy_of_its_request_is_running() -> None:
+    records, session = request_records.Records(), f"ann\0session:{1:032x}"
+    records.add_lease(1, 0.0)
+    first, _copy = (records.begin(f"{session}:1", b"", 0.0) for _ in range(2))
+    records.end(first, stored=True)
+    assert not records.begin(f"{session}:2", b"", 0.0).replaced
+
+
+def test_the_digest_of_a_transaction_contains_only_the_released_fields() -> None:
+    txn = commands.Txn(
+        (commands.compare_absent(b"a"),),
+        (commands.put(b"a", b"1"), commands.delete(b"b")),
+        (commands.read(b"a"),),
+    )
+    assert digests.transaction(txn) == b"\x92\x01" + digests.request("", txn)[1:]
 
 
 async def test_many_keys_read_at_once_are_many_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "KV_REQUESTS_BURST", 20.0)
     monkeypatch.setattr(limits, "KV_KEYS_PER_REQUEST", 1.0)
     async with system() as (world, served):
-        keys = tuple(K.Operation(op="put", key=f"k{n}") for n in range(30))
-        await world.good(served, V.KV_TXN, K.Txn(success=keys))
+        puts = tuple(K.Operation(op="put", key=f"k{n}") for n in range(30))
+        await world.good(served, V.KV_TXN, K.Txn(success=puts))
         await world.good(served, V.KV_GET, K.Range(key="k", prefix=True))
         assert await world.refused(served, V.KV_GET, K.Range(key="k0")) == "busy"
