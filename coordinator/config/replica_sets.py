@@ -5,7 +5,7 @@ Roles are replicas of each other in these cases:
 - They share a template.
 - They have no template and share a `group`.
 - They have no template and share a type other than `process`. That type is excluded because it can run any program.
-  The stages of a `tiercast/1` document count it as well; see `mic.rollout.replicas`.
+  The stages of a `tiercast/1` document count it as well; see `mic.rollout.planning.replicas`.
 
 The module is pure, and the coordinator and the server agents both use it.
 """
@@ -206,7 +206,7 @@ def standby_servers(
 def active_server(
     standby_group: standby.StandbyGroup, promoted: Collection[names.ServerName]
 ) -> names.ServerName:
-    """Return the server that is assumed to run the active instance of a standby set; see `turns`."""
+    """Return the server that is assumed to run the active instance of a standby set; see `restart_queue`."""
     servers = [instance.server for instance in standby_group.instances]
     return next((server for server in servers[1:] if server in promoted), servers[0])
 

@@ -16,10 +16,10 @@ from coordinator.config.rules import change_rules
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.rollout import conditions, situation
-from coordinator.mic.rollout import policy as policies
-from coordinator.mic.rollout import turns as gate
-from coordinator.mic.rollout.request import ChangeRequest
+from coordinator.mic.rollout.planning import conditions, policy_inputs
+from coordinator.mic.rollout.planning import restart_queue as gate
+from coordinator.mic.rollout.rules import policy as policies
+from coordinator.mic.rollout.tracks.request import ChangeRequest
 from coordinator.mic.state import holds
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record
@@ -50,7 +50,7 @@ def policy_of_0_2(policy: Policy, *, is_migration: bool) -> Policy:
 
 def for_undo(ctx: context.RequestContext, document: model.Document, since: int) -> Policy:
     """Return how many replicas stay up while `document` replaces the revisions after `since`."""
-    undone = situation.undone_keep(ctx, since)
+    undone = policy_inputs.undone_keep(ctx, since)
     keep = undone if undone.replicas else policies.keep_of(document)
     return Policy(keep=keep.replicas, keep_per=keep.per)
 
@@ -59,7 +59,7 @@ def with_site_windows(
     ctx: context.RequestContext, policy: Policy, document: model.Document, difference: diff.Difference
 ) -> Policy:
     """Return the policy of a change, after adding the windows that the affected sites set."""
-    if situation.site_windows(ctx, document, difference) - {policy.window}:
+    if policy_inputs.site_windows(ctx, document, difference) - {policy.window}:
         return msgspec.structs.replace(policy, from_document=True, window=maintenance_windows.PER_SITE)
     respects_windows = policy.respects_windows or maintenance_windows.has_site_windows(document)
     return msgspec.structs.replace(policy, respects_windows=respects_windows)

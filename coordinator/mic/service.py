@@ -34,7 +34,7 @@ from coordinator.mic.programs import active_roles, followers
 from coordinator.mic.recovery import newer_sites
 from coordinator.mic.remote import sessions as remote_sessions
 from coordinator.mic.request import authentication, context, controllers, freshness, permissions, store_loss
-from coordinator.mic.rollout import controller as rollout_controller
+from coordinator.mic.rollout.actions import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import leadership

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, model
-from coordinator.mic.rollout import controller
+from coordinator.mic.rollout.actions import controller
 from coordinator.propagation import operations
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective, messages, objects, restarts

@@ -16,7 +16,7 @@ from coordinator.apitypes import base
 from coordinator.config import initial_document, model
 from coordinator.mic import service, startup
 from coordinator.mic.request import context
-from coordinator.mic.rollout import controller
+from coordinator.mic.rollout.actions import controller
 from coordinator.mic.state import bootstrap, high_water_mark, keys, membership
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import events, messages, objects

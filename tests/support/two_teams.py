@@ -11,7 +11,7 @@ import yaml
 from coordinator import names
 from coordinator.apitypes import base, stages
 from coordinator.config import applications, expansion, model
-from coordinator.mic.rollout import controller
+from coordinator.mic.rollout.actions import controller
 from coordinator.mic.state import state
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import by_application, effective, messages, restarts

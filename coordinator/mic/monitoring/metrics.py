@@ -18,7 +18,7 @@ from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, health, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import restart_status
-from coordinator.mic.rollout import overview
+from coordinator.mic.rollout.reports import overview
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, server_counts
 from coordinator.mic.views import lists, machines, status

@@ -12,7 +12,7 @@ from coordinator import names
 from coordinator.mic.config import kept_source
 from coordinator.mic.request import context, copies, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import successors
+from coordinator.mic.rollout.actions import canary_replacement
 from coordinator.mic.secrets import delivery
 from coordinator.propagation import mirror, revision_package, signed_revision
 from coordinator.propagation.protocol import objects
@@ -39,7 +39,9 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
     is_placed = server.state is objects.AdmissionState.PLACED and wanted.name == revision_package.REQUEST
     application = wanted.pin if wanted.pin in tracks.application_names(ctx.state) else ""
     view = tracks.view_by_name(ctx, application)
-    replacing = (successors.replaced_canaries(one).values() for one in (view, tracks.view(ctx, tracks.JOINT)))
+    replacing = (
+        canary_replacement.replaced_canaries(one).values() for one in (view, tracks.view(ctx, tracks.JOINT))
+    )
     if is_placed and any(server.server_id in servers for servers in replacing):
         return revision_package.Piece(is_pending=True)
     if not is_placed or pending.restart_of(view, server.server_id) is None:

@@ -18,15 +18,11 @@ from coordinator.mic.config import document_source
 from coordinator.mic.holds import freezes
 from coordinator.mic.holds import verbs as hold_verbs
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import (
-    policy,
-    recovered_limits,
-    recovered_pause,
-    request,
-    submit,
-    transaction,
-    windows,
-)
+from coordinator.mic.rollout import submit
+from coordinator.mic.rollout.actions import recovered_pause, transaction
+from coordinator.mic.rollout.planning import windows
+from coordinator.mic.rollout.rules import policy, recovered_limits
+from coordinator.mic.rollout.tracks import request
 from coordinator.propagation.parent import offered_revisions
 from coordinator.propagation.protocol import objects, restarts
 

@@ -3,7 +3,7 @@
 A *track* is a sequence of releases, of which one at a time is in progress. Each application has its own track, and the
 *joint* track carries the changes that concern several. A view of a track is a `RequestContext` whose state has only that
 track's records, pending changes and stages, and whose convergence has only the acks of its applications. The engine
-runs unchanged on a view, and `rollout.folding` writes the result back into the state of the whole system.
+runs unchanged on a view, and `rollout.tracks.write_back` writes the result back into the state of the whole system.
 
 Without applications, there is only the joint track, and its view is the coordinator's own context.
 """

@@ -17,17 +17,11 @@ from coordinator.mic.migration import merging
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import (
-    engine,
-    guards,
-    policy,
-    request,
-    routing,
-    situation,
-    strategy,
-    urgent,
-)
-from coordinator.mic.rollout.policy import Kind
+from coordinator.mic.rollout.actions import engine
+from coordinator.mic.rollout.planning import guards, policy_inputs, strategy
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.rules.policy import Kind
+from coordinator.mic.rollout.tracks import overtaking, request, routing
 from coordinator.mic.state import migrations, rollout_record
 
 
@@ -42,22 +36,25 @@ async def propose(
     requested = change.adopted or await secret_pins.pin_secrets(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress
     if change.options.urgent and not (change.adopted or (record and record.migration)):
-        requested = await planning.run_in_thread_if_large(requested, urgent.in_one_step, ctx, requested)
-    passes, restored = urgent.overtakes(record, change), change.source.revision if change.is_rollback else 0
-    if not passes and (addition := await urgent.as_addition(ctx, caller, change, requested)):
+        requested = await planning.run_in_thread_if_large(requested, overtaking.in_one_step, ctx, requested)
+    passes, restored = (
+        overtaking.overtakes(record, change),
+        change.source.revision if change.is_rollback else 0,
+    )
+    if not passes and (addition := await overtaking.as_addition(ctx, caller, change, requested)):
         (document, staged), merged, passes = addition, None, True
     else:
         document, merged, staged = await _merge_with_running(ctx, change, requested, passes=passes)
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     change_plan = await _with_warnings(ctx, change, document, change_plan)
-    passes = passes or urgent.overtakes_applications(ctx, change, document, change_plan.difference)
+    passes = passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         migration_plan = await engine.plan_migration(ctx, document.document, change.stranded, caller)
     change_plan, migration_plan = renames.add_to_plan(requested.inferred, change_plan, migration_plan)
     facts = msgspec.structs.replace(
-        await situation.of_change(ctx, change, requested.document, change_plan),
+        await policy_inputs.of_change(ctx, change, requested.document, change_plan),
         passes_rollout=passes,
         joins_migration=merged is not None,
         is_irreversible=migration_plan is not None
@@ -66,7 +63,7 @@ async def propose(
     )
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
     resolved = policy.resolve(
-        kind, change.options, situation.settings(requested.document, change.applications), facts
+        kind, change.options, policy_inputs.settings(requested.document, change.applications), facts
     )
     warnings = (
         *change_plan.warnings,
@@ -130,7 +127,7 @@ async def _merge_with_running(
             merged, document = await merging.merge_change(ctx, requested)
             return document, merged, None
         if record is not None and passes and not record.activated and not requested.has_new_source:
-            document, staged = await urgent.separate_from_rollout(
+            document, staged = await overtaking.separate_from_rollout(
                 ctx, record, requested, (*change.rotations, *requested.generated)
             )
             return document, None, staged

@@ -18,18 +18,10 @@ from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import (
-    composition,
-    conditions,
-    engine,
-    folding,
-    forecast,
-    guards,
-    request,
-    strategy,
-    transaction,
-    undo_notes,
-)
+from coordinator.mic.rollout.actions import engine, transaction, undo_notes
+from coordinator.mic.rollout.planning import conditions, guards, strategy
+from coordinator.mic.rollout.reports import forecast
+from coordinator.mic.rollout.tracks import composition, request, write_back
 from coordinator.mic.state import membership, migrations, rollout_record
 from coordinator.support import trace_context, wording
 
@@ -184,7 +176,7 @@ async def _with_shared_part(
     """Note whether a staged release changes the shared part. Raises `ConflictError` if another one does so too."""
     if not await composition.changes_shared_part(await secret_pins.active_document(ctx), document):
         return record
-    if other := next((one for one in folding.staged_elsewhere(ctx) if one.changes_shared_part), None):
+    if other := next((one for one in write_back.staged_elsewhere(ctx) if one.changes_shared_part), None):
         raise guards.conflict(other, ", and both changes edit the document outside `applications`")
     return msgspec.structs.replace(record, changes_shared_part=True)
 

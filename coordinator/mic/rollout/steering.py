@@ -8,22 +8,10 @@ from coordinator import errors, names
 from coordinator.apitypes import forecast as forecast_types
 from coordinator.apitypes import migration, prepare, stages
 from coordinator.mic.request import context, idempotency, tracks
-from coordinator.mic.rollout import (
-    combined_responses,
-    controller,
-    decide,
-    engine,
-    forecast,
-    guards,
-    observation,
-    owed_releases,
-    release_views,
-    selection,
-    transaction,
-    undo_notes,
-    views,
-    windows,
-)
+from coordinator.mic.rollout.actions import controller, engine, transaction, undo_notes
+from coordinator.mic.rollout.planning import guards, observation, owed_releases, selection, windows
+from coordinator.mic.rollout.reports import combined_responses, forecast, release_views, views
+from coordinator.mic.rollout.rules import decide
 from coordinator.mic.state import failover, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status

@@ -24,19 +24,13 @@ from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import (
-    combined_responses,
-    composition,
-    conditions,
-    guards,
-    policy,
-    proposing,
-    request,
-    routing,
-    starting,
-    transaction,
-)
-from coordinator.mic.rollout.policy import Kind
+from coordinator.mic.rollout import proposing, starting
+from coordinator.mic.rollout.actions import transaction
+from coordinator.mic.rollout.planning import conditions, guards
+from coordinator.mic.rollout.reports import combined_responses
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.rules.policy import Kind
+from coordinator.mic.rollout.tracks import composition, request, routing
 from coordinator.support import trace_context, wording
 
 

@@ -14,7 +14,9 @@ from coordinator.apitypes import base, secrets, stages
 from coordinator.config import findings, secret_references
 from coordinator.domains import sso
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import policy, request, submit
+from coordinator.mic.rollout import submit
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.secrets import access, records, revisions, versions
 from coordinator.mic.state import secret_index
 from coordinator.support import wording

@@ -58,7 +58,7 @@ class Origin(enum.StrEnum):
 
 
 class Policy(msgspec.Struct, frozen=True, array_like=True):
-    """The settings with which a change is rolled out. `rollout.policy.resolve` builds the policy of a new change."""
+    """The settings with which a change is rolled out. `rollout.rules.policy.resolve` builds the policy of a new change."""
 
     stages: tuple[str, ...] = ()
     lenient: bool = False

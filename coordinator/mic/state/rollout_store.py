@@ -33,7 +33,7 @@ class Latest(msgspec.Struct, frozen=True):
     """The original and the goal document of the migration in progress, or None if there is no migration."""
     summaries: rollout_summaries.Summaries = rollout_summaries.Summaries()
     owed: tuple[rollout_record.Record, ...] = ()
-    """The releases that servers still owe after their rollout, oldest first; see `rollout.owed_releases`."""
+    """The releases that servers still owe after their rollout, oldest first; see `rollout.planning.owed_releases`."""
 
     @property
     def unfinished(self) -> tuple[rollout_record.Record, ...]:

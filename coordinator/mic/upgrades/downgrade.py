@@ -12,7 +12,7 @@ from coordinator.domains import accounts
 from coordinator.mic.config import kept_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import restart_status
-from coordinator.mic.rollout import guards
+from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state import failover
 from coordinator.propagation import convergence
 from coordinator.store import commands

@@ -15,7 +15,9 @@ from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, releases
 from coordinator.mic.config import document_source, known_versions, secret_pins
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import policy, request, submit
+from coordinator.mic.rollout import submit
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import membership
 from coordinator.mic.upgrades import downgrade, interim_revisions, worker_refresh
 from coordinator.propagation.protocol import by_application, messages

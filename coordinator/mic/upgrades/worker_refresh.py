@@ -18,7 +18,9 @@ from coordinator.host import logs
 from coordinator.mic.config import document_source, secret_pins
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import policy, request, submit
+from coordinator.mic.rollout import submit
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import request
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import wording
 

@@ -17,7 +17,7 @@ from coordinator import effects, errors, names
 from coordinator.config import expansion, model, topology
 from coordinator.hop import ledger
 from coordinator.host import disk, lock
-from coordinator.mic.rollout import recovered_limits
+from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, holds, keys, records
 from coordinator.mic.state import membership as servers
 from coordinator.propagation import mirror, signed_revision

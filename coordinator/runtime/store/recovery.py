@@ -23,7 +23,7 @@ from coordinator.config import addresses as document_addresses
 from coordinator.config import expansion, model, networks, topology
 from coordinator.hop import ledger
 from coordinator.host import disk, safe_files
-from coordinator.mic.rollout import recovered_limits
+from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, keys, membership, records
 from coordinator.propagation import mirror, roll_call
 from coordinator.propagation.parent import authorization

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from coordinator import names
 from coordinator.config import expansion, model, networks, topology
-from coordinator.mic.rollout import recovered_limits
+from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.propagation.protocol import objects
 from coordinator.runtime.store import recovery
 from coordinator.support import wording

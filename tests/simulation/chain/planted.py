@@ -14,7 +14,9 @@ from coordinator.mic.artifacts import urgency
 from coordinator.mic.backup import memberships
 from coordinator.mic.request import rollout
 from coordinator.mic.restarts import pending, rotations
-from coordinator.mic.rollout import decide, policy, situation, starting, strategy
+from coordinator.mic.rollout import starting
+from coordinator.mic.rollout.planning import policy_inputs, strategy
+from coordinator.mic.rollout.rules import decide, policy
 from coordinator.propagation import expected, needs, role_states
 from coordinator.propagation.child import freshness, object_verifier
 from coordinator.propagation.failover import copies, electorate, placements, protection
@@ -179,7 +181,7 @@ def returning_branch_ignores_keep():
     "branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback"
 )
 def undo_restarts_all_replicas():
-    replace(situation, "undone_keep", returning(policy.Keep()))
+    replace(policy_inputs, "undone_keep", returning(policy.Keep()))
     replace(restarts, "overdue_conditions", returning(None))
 
 

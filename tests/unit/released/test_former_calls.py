@@ -8,7 +8,7 @@ from coordinator import errors
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion
 from coordinator.config.changes import diff
-from coordinator.mic.rollout import request
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state.rollout_record import Policy
 from tests.released import python_names
 from tests.support import branches

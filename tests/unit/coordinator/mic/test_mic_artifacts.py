@@ -15,7 +15,7 @@ from coordinator.hop.artifacts import artifact_cache, download, replication
 from coordinator.host import disk
 from coordinator.mic.artifacts import catalogue, urgency
 from coordinator.mic.backup import export
-from coordinator.mic.rollout import decide
+from coordinator.mic.rollout.rules import decide
 from coordinator.propagation.protocol import effective, messages
 from tests.support import artifact_trees, branches
 

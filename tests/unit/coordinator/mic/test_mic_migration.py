@@ -16,7 +16,8 @@ from coordinator.config import model
 from coordinator.config.migration import kinds, steps
 from coordinator.mic import service
 from coordinator.mic.migration import actions, admin_endpoints
-from coordinator.mic.rollout import controller, observation
+from coordinator.mic.rollout.actions import controller
+from coordinator.mic.rollout.planning import observation
 from coordinator.mic.state import rollout_record
 from coordinator.store import commands
 from tests.support import builders, mic_world, released_leader

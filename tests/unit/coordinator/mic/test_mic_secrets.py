@@ -10,7 +10,8 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import base, holds, people, secrets, servers, views
 from coordinator.config import secret_references
 from coordinator.mic.request import context
-from coordinator.mic.rollout import controller, windows
+from coordinator.mic.rollout.actions import controller
+from coordinator.mic.rollout.planning import windows
 from coordinator.mic.secrets import records, upkeep
 from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import chunks, secret_index

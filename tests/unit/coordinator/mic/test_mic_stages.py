@@ -8,7 +8,7 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, holds, stages, traces, views
 from coordinator.config import model
-from coordinator.mic.rollout import controller
+from coordinator.mic.rollout.actions import controller
 from coordinator.mic.state import failover
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import effective

@@ -5,7 +5,8 @@ import pytest
 from coordinator import errors
 from coordinator.apitypes import base, stages
 from coordinator.mic.recovery import newer_sites
-from coordinator.mic.rollout import request, submit
+from coordinator.mic.rollout import submit
+from coordinator.mic.rollout.tracks import request
 
 
 @pytest.mark.anyio

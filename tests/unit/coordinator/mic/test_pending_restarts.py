@@ -10,7 +10,8 @@ from coordinator import limits, names
 from coordinator.apitypes import base, bundles, holds, servers
 from coordinator.config import maintenance_windows
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.rollout import transaction, turns
+from coordinator.mic.rollout.actions import transaction
+from coordinator.mic.rollout.planning import restart_queue
 from coordinator.propagation.protocol import objects, restarts
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
@@ -170,7 +171,7 @@ async def test_a_replica_that_goes_offline_after_the_plan_is_waited_for(chain):
     await chain.change(document("v2"), 10, window=NIGHT)
     chain.agents["a2"].is_switched_off = True
     await chain.run(2 * limits.SILENT_S)
-    assert "waits for shopa2 on a2 (offline)" in turns.replica_note(chain.ctx, chain.agents["a1"].id)
+    assert "waits for shopa2 on a2 (offline)" in restart_queue.replica_note(chain.ctx, chain.agents["a1"].id)
     await chain.at_utc(21)
     assert (chain.versions()[:11], chain.waiting) == ("v1 v1 v2 v2", "keep")
     assert (await chain.steer("skip", server="a1"))[0] == ""

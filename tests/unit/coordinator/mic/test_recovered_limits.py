@@ -4,7 +4,8 @@ import msgspec
 import pytest
 
 from coordinator.apitypes import base, holds
-from coordinator.mic.rollout import recovered_limits, transaction
+from coordinator.mic.rollout.actions import transaction
+from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import records, rollout_record
 from coordinator.propagation.protocol import objects, restarts
 from tests.support import branches

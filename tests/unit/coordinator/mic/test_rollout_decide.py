@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from coordinator import errors, names
 from coordinator.config import rollout_settings
-from coordinator.mic.rollout import cohorts, decide
-from coordinator.mic.rollout.decide import Health
+from coordinator.mic.rollout.rules import cohorts, decide
+from coordinator.mic.rollout.rules.decide import Health
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Policy, Precondition, State
 from coordinator.propagation import restart_gate

@@ -7,7 +7,7 @@ from coordinator.apitypes import base, holds, stages
 from coordinator.config import document_keys, expansion
 from coordinator.config.changes import data_sets
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import decide
+from coordinator.mic.rollout.rules import decide
 from coordinator.mic.state import failover, keys, records, rollout_store, rollout_summaries
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands

@@ -22,7 +22,7 @@ from coordinator.domains import accounts, scopes
 from coordinator.hop.artifacts import artifact_cache, download, installs
 from coordinator.mic.artifacts import catalogue, site_access, uploads
 from coordinator.mic.request import context, permissions
-from coordinator.mic.rollout import cohorts
+from coordinator.mic.rollout.rules import cohorts
 from coordinator.propagation.protocol import join_messages, messages
 from coordinator.store import commands
 from distribution import wheels

@@ -4,7 +4,7 @@ import pytest
 
 from coordinator import limits
 from coordinator.apitypes import base, holds
-from coordinator.mic.rollout import situation
+from coordinator.mic.rollout.planning import policy_inputs
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
 
@@ -79,9 +79,9 @@ async def test_an_urgent_change_must_not_modify_what_the_staged_rollout_modifies
 
 async def test_a_revert_goes_in_turn_while_a_server_owes_a_change_with_a_window(chain):
     ctx = chain.ctx
-    assert situation.undone_keep(ctx, ctx.state.version.revision).replicas == 0
+    assert policy_inputs.undone_keep(ctx, ctx.state.version.revision).replicas == 0
     await chain.change(document("v2"), 10, window=NIGHT)
-    assert situation.undone_keep(ctx, ctx.state.version.revision).replicas == 1
+    assert policy_inputs.undone_keep(ctx, ctx.state.version.revision).replicas == 1
 
 
 async def test_an_urgent_rollback_leaves_the_other_windows_in_force(chain):

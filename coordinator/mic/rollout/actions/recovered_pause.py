@@ -4,7 +4,8 @@ from coordinator import names
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import cohorts, recovered_limits, transaction
+from coordinator.mic.rollout.actions import transaction
+from coordinator.mic.rollout.rules import cohorts, recovered_limits
 from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import restarts
 

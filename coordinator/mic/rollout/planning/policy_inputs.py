@@ -9,7 +9,9 @@ from coordinator.config.changes import diff, transition
 from coordinator.mic.config import running_system
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import owed_releases, policy, request, scopes, windows
+from coordinator.mic.rollout.planning import owed_releases, windows
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import request, scopes
 
 
 async def of_change(

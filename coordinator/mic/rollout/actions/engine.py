@@ -18,22 +18,17 @@ from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import (
-    composition,
+from coordinator.mic.rollout.actions import transaction, undo_notes
+from coordinator.mic.rollout.planning import (
     conditions,
     faults,
-    folding,
-    renumbering,
+    policy_inputs,
     replicas,
-    request,
-    situation,
     strategy,
-    transaction,
-    undo_notes,
-    urgent,
-    withdrawn,
+    withdrawn_changes,
 )
-from coordinator.mic.rollout import policy as policies
+from coordinator.mic.rollout.rules import policy as policies
+from coordinator.mic.rollout.tracks import composition, overtaking, renumbering, request, write_back
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
 from coordinator.propagation import convergence
@@ -371,7 +366,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
                 "the rollout cannot be aborted, because the recovery has lost the revision before it",
                 hint="run `tiercast rollback`, apply a corrected document with `--replace`, or run `tiercast rollout resume`",
             )
-        document = await urgent.without_rollout(ctx, record)
+        document = await overtaking.without_rollout(ctx, record)
         document = await _with_usable_address(ctx, document) if unconfirmed is None else document
         change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
@@ -386,9 +381,13 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         )
         undone = record.own_revision
         await activate_alone(txn, revision, policy, undone=_separate_entry(ctx, record))
-        if waiting := await withdrawn.undone_conditions(ctx, undone, change_plan.difference.affected_servers):
+        if waiting := await withdrawn_changes.undone_conditions(
+            ctx, undone, change_plan.difference.affected_servers
+        ):
             txn.set_window(
-                conditions.with_changes(txn.state, withdrawn.restore_conditions(ctx, txn.state, waiting))
+                conditions.with_changes(
+                    txn.state, withdrawn_changes.restore_conditions(ctx, txn.state, waiting)
+                )
             )
         issued -= 1
     txn.announce(record, State.ABORTED, reason)
@@ -421,7 +420,7 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
         record = renumbering.of_active(
             ctx, record, txn.state.version, txn.state.content.digest, txn.state.rollout
         )
-    document, staged = await urgent.without_owed_release(ctx, record)
+    document, staged = await overtaking.without_owed_release(ctx, record)
     txn.end_owed(record)
     if running is None:
         txn.save(await revert(txn, msgspec.structs.replace(record, owing=()), reason, outcome))
@@ -482,7 +481,7 @@ async def _revert_in_steps(
     `RefusedError` if no migration is possible either.
     """
     ctx = txn.ctx
-    if ctx.track or folding.staged_elsewhere(ctx):  # a migration concerns the whole system
+    if ctx.track or write_back.staged_elsewhere(ctx):  # a migration concerns the whole system
         raise request.RuleViolationError(refusals, "apply the earlier document, which needs a migration")
     migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
     if migration_plan.refusals or not migration_plan.steps:
@@ -507,11 +506,11 @@ def _undo_policy(
     """Return the policy with which an abort or an automatic revert restores `document`."""
     kind = policies.Kind.DEADLINE if is_overdue else policies.Kind.ABORT
     facts = policies.Situation(
-        undone=situation.undone_keep(ctx, record.base.revision),
-        implies_keep=situation.implies_keep(ctx, document, record.applications),
+        undone=policy_inputs.undone_keep(ctx, record.base.revision),
+        implies_keep=policy_inputs.implies_keep(ctx, document, record.applications),
     )
     return policies.resolve(
-        kind, stage_types.Options(), situation.settings(document, record.applications), facts
+        kind, stage_types.Options(), policy_inputs.settings(document, record.applications), facts
     )
 
 

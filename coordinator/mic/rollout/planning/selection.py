@@ -2,7 +2,7 @@
 
 from coordinator import errors
 from coordinator.mic.request import context, tracks
-from coordinator.mic.rollout import guards
+from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state.rollout_record import Record
 
 

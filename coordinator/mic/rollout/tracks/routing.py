@@ -16,7 +16,8 @@ from coordinator.config.changes import application_changes, diff, transition
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import composition, policy, request, scopes
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import composition, request, scopes
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 

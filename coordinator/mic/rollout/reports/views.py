@@ -10,7 +10,9 @@ from coordinator.mic.migration import outdated
 from coordinator.mic.request import context, health, long_poll, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import cohorts, guards, observation, release_views, selection
+from coordinator.mic.rollout.planning import guards, observation, selection
+from coordinator.mic.rollout.reports import release_views
+from coordinator.mic.rollout.rules import cohorts
 from coordinator.mic.state import membership, rollout_progress, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status

@@ -20,7 +20,8 @@ from coordinator.mic.config import known_versions, renames
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import composition, request, routing, windows
+from coordinator.mic.rollout.planning import windows
+from coordinator.mic.rollout.tracks import composition, request, routing
 from coordinator.mic.state import rollout_record
 from coordinator.support import wording
 

@@ -25,7 +25,8 @@ from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
-from coordinator.mic.rollout import composition, policy, request, routing
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import composition, request, routing
 from coordinator.mic.secrets import records as secret_records
 from coordinator.mic.secrets import revisions, versions
 from coordinator.mic.state.rollout_record import Record

@@ -15,7 +15,7 @@ from coordinator.config import applications, expansion, replica_sets, topology
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import replicas
+from coordinator.mic.rollout.planning import replicas
 from coordinator.mic.state import failover, holds, records
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, restart_gate

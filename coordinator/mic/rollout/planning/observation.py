@@ -16,7 +16,9 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import admin_endpoints as admin_access
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context, tracks
-from coordinator.mic.rollout import decide, faults, owed_releases, replicas, scopes, turns
+from coordinator.mic.rollout.planning import faults, owed_releases, replicas, restart_queue
+from coordinator.mic.rollout.rules import decide
+from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence, restart_gate, role_states, server_facts
@@ -120,7 +122,9 @@ class Observer:
                 health = _Health.LOST  # the previous coordinator saw it disconnect
             is_healthy = health is _Health.HEALTHY
             reasons = (
-                () if is_healthy else (actual.reason or view.reason(server), turns.replica_note(ctx, server))
+                ()
+                if is_healthy
+                else (actual.reason or view.reason(server), restart_queue.replica_note(ctx, server))
             )
             servers[server] = decide.Server(
                 server,
@@ -134,7 +138,7 @@ class Observer:
                 _stops(record.restarts.get(server, ()), ready.get(entry.name, ())),
                 _has_started(facts, record),
                 server in queued,
-                facts.ack is not None and facts.ack.speaks < turns.QUEUED_SINCE,
+                facts.ack is not None and facts.ack.speaks < restart_queue.QUEUED_SINCE,
                 "" if facts.ack is None else facts.ack.code,
             )
         earlier = tuple(sorted(attribution.already_failing))
@@ -275,11 +279,11 @@ def _never_ready(facts: convergence.Facts, record: Record) -> bool:
 
 async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restart_gate.Replica, ...]:
     """Return the replicas that matter while the rollout releases its revision in batches. With a window, the servers
-    get the revision together, and `turns` watches their replicas.
+    get the revision together, and `restart_queue` watches their replicas.
     """
     if not (record.policy.keep and record.restarts) or record.policy.window or record.activated:
         return ()
-    wanted = await turns.expanded_revision(ctx, ctx.state, record.version.revision)
+    wanted = await restart_queue.expanded_revision(ctx, ctx.state, record.version.revision)
     view = ctx.master.convergence
 
     def not_ready(server: names.ServerId) -> frozenset[names.RoleName] | None:
@@ -370,7 +374,7 @@ async def _own_problems(
     """Return why a server cannot run the prepared revision, without the faults of other applications' roles."""
     if not ctx.applications:
         return server.troubles
-    document = (await turns.expanded_revision(ctx, ctx.state, record.version.revision)).document
+    document = (await restart_queue.expanded_revision(ctx, ctx.state, record.version.revision)).document
     return [
         one
         for one in server.troubles

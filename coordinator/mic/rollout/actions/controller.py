@@ -11,17 +11,10 @@ from coordinator.mic.migration import actions
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending, urgent_fixes
-from coordinator.mic.rollout import (
-    decide,
-    engine,
-    folding,
-    observation,
-    owed_releases,
-    recovered_pause,
-    request,
-    successors,
-    transaction,
-)
+from coordinator.mic.rollout.actions import canary_replacement, engine, recovered_pause, transaction
+from coordinator.mic.rollout.planning import observation, owed_releases
+from coordinator.mic.rollout.rules import decide
+from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import rollout_progress, rollout_record
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation.protocol import objects
@@ -43,7 +36,7 @@ class _Action:
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
     """Take the next action of each rollout in progress, and return the seconds until the next attempt."""
-    if folding.is_outdated(ctx.state):
+    if write_back.is_outdated(ctx.state):
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
     views, delays = tracks.busy_views(ctx), []
@@ -60,7 +53,7 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
 
 async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     await recovered_pause.restore(ctx)
-    await successors.replace_canaries(ctx)
+    await canary_replacement.replace_canaries(ctx)
     is_owed = False
     if ctx.track or not ctx.applications:  # the pending changes of a joint release belong to its applications
         is_owed = await _delay_restarts(ctx)

@@ -9,7 +9,9 @@ from coordinator import names
 from coordinator.apitypes import stages
 from coordinator.mic.request import context, health, tracks
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.rollout import decide, faults, scopes
+from coordinator.mic.rollout.planning import faults
+from coordinator.mic.rollout.rules import decide
+from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence

@@ -20,7 +20,7 @@ from coordinator.config import (
 )
 from coordinator.mic.request import context, health, tracks
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.rollout import release_views
+from coordinator.mic.rollout.reports import release_views
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import conditions, measurements

@@ -20,7 +20,7 @@ from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending, rotations
-from coordinator.mic.rollout import windows
+from coordinator.mic.rollout.planning import windows
 from coordinator.mic.state import membership
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy

@@ -6,7 +6,7 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.mic.request import context
-from coordinator.mic.rollout import transaction
+from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import effective, objects
 

@@ -10,7 +10,8 @@ from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.host import durations
 from coordinator.mic.request import context
 from coordinator.mic.restarts import projection, rotations
-from coordinator.mic.rollout import replicas, request, strategy
+from coordinator.mic.rollout.planning import replicas, strategy
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import restart_gate

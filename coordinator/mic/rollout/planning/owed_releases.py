@@ -13,7 +13,9 @@ from coordinator import limits, names
 from coordinator.config import expansion
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions, decide, faults, scopes
+from coordinator.mic.rollout.planning import conditions, faults
+from coordinator.mic.rollout.rules import decide
+from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation import convergence

@@ -12,7 +12,9 @@ from coordinator import names
 from coordinator.config import expansion
 from coordinator.config.changes import diff
 from coordinator.mic.request import context
-from coordinator.mic.rollout import decide, scopes, turns
+from coordinator.mic.rollout.planning import restart_queue
+from coordinator.mic.rollout.rules import decide
+from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
@@ -155,7 +157,9 @@ async def of_rollout(ctx: context.RequestContext, record: Record) -> Attribution
     scope, state = await scopes.of_revision(ctx, record.own_revision), ctx.state
     is_needed = not record.activated and any(failing_roles(ctx.master.convergence))
     expanded = (
-        await turns.expanded_revision(ctx, state, record.version.revision) if is_needed else state.expanded
+        await restart_queue.expanded_revision(ctx, state, record.version.revision)
+        if is_needed
+        else state.expanded
     )
     return Attribution(
         ctx.master.convergence, scope, expanded, record.is_contained_in, record.already_failing

@@ -11,7 +11,7 @@ from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import steps
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context
-from coordinator.mic.rollout import policy as policies
+from coordinator.mic.rollout.rules import policy as policies
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.support import wording

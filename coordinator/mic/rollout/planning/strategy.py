@@ -18,7 +18,8 @@ from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.restarts import rotations
-from coordinator.mic.rollout import cohorts, conditions, replicas, windows
+from coordinator.mic.rollout.planning import conditions, replicas, windows
+from coordinator.mic.rollout.rules import cohorts
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record

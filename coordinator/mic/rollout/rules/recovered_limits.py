@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import model
-from coordinator.mic.rollout import policy
+from coordinator.mic.rollout.rules import policy
 from coordinator.mic.state import holds, records
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import by_application, effective, objects, restarts

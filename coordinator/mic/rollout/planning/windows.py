@@ -19,7 +19,8 @@ from coordinator.config import (
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.rollout import policy, request
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import failover
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import activity, messages
@@ -92,7 +93,7 @@ def is_scheduled(ctx: context.RequestContext) -> bool:
 
 def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]:
     """Return the connected servers that may not restart because too few other replicas are up. The site relay or
-    `turns` makes this decision.
+    `restart_queue` makes this decision.
     """
     view, target = ctx.master.convergence, ctx.state.content.target
     queued = target.content.window.queued if target and target.content.window else ()

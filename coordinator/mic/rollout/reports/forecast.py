@@ -17,14 +17,11 @@ from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context, health, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import handovers, pending, projection, urgent_fixes
-from coordinator.mic.rollout import (
-    conditions,
-    engine,
-    forecast_notes,
-    policy,
-    request,
-    transaction,
-)
+from coordinator.mic.rollout.actions import engine, transaction
+from coordinator.mic.rollout.planning import conditions
+from coordinator.mic.rollout.reports import forecast_notes
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import failover, holds, membership, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import State

@@ -19,18 +19,9 @@ from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import (
-    composition,
-    faults,
-    folding,
-    owed_releases,
-    recovered_limits,
-    renumbering,
-    scopes,
-    strategy,
-    turns,
-    windows,
-)
+from coordinator.mic.rollout.planning import faults, owed_releases, restart_queue, strategy, windows
+from coordinator.mic.rollout.rules import recovered_limits
+from coordinator.mic.rollout.tracks import composition, renumbering, scopes, write_back
 from coordinator.mic.secrets import upkeep, versions
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
@@ -188,7 +179,7 @@ class Transaction:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
         is_joint = self.ctx.applications and self.ctx.track == tracks.JOINT  # see `_delay_applications`
         if (window := self.target.window) is not None and window.pending and not is_joint:
-            self.set_window(await turns.update_window(self.ctx, self.state, window))
+            self.set_window(await restart_queue.update_window(self.ctx, self.state, window))
 
     def store_secrets(self, rotations: tuple[versions.Rotation, ...]) -> None:
         """Store new versions of secrets."""
@@ -317,7 +308,7 @@ class Transaction:
             needed.update(
                 entry.version.revision for entry in tracks.changes(whole, (name,))[:APPLICATION_REVISIONS]
             )
-        windows = (self.target.window, folding.target_of(whole).window if self.ctx.applications else None)
+        windows = (self.target.window, write_back.target_of(whole).window if self.ctx.applications else None)
         return needed.union(change.revision for one in windows for change in (one and one.pending) or ())
 
     async def _mark_never_run(self) -> None:
@@ -381,7 +372,7 @@ class Transaction:
         self._update(records={**self.state.records, record.revision: record})
         self._differences[record.revision] = revision.difference
         self._documents[record.digest] = document
-        staged = [one.version.revision for one in folding.staged_elsewhere(ctx)]
+        staged = [one.version.revision for one in write_back.staged_elsewhere(ctx)]
         forgotten, self.state = state.forget_unused(
             self.state, self.state.version.revision, record.revision, staged
         )
@@ -527,7 +518,7 @@ class Transaction:
         """Return a copy of this transaction whose state is that of the whole system. Raises `RefusedError` if the
         releases of other applications cannot continue concurrently.
         """
-        if not folding.is_needed(self.ctx, self.state):
+        if not write_back.is_needed(self.ctx, self.state):
             return self
         whole = copy.copy(self)
         await whole._merge_back()  # noqa: SLF001 the same class
@@ -535,10 +526,10 @@ class Transaction:
 
     async def _merge_back(self) -> None:
         view, after = self.ctx, self.state
-        self.ctx, self.state = view.root, await folding.merge_back_track(view, after)
+        self.ctx, self.state = view.root, await write_back.merge_back_track(view, after)
         self.operations, self._second_schema = list(self.operations), dict(self._second_schema)
         self._documents, self._differences = dict(self._documents), dict(self._differences)
-        if folding.moves_documents(view, after) and folding.staged_elsewhere(view):
+        if write_back.moves_documents(view, after) and write_back.staged_elsewhere(view):
             own = self._documents.get(
                 after.prepared.record.digest if after.prepared else after.content.digest
             )
@@ -557,7 +548,7 @@ class Transaction:
         self._documents[document.digest] = (
             document  # the revision gets a new number, even for the same document
         )
-        signed, _ = await self._store(Revision(document, difference, folding.message(staged.values())))
+        signed, _ = await self._store(Revision(document, difference, write_back.message(staged.values())))
         prepared = state.Prepared(signed.content, document.body)
         renumbered = {
             name: renumbering.of_staged(
@@ -569,15 +560,15 @@ class Transaction:
             )
             for name, record in staged.items()
         }
-        self.state = folding.with_prepared(self.ctx, self.state, prepared, renumbered)
+        self.state = write_back.with_prepared(self.ctx, self.state, prepared, renumbered)
 
     async def _delay_applications(self, applications: Collection[str]) -> None:
         """Do what `delay_restarts` does for each application of a joint change."""
         for name in applications:
             own = tracks.project_state(self.state, name, frozenset((name,)))
-            if (window := folding.target_of(own).window) is not None and window.pending:
-                window = await turns.update_window(tracks.view(self.ctx, name), own, window)
-                self.state = folding.with_window(self.state, name, window)
+            if (window := write_back.target_of(own).window) is not None and window.pending:
+                window = await restart_queue.update_window(tracks.view(self.ctx, name), own, window)
+                self.state = write_back.with_window(self.state, name, window)
 
     def _sign(self) -> None:
         """Sign the folded target, unless it is the current one."""
@@ -597,9 +588,9 @@ class Transaction:
         adopted = self.ctx.master.offers.adopted_as(self.state.content.digest)
         if adopted is not None and self.target.unconfirmed is None:
             self.release_newer_sites(adopted.content)
-        if self.state is self.ctx.state and not folding.is_outdated(self.ctx.root.state):
+        if self.state is self.ctx.state and not write_back.is_outdated(self.ctx.root.state):
             return
-        if folding.is_needed(self.ctx, self.state):
+        if write_back.is_needed(self.ctx, self.state):
             joint = self.ctx.applications if self.ctx.track == tracks.JOINT else ()
             await self._merge_back()
             await self._delay_applications(joint)

@@ -13,7 +13,7 @@ from coordinator import limits, names
 from coordinator.config import maintenance_windows
 from coordinator.config.migration import kinds, steps
 from coordinator.host import durations
-from coordinator.mic.rollout import cohorts
+from coordinator.mic.rollout.rules import cohorts
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
 from coordinator.propagation import restart_gate
@@ -62,7 +62,7 @@ class Server(msgspec.Struct, frozen=True):
     has_started: bool = False
     """Whether the server has reported that it runs the new revision."""
     is_queued: bool = False
-    """Whether the server has the revision, and `turns` makes it wait for other replicas."""
+    """Whether the server has the revision, and `restart_queue` makes it wait for other replicas."""
     needs_hold: bool = False
     """Whether its agent is too old to read the queue, so that only a hold makes it wait."""
     code: str = ""

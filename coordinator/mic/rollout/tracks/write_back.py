@@ -16,7 +16,7 @@ from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import renumbering, scopes
+from coordinator.mic.rollout.tracks import renumbering, scopes
 from coordinator.mic.state import rollout_record, rollout_store
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
