@@ -645,7 +645,7 @@ class World:
         """Return whether the server of an instance knows that the holder's server was stopped on request."""
         record = self.record
         witnesses = filter(None, (known[one.server] for one in record.instances))
-        return any(record.holder.server in one.departed for one in witnesses)
+        return any(record.holder.server in one.departing_servers for one in witnesses)
 
     # --- what administrators do -------------------------------------------------------------------------------------
 

@@ -17,7 +17,7 @@ def test_readers_see_only_committed_snapshots_in_order_and_catch_up(seed):
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "finding"),
     [
-        (snapshot, "matching", lambda trees, head: {p: trees.get(p, snapshot.hash_tree.EMPTY) for p in head.digests}, "never committed"),
+        (snapshot, "matching_trees", lambda trees, head: {p: trees.get(p, snapshot.hash_tree.EMPTY) for p in head.digests}, "never committed"),
         (receiver.Receiver, "position", messages.NOWHERE, "backwards"),
     ],
 )  # fmt: skip

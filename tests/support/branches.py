@@ -277,7 +277,7 @@ class Chain:
         agent.deferral.check_conditions(self.world.clock.wall(), self.now, failed)
         if due := agent.deferral.next_request(self.now):
             replicas_down = self.permits[agent.site].decide(agent.name, due[1], new, self._row, self.now)
-            agent.deferral.on_response(due[0], replicas_down, self.now)
+            agent.deferral.on_permit_response(due[0], replicas_down, self.now)
         if agent.deferral.is_due:
             agent.deferral.set_schedule(None, self.now)
         return agent.deferral.schedule is None

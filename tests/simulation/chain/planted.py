@@ -114,7 +114,7 @@ def changed_lease_crashes_the_comparison():
         msgspec.structs.replace(new, lease=old.lease)
         return is_hot
 
-    alter(process_params, "hot", mix)
+    alter(process_params, "can_reload", mix)
 
 
 @bug("branch name=b1 servers=2 databases=2; break_replication site=b1; wait seconds=35")
@@ -166,7 +166,7 @@ def offline_branch_loses_its_window():
             if owed.servers & online
         )
 
-    alter(pending, "outstanding", forget_offline)
+    alter(pending, "drop_started", forget_offline)
 
 
 @bug(

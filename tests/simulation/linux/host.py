@@ -129,7 +129,7 @@ class _DiskWorker:
     def __init__(self, _name):
         self._loop = asyncio.get_running_loop()
 
-    def begin(self, act):
+    def submit(self, act):
         done = self._loop.create_future()
 
         def work():

@@ -42,7 +42,7 @@ async def listed(chain, **request):
 def measure(chain, server, **facts):
     wall = chain.world.clock.wall()
     measured = machine_facts.Facts(**{"now": wall} | facts)
-    chain.ctx.component(machine_table.Table).record_report(chain.agents[server].id, measured, wall, wall)
+    chain.ctx.component(machine_table.Table).record_response(chain.agents[server].id, measured, wall, wall)
 
 
 def report(chain, server, **changes):

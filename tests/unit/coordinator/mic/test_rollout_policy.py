@@ -71,19 +71,22 @@ def expected(kind, options, section):
             return default, "default"
         return (default, set_aside) if set_aside else (value or written[name], "document")
 
-    given_stages = () if options.stages_default and is_hurried else options.stages
+    is_refresh = kind is Kind.REFRESH  # has neither default stages nor a default revert
+    given_stages = () if options.stages_default and (is_hurried or is_refresh) else options.stages
     result = {
         "stages": merged(given_stages, "stages", (), unscheduled),
         "by": merged(options.by, "by", "server", unscheduled),
         "stage_time": merged(options.stage_s, "stage_time", 30.0, undone, 600.0),
         "window": merged(options.window, "window", "", unscheduled),
         "confirm": merged(options.confirm_s, "confirm", 0.0),
-        "auto_revert": merged(options.auto_revert, "auto_revert", False, undone),
+        "auto_revert": merged(options.auto_revert, "auto_revert", False, "kind" if is_refresh else undone),
         "keep_per": merged(
             options.keep_per, "keep_per", "site" if "by" in written and not options.by else ""
         ),
     }
-    if not result["stages"][0] and (
+    if is_refresh and not given_stages:
+        result["stages"] = (), "default"
+    elif not result["stages"][0] and (
         result["by"][0] == "site" or (kind is Kind.UPGRADE and not options.at_once)
     ):
         result["stages"] = ("1", "rest"), "default"
