@@ -144,7 +144,7 @@ class _DiskWorker:
         return done
 
     async def run(self, act):
-        return await self.begin(act)
+        return await self.submit(act)
 
     async def close(self):
         await self.run(lambda: None)
