@@ -125,7 +125,7 @@ def standby_obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Itera
 
 def named(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> str:
     """List all these servers by name, with the offline ones last."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     online = sorted(view.targets[one].name for one in servers if view.facts[one].links)
     offline = sorted(view.targets[one].name for one in servers if not view.facts[one].links)
     parts = (", ".join(online), f"{', '.join(offline)} (offline, on reconnecting)" if offline else "")
@@ -184,7 +184,7 @@ def describe(
     difference: diff.Difference | None = None,
 ) -> str:
     """Return the lines that explain how a change is rolled out: its stages, its settings and its next restarts."""
-    known, policy = ctx.master.convergence.targets, record.policy
+    known, policy = ctx.convergence.targets, record.policy
     lines = [
         f"stage {step.stage}: {wording.listing(known[one].name for one in step.servers) or 'no server'}"
         for step in (record.steps if any(step.is_gradual for step in record.steps) else ())

@@ -129,7 +129,7 @@ class _NotifyingMachine:
         return self._ctx.master.deadline
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
-        observed = self._ctx.master.convergence
+        observed = self._ctx.convergence
         index, state = observed.index, observed.summary.state
         outputs = self._ctx.master.handle(event, now)
         if observed.index == index:
@@ -177,7 +177,7 @@ class Mic:
         """
         self.ctx.attach(act)
         wall, now = self.ctx.clock.wall(), self.ctx.clock.monotonic()
-        self.ctx.master.convergence.seen(
+        self.ctx.convergence.seen(
             last_seen.load_states(self.ctx), now, wall, self.ctx.deps.previous_leader_until
         )
 
@@ -250,7 +250,7 @@ class Mic:
     async def _settle(self) -> None:
         """Wait until all servers have connected to this coordinator, or have had enough time to do so."""
         with anyio.move_on_after(limits.SILENT_S):
-            while not returning.are_all_connected(self.ctx.master.convergence):
+            while not returning.are_all_connected(self.ctx.convergence):
                 await self.ctx.notifier.wait()
                 await anyio.sleep(SETTLE_POLL_S)  # thousands report within a second
         self.ctx.end_grace_period()

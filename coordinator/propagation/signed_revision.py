@@ -18,14 +18,19 @@ _TARGET = objects.Kind.TARGET.value
 _RECORD = objects.Kind.RECORD.value
 
 
+def with_record_digest(target: objects.Target, record: mirror.SignedRecord | None) -> objects.Target:
+    """Return a target that refers to the revision record `record`."""
+    digest = b"" if record is None else hashlib.sha256(record.raw).digest()
+    return msgspec.structs.replace(target, record=digest)
+
+
 def sign_target(
     signer: signing.Signer, target: objects.Target, record: mirror.SignedRecord | None
 ) -> mirror.SignedTarget:
     """Sign a target, and include in it the digest of `record`, the revision record of the active revision. The
     caller must have verified or signed that record.
     """
-    digest = b"" if record is None else hashlib.sha256(record.raw).digest()
-    content = msgspec.structs.replace(target, record=digest)
+    content = with_record_digest(target, record)
     return mirror.SignedTarget(signer.sign(objects.Kind.TARGET, objects.encode(content)), content)
 
 

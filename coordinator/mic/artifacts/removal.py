@@ -35,7 +35,7 @@ async def obstacles(ctx: context.RequestContext) -> dict[Reference, str]:
         reasons.setdefault(reference, f"it still runs on {wording.listing(sorted(running), 3)}")
     # A server that awaits its new machine has no ack.
     for revision, waiting in pending.still_running(ctx).items():
-        layout, targets = await usage.layout(ctx, revision), ctx.master.convergence.targets
+        layout, targets = await usage.layout(ctx, revision), ctx.convergence.targets
         for name in sorted(targets[server].name for server in waiting if server in targets):
             for reference in (one for used in layout.get(name, {}).values() for one in used):
                 reasons.setdefault(reference, f"{name} needs it until it has started the active revision")

@@ -56,7 +56,7 @@ async def is_urgent(ctx: context.RequestContext, site: names.SiteName, digest: s
 
 
 def _cache(ctx: context.RequestContext, record: rollout_record.Record | None) -> _Cache:
-    cache, targets = ctx.component(_Cache), ctx.master.convergence.targets
+    cache, targets = ctx.component(_Cache), ctx.convergence.targets
     if cache.target is not ctx.state.content.target or cache.record is not record:
         cache.target, cache.record, cache.servers, cache.stages = ctx.state.content.target, record, {}, {}
         for server, entry in targets.items():

@@ -84,7 +84,7 @@ async def uses(ctx: context.RequestContext, sites: Container[str] | None = None)
     if not catalogue.from_context(ctx).records and not artifact_references.may_be_in(ctx.state.body):
         return []
     view, active, result = (
-        ctx.master.convergence,
+        ctx.convergence,
         await layout(ctx, ctx.state.version.revision),
         list[RoleUsage](),
     )
@@ -195,7 +195,7 @@ def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) ->
     """Return the progress of artifact downloads at each site, as one of the site's servers reports it. One server
     is enough, because all servers of a site wait for the same relay.
     """
-    view = ctx.master.convergence
+    view = ctx.convergence
     downloading = (
         server
         for server in servers

@@ -16,7 +16,7 @@ from coordinator.propagation.protocol import messages, restarts
 
 def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:
     """Return the servers on which an agent or a worker process uses an older protocol."""
-    view, workers = ctx.master.convergence, _connected_workers(ctx)
+    view, workers = ctx.convergence, _connected_workers(ctx)
     result = {}
     for server, item in view.targets.items():
         facts = view.facts[server]
@@ -138,7 +138,7 @@ def _canaries(ctx: context.RequestContext) -> set[names.ServerName]:
     """Return the servers that would have to follow a staged rollout to its new revision. If a hash value selects the
     canaries, every server must compute it in the new way.
     """
-    view, target = ctx.master.convergence, ctx.state.content.target
+    view, target = ctx.convergence, ctx.state.content.target
     is_hashed = bool(target and target.content.early and target.content.early.below)
     return {
         entry.name for server, entry in view.targets.items() if is_hashed or view.expected.is_ahead(server)

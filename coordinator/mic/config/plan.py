@@ -80,7 +80,7 @@ def servers_by_oldest_revision(ctx: context.RequestContext) -> dict[int, frozens
     been pruned from the history.
     """
     result: dict[int, set[names.ServerName]] = {}
-    view = ctx.master.convergence
+    view = ctx.convergence
     for server, target in view.targets.items():
         if state_membership.is_enrolled(server):
             oldest = _oldest(ctx, view.facts[server], leaving=target.leaving)
@@ -104,7 +104,7 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
 
 def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[names.ServerName]]:
     """Group the servers by the oldest revision that they may run, and by the first revision that they may start."""
-    view, target = ctx.master.convergence, ctx.state.content.target
+    view, target = ctx.convergence, ctx.state.content.target
     assert target is not None
     unconfirmed = target.content.unconfirmed
     latest = (target.content.active if unconfirmed is None else unconfirmed.previous).revision
@@ -210,7 +210,7 @@ async def live_documents(
 
 def offline_servers(ctx: context.RequestContext, target: model.Document) -> frozenset[names.ServerName]:
     """Return the offline servers among those that the active document or the new document (`target`) lists."""
-    linked = {server for server, facts in ctx.master.convergence.facts.items() if facts.links}
+    linked = {server for server, facts in ctx.convergence.facts.items() if facts.links}
     online = {
         admission.content.name
         for admission in ctx.state.content.admissions.values()

@@ -68,11 +68,11 @@ def _latest(
 
 
 def _enrolled_servers(ctx: context.RequestContext) -> list[names.ServerId]:
-    return [server for server in ctx.master.convergence.targets if membership.is_enrolled(server)]
+    return [server for server in ctx.convergence.targets if membership.is_enrolled(server)]
 
 
 def _connected_servers(ctx: context.RequestContext) -> list[names.ServerId]:
-    facts = ctx.master.convergence.facts
+    facts = ctx.convergence.facts
     return [server for server in _enrolled_servers(ctx) if facts[server].links]
 
 
@@ -147,7 +147,7 @@ def _server(
     digest: str,
     failing_relays: Mapping[names.LinkId, master.Relay],
 ) -> prepare.Checked:
-    entry, links = ctx.master.convergence.targets[server], ctx.master.convergence.facts[server].links
+    entry, links = ctx.convergence.targets[server], ctx.convergence.facts[server].links
     if not links:
         return prepare.Checked(entry.name, entry.site, "absent")
     answer = ctx.component(prepare_answers.PrepareResponses).servers.get(server)

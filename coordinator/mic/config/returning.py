@@ -54,7 +54,7 @@ def are_all_connected(view: convergence.Convergence) -> bool:
 
 def reconnecting_servers(ctx: context.RequestContext) -> _Servers:
     """Return the servers that are reconnecting now."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     return expected_servers(view.targets, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
 
 

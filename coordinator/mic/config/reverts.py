@@ -75,7 +75,7 @@ async def record_operation(
     ctx: context.RequestContext, record: rollout_record.Record, reason: str
 ) -> commands.Operation:
     """Return the write that stores the automatic revert of a rollout, which has not been carried out yet."""
-    acks = (facts.ack for facts in ctx.master.convergence.facts.values() if facts.ack is not None)
+    acks = (facts.ack for facts in ctx.convergence.facts.values() if facts.ack is not None)
     failed = sorted({one.role for ack in acks for one in ack.roles if role_states.from_ack(one).is_problem})
     revision, changes = record.own_revision, {}
     documents = [

@@ -169,7 +169,7 @@ async def freeze(
 
 
 def _offline_sites(ctx: context.RequestContext) -> list[str]:
-    view = ctx.master.convergence
+    view = ctx.convergence
     offline = (
         server for server in view.targets if not view.facts[server].links and health.is_installed(ctx, server)
     )

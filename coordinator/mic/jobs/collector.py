@@ -57,7 +57,7 @@ class _Collector:
         due: list[servers.Job] = []
         for job in {job.server: job for job in jobs}.values():
             ack = servers.ack(ctx, job)
-            connection = ack and (ack.epoch, tuple(ctx.master.convergence.facts[job.server_id].links))
+            connection = ack and (ack.epoch, tuple(ctx.convergence.facts[job.server_id].links))
             if (
                 ack is not None
                 and len(due) < MAX_POLLS_PER_TICK

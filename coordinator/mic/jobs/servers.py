@@ -34,11 +34,7 @@ def placed_jobs(
     job_type = references.job_type(ctx.catalogue)
     roles = ctx.state.expanded.by_type.get(job_type, ()) if roles is None else roles
     jobs = [role for role in roles if role.type == job_type and role.enabled]
-    ids = (
-        {server.name: server_id for server_id, server in ctx.master.convergence.targets.items()}
-        if jobs
-        else {}
-    )
+    ids = {server.name: server_id for server_id, server in ctx.convergence.targets.items()} if jobs else {}
     return [
         Job(role.name, role.server, role.site, ids[role.server], str(role.params.get("schedule") or ""))
         for role in jobs
@@ -48,7 +44,7 @@ def placed_jobs(
 
 def ack(ctx: context.RequestContext, job: Job) -> messages.AckState | None:
     """Return the last ack of the job's server, or None if the server is not connected."""
-    facts = ctx.master.convergence.facts.get(job.server_id)
+    facts = ctx.convergence.facts.get(job.server_id)
     return facts.ack if facts is not None and facts.links else None
 
 

@@ -97,7 +97,7 @@ class Watch:
 
 
 def _values(ctx: context.RequestContext) -> dict[bytes, bytes]:
-    convergence, values = ctx.master.convergence, {}
+    convergence, values = ctx.convergence, {}
     for server, target in convergence.targets.items():
         facts = convergence.facts[server]
         value = Ack(target.name, target.site, str(facts.sync), bool(facts.links))

@@ -51,7 +51,7 @@ def _state(
 
     Return two values: the delivery report for the client, and the sites whose servers are still awaited.
     """
-    convergence = ctx.master.convergence
+    convergence = ctx.convergence
     confirmed, waiting, offline, behind = 0, [], [], set()
     for server, target in convergence.targets.items():
         if target.site not in sites:

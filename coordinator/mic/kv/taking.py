@@ -183,7 +183,7 @@ async def _former_prefixes(
     earlier = itertools.takewhile(lambda one: one != owner.template, keys.former)
     name, templates = owner.server, [one for one in earlier if upward_keys.covers(prefix, one)]
     member = membership.by_name(ctx.state.content).get(name) if templates else None
-    if member is None or member.server_id not in ctx.master.convergence.targets:
+    if member is None or member.server_id not in ctx.convergence.targets:
         return {}
     waiting = (await senders.read(ctx, member)).remaining.by_template
     prefixes = {upward_keys.prefix(one, member.site, name): bool(waiting.get(one)) for one in templates}
@@ -219,7 +219,7 @@ def _empty_response(
     """Say what is left elsewhere. A server's backlog counts if one of its outboxes lies under the prefix."""
     table = ctx.component(senders.Senders)
     waiting, is_arriving, offline = 0, False, []
-    for server, item in ctx.master.convergence.targets.items():
+    for server, item in ctx.convergence.targets.items():
         known = backlogs.current_backlog(ctx, server)
         if known is None or not (known.entries or known.is_unknown):
             continue

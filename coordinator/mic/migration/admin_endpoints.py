@@ -53,7 +53,7 @@ async def planner_facts(ctx: context.RequestContext, _goal: model.Document) -> M
     now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)
     for endpoint in admin_access.endpoints(ctx.state.expanded):
         admission = known.get(endpoint.server) if endpoint.former else None
-        facts = admission and ctx.master.convergence.facts.get(admission.server_id)
+        facts = admission and ctx.convergence.facts.get(admission.server_id)
         if not facts or facts.sync is not convergence.Sync.CONVERGED:
             continue  # other preconditions wait for this server, unless it is stranded
         if (

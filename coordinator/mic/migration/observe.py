@@ -106,7 +106,7 @@ def _live_only_on(
 
 def _unready(ctx: context.RequestContext) -> dict[names.ServerName, str]:
     """Return the connected servers that have not converged on the active revision."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     result = {}
     for server, item in view.targets.items():
         facts = view.facts[server]

@@ -42,7 +42,7 @@ async def with_steps(
     rendered, stale = await page(ctx, way, full=full)
     listed = await plan.run_in_thread_if_large(ctx.state, listed_steps.to_api_steps, way, full=full)
     if opens_windows:
-        view = ctx.master.convergence
+        view = ctx.convergence
         starting = {
             view.targets[one].name for one in restart_status.waiting_for_windows(ctx) if view.facts[one].links
         }

@@ -99,7 +99,7 @@ async def _count(ctx: context.RequestContext) -> None:
     """Update the restart metrics by polling the servers that are due. The polling stops after `COUNTED_WITHIN_S`
     seconds.
     """
-    facts, totals = ctx.master.convergence.facts, ctx.component(server_counts.Totals)
+    facts, totals = ctx.convergence.facts, ctx.component(server_counts.Totals)
     acks = {
         server: facts[server].ack for server in totals.due_servers(facts, ctx.clock.monotonic())[:COUNTED]
     }
@@ -145,7 +145,7 @@ def _of_mic(ctx: context.RequestContext) -> Iterator[measurements.Family]:
 
 
 def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    observed, now = ctx.master.convergence, ctx.clock.monotonic()
+    observed, now = ctx.convergence, ctx.clock.monotonic()
     counts = Counter(observed.facts[server].sync for server in observed.targets)
     counts[convergence.Sync.PARKED] = len(unplaced.admissions(ctx))
     states: dict[str, float] = {str(sync): counts[sync] for sync in convergence.Sync}
@@ -259,7 +259,7 @@ def _is_accounted_for(facts: convergence.Facts) -> bool:
 
 
 def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    observed, target = ctx.master.convergence, ctx.state.version
+    observed, target = ctx.convergence, ctx.state.version
     linked = (observed.facts[server] for server in observed.targets)
     known = [one.ack.version.revision for one in linked if one.links and one.ack is not None]
     yield _value("revision_active", "The active revision, which all servers should run", target.revision)
@@ -298,7 +298,7 @@ def _of_programs(ctx: context.RequestContext) -> Iterator[measurements.Family]:
         "program_restarts_total", text, "reason", dict(ctx.component(server_counts.Totals).restarts)
     )
     expiries = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
-    if first := ctx.component(server_counts.Totals).certificate_until(ctx.master.convergence.targets):
+    if first := ctx.component(server_counts.Totals).certificate_until(ctx.convergence.targets):
         expiries["server"] = first
     text = "Expiry time of the certificate authority's certificate, and of the server certificate that expires first"
     yield _values("certificate_end_timestamp_seconds", text, "certificate", expiries)

@@ -129,9 +129,7 @@ async def _build_trace(
     ctx: context.RequestContext, entry: records.Rollout, begun: records.Trace
 ) -> traces.TraceView:
     now = request_rollout.with_current_state(ctx, entry)
-    commit_ms = (
-        max(0.0, ctx.master.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
-    )
+    commit_ms = max(0.0, ctx.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
     sites, slowest = _sites(ctx)
     critical_paths = await _request_timings(
         ctx, entry.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]]
@@ -163,7 +161,7 @@ def _sites(
     ctx: context.RequestContext,
 ) -> tuple[list[traces.SiteTrace], dict[names.SiteName, names.ServerId]]:
     """Return the sites that have a ready server, slowest first, and the slowest server of each site."""
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     ready = collections.defaultdict[names.SiteName, dict[float, list[names.ServerId]]](dict)
     others = collections.Counter[names.SiteName]()
     converged = convergence.Sync.CONVERGED
@@ -195,7 +193,7 @@ async def _request_timings(
     """Ask these servers and their site relays how long they took to process a revision, and return the timings by
     server name. Timings that arrive too late are omitted.
     """
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     critical_paths: dict[str, CriticalPath] = {}
 
     targets: dict[tuple[str, str], tuple[server_requests.Peer, stopwatch.TraceRequest]] = {}

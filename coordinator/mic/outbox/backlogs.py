@@ -30,7 +30,7 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Ba
     record = ctx.component(senders.Senders).records.get(server)
     reading = ctx.component(machine_table.Table).readings.get(server)
     known, at = (record.remaining, record.received) if record is not None and record.received else (None, 0.0)
-    expects_receipt = known is not None and not known.entries and server in ctx.master.convergence.targets
+    expects_receipt = known is not None and not known.entries and server in ctx.convergence.targets
     margin_s = RECEIPT_S if expects_receipt else 0.0
     if reading is not None and reading.outbox is not None and reading.received > at + margin_s:
         known, at = reading.outbox, reading.received
@@ -41,7 +41,7 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Ba
 
 def is_online(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether a server is connected. A backlog grows while its server is not, and so cannot be known."""
-    facts = ctx.master.convergence.facts.get(server)
+    facts = ctx.convergence.facts.get(server)
     return bool(facts and facts.links) or (
         facts is None and ctx.master.sightings.route_to(server) is not None
     )
@@ -90,7 +90,7 @@ def removal_warnings(ctx: context.RequestContext, document: model.Document) -> l
     remaining = topology.site_by_server(document)
     found = [
         text
-        for server, item in ctx.master.convergence.targets.items()
+        for server, item in ctx.convergence.targets.items()
         if not item.leaving and item.name not in remaining and (text := warning(ctx, server, item.name))
     ]
     message = f"{wording.listing(found, separator='; ')}; a server delivers nothing while the document does not list it"
@@ -100,7 +100,7 @@ def removal_warnings(ctx: context.RequestContext, document: model.Document) -> l
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the backlogs of the sites that use an outbox."""
     sites: dict[str, list[backlog.Backlog]] = {}
-    for server, item in ctx.master.convergence.targets.items():
+    for server, item in ctx.convergence.targets.items():
         if (known := of_server(ctx, server)) is not None:
             sites.setdefault(item.site, []).append(known)
     return backlog.metric_families(
@@ -128,7 +128,7 @@ def _reporter(
         (one.reported for one in records.values() if one.name == name), default=0.0
     )
     received_s = round(max(0.0, wall - reported), 1) if reported else None
-    facts = ctx.master.convergence.facts.get(server) if server else None
+    facts = ctx.convergence.facts.get(server) if server else None
     if facts is None or own is None or not own.reported:  # the values are from an earlier machine
         return kv.Reporter(server=name, online=False, age_s=received_s, received_s=received_s)
     offline_s = 0.0 if facts.links else round(max(0.0, ctx.clock.monotonic() - facts.since), 1)

@@ -41,7 +41,7 @@ class Survey:
     """One observation of all sites."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
-        self._ctx, self._observed = ctx, ctx.master.convergence
+        self._ctx, self._observed = ctx, ctx.convergence
         self._offline_sites: set[str] = set()
         self._incomplete_sites: set[str] = set()
         """The online sites with an offline server that is not in maintenance."""

@@ -69,7 +69,7 @@ def current(
 
 def still_open(ctx: context.RequestContext) -> list[problems.OpenProblem]:
     """Observe the system, and return all open problems, including those whose subject cannot be observed now."""
-    listed, observed = current(ctx), ctx.master.convergence
+    listed, observed = current(ctx), ctx.convergence
     in_maintenance = {
         observed.targets[server].name for server in observed.in_maintenance if server in observed.targets
     }
@@ -104,4 +104,4 @@ async def reconcile(ctx: context.RequestContext) -> float:
             if entry.problem.severity != problems.INFO
         },
     )
-    return max(TICK_S, len(ctx.master.convergence.targets) / SERVERS_PER_SECOND)
+    return max(TICK_S, len(ctx.convergence.targets) / SERVERS_PER_SECOND)

@@ -247,7 +247,7 @@ class ActiveRoles:
         for server in [server for server, can_vote in self._machine.can_vote.items() if not can_vote]:
             if self._boot(server, self._fleet[2]) not in {None, self._boots.get(server)}:
                 del self._machine.can_vote[server]  # its agent has restarted, possibly with a newer release
-        in_maintenance, known = self._ctx.master.convergence.in_maintenance, self._fleet[2].contacts
+        in_maintenance, known = self._ctx.convergence.in_maintenance, self._fleet[2].contacts
         maintenance = {
             name
             for name in self._machine.sets_of
@@ -258,7 +258,7 @@ class ActiveRoles:
     def _boot(self, server: names.ServerName, fleet: electorate.Fleet) -> int | None:
         """Return the boot counter of a server's agent, or None if the server has not reported."""
         contact = fleet.contacts.get(server)
-        facts = None if contact is None else self._ctx.master.convergence.facts.get(contact.server_id)
+        facts = None if contact is None else self._ctx.convergence.facts.get(contact.server_id)
         return None if facts is None or facts.ack is None else facts.ack.epoch.boot
 
     def _shared_requests(

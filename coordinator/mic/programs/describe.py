@@ -31,7 +31,7 @@ async def describe(
         node, state, reason = await _state(ctx, place)
         by_role = await histories.fetch(ctx, place.server_id, place.role)
         history = by_role.get(place.role, history)
-        facts = ctx.master.convergence.facts.get(place.server_id)
+        facts = ctx.convergence.facts.get(place.server_id)
         is_offline = state is None and facts is not None and not facts.links
     described = _build_description(ctx, placed, (node, state, reason), history)
     if is_offline:

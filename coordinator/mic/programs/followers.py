@@ -149,5 +149,5 @@ class Followers:
 
     def _boot(self, server: names.ServerId) -> int | None:
         """Return the boot number of a server's agent, or None if the server is not connected."""
-        facts = self._ctx.master.convergence.facts.get(server)
+        facts = self._ctx.convergence.facts.get(server)
         return None if facts is None or not facts.links or facts.ack is None else facts.ack.epoch.boot

@@ -35,7 +35,7 @@ def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expa
 
 def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerId:
     """Return the id of the server with this name. Raises `NotFoundError` if there is no such server."""
-    for server_id, expected in ctx.master.convergence.targets.items():
+    for server_id, expected in ctx.convergence.targets.items():
         if expected.name == name:
             return server_id
     member = membership.by_name(ctx.state.content).get(name)

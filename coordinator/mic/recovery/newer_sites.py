@@ -72,7 +72,7 @@ async def adopt(
             hint="try again when that server has been connected for a moment",
         )
     message = f"adopted {newest.content.version} from {newest.server}: {record.content.message}"
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     kept = tuple(entry.name for server, entry in observed.targets.items() if observed.keeps_newer(server))
     owed = _conditions(newest)
     options = stages.Options(

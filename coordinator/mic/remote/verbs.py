@@ -62,7 +62,7 @@ async def targets(
     if not selected:
         raise errors.NotFoundError("no server matches all the selectors")
     online, consents = _online(ctx), {one: exec_policy.consent(document, sites[one]) for one in selected}
-    ids = {expected.name: server_id for server_id, expected in ctx.master.convergence.targets.items()}
+    ids = {expected.name: server_id for server_id, expected in ctx.convergence.targets.items()}
     return remote.Targets(
         tuple(
             remote.Target(
@@ -350,7 +350,7 @@ def _check_sites(
 
 
 def _online(ctx: context.RequestContext) -> dict[_Server, names.ServerId]:
-    convergence = ctx.master.convergence
+    convergence = ctx.convergence
     return {
         expected.name: server_id
         for server_id, expected in convergence.targets.items()

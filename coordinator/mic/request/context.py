@@ -33,7 +33,7 @@ from coordinator.mic.state import (
     rollout_progress,
     state,
 )
-from coordinator.propagation import master
+from coordinator.propagation import convergence, master
 from coordinator.propagation.protocol import effective, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands, port
@@ -46,6 +46,7 @@ LARGE_BYTES = 64 * 1024  # from this size on, work on a document runs in a threa
 _LOG = logs.Log("mic")
 _Component = TypeVar("_Component")
 _Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
+_Convergence = convergence.Convergence
 
 
 class Dependencies(msgspec.Struct, frozen=True):
@@ -121,7 +122,10 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class RequestContext:
-    """The state and services of the active coordinator that all request handlers and controllers share."""
+    """The state and services of the active coordinator that all request handlers and controllers share.
+
+    `track_context.TrackContext` must forward every attribute, and every method that changes the context or reads the target.
+    """
 
     moving = False
     """Whether the store is moving to other members. If so, the coordinator commits nothing more, and steps down
@@ -195,6 +199,11 @@ class RequestContext:
         """The context of the whole system, even in the view of a track."""
         return self
 
+    @property
+    def convergence(self) -> _Convergence:
+        """The progress of the servers. Unlike `master.convergence`, it is limited to the applications of a view."""
+        return self.master.convergence
+
     def component(self, kind: type[_Component]) -> _Component:
         """Return this coordinator's single instance of a class, and create the instance on first use.
 
@@ -233,10 +242,14 @@ class RequestContext:
 
     @functools.cached_property
     def catalogue(self) -> role.Catalogue:
-        return self.deps.catalogues()
+        return self.deps.catalogues() if self.root is self else self.root.catalogue
+
+    @property
+    def signer(self) -> signing.Signer:
+        return self.root._signer  # noqa: SLF001 the same class
 
     @functools.cached_property
-    def signer(self) -> signing.Signer:
+    def _signer(self) -> signing.Signer:
         return self.deps.authority.signer()
 
     def _authority(self) -> tuple[signing.Signer, int, int] | None:
@@ -250,7 +263,7 @@ class RequestContext:
         """
         self.deps.save_authority(held)
         self.deps = msgspec.structs.replace(self.deps, authority=held)
-        self.__dict__.pop("signer", None)
+        self.__dict__.pop("_signer", None)
 
     def sign(self, kind: objects.Kind, content: msgspec.Struct) -> bytes:
         return self.signer.sign(kind, objects.encode(content))
@@ -346,6 +359,7 @@ class RequestContext:
         steps down.
         """
         leader = self.require_writable()
+        assert change.after.content.target is None or change.after.content.target.raw, "an unsigned target"
         operations = change.operations
         new_state = change.after
         index, number = self.component(audit_log.Index), self.state.audit_next

@@ -59,13 +59,13 @@ def _staged_rollouts(ctx: context.RequestContext) -> list[rollout_record.Record]
 
 def _awaiting_stages(ctx: context.RequestContext) -> Iterator[names.ServerId]:
     for record in _staged_rollouts(ctx):
-        view = tracks.view(ctx, tracks.JOINT, record.applications).master.convergence
+        view = tracks.view(ctx, tracks.JOINT, record.applications).convergence
         yield from (server for server in record.servers if not view.expected.is_ahead(server))
 
 
 def of_server(ctx: context.RequestContext, server: names.ServerId) -> conditions.Condition:
     """Return the condition of a server that must acknowledge the active revision."""
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     facts = observed.facts[server]
     if facts.sync is _CONVERGED and not _awaits_stage(ctx, server):
         return conditions.WELL
@@ -84,18 +84,18 @@ def is_installed(ctx: context.RequestContext, server: names.ServerId | None) -> 
 
 
 def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    return server in _lookups(ctx).staged and not ctx.master.convergence.expected.is_ahead(server)
+    return server in _lookups(ctx).staged and not ctx.convergence.expected.is_ahead(server)
 
 
 def has_revision(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
     """Return whether an ack describes the revision that its server is meant to run."""
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     early = observed.expected.for_server(server, observed.targets[server].site, ack)
     return (ack.version, ack.digest) == (early or (observed.version, observed.digest))
 
 
 def _progress(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> str:
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     facts = observed.facts[server]
     if observed.is_deferring(server):
         return conditions.SCHEDULED
@@ -120,7 +120,7 @@ class _Revisions:
 
 async def load_revisions(ctx: context.RequestContext) -> None:
     """Load the documents that `scheduled_roles` needs."""
-    cache, observed = ctx.component(_Revisions), ctx.master.convergence
+    cache, observed = ctx.component(_Revisions), ctx.convergence
     running = collections.Counter(
         version.revision
         for server in observed.targets

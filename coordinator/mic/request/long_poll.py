@@ -16,7 +16,7 @@ TERM_STEP = 10**9  # more changes than one term will see
 def index(ctx: context.RequestContext) -> int:
     """Return the long-poll index, a counter that increases whenever the coordinator's state changes."""
     term = 0 if ctx.leadership is None else ctx.leadership.term
-    return term * TERM_STEP + ctx.root.master.convergence.index + ctx.settled
+    return term * TERM_STEP + ctx.root.convergence.index + ctx.settled
 
 
 async def wait_until_above(ctx: context.RequestContext, given: int, wait_s: float) -> None:

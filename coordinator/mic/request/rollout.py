@@ -49,7 +49,7 @@ def with_current_state(ctx: context.RequestContext, rollout: state_records.Rollo
     """
     if not is_active(ctx, rollout):
         return rollout
-    summary = ctx.master.convergence.summary
+    summary = ctx.convergence.summary
     state = summary.state
     if state in _OPEN and not ctx.settled:  # servers are still connecting after a failover
         before = rollout.state
@@ -70,7 +70,7 @@ def converged_ms(ctx: context.RequestContext, rollout: state_records.Rollout) ->
     """
     if rollout.converged_ms is not None:
         return rollout.converged_ms
-    converged_at = ctx.master.convergence.converged_at
+    converged_at = ctx.convergence.converged_at
     if converged_at is None:
         return None
     activated_at = ctx.rollout_progress.activated_at.get(rollout.id)
@@ -116,7 +116,7 @@ def with_final_outcome(
     revision replaces the active one. `is_scheduled` means that servers still wait for their time to start it.
     """
     final = msgspec.structs.replace(with_current_state(ctx, rollout), was_scheduled=is_scheduled)
-    view = ctx.master.convergence
+    view = ctx.convergence
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
         and not (view.expected.is_ahead(server) or view.is_deferring(server))

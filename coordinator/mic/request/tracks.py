@@ -1,7 +1,7 @@
 """Gives the rollout engine a view of the system in which only some applications exist.
 
 A *track* is a sequence of releases, of which one at a time is in progress. Each application has its own track, and the
-*joint* track carries the changes that concern several. A view of a track is a `RequestContext` whose state has only that
+*joint* track carries the changes that concern several. A view of a track is a `TrackContext`, whose state has only that
 track's records, pending changes and stages, and whose convergence has only the acks of its applications. The engine
 runs unchanged on a view, and `rollout.tracks.write_back` writes the result back into the state of the whole system.
 
@@ -9,66 +9,32 @@ Without applications, there is only the joint track, and its view is the coordin
 """
 
 from collections.abc import Collection, Iterator
-from typing import Any, TypeVar, cast
 
 import msgspec
 
 from coordinator import errors, names
 from coordinator.config import findings
-from coordinator.mic.request import context
+from coordinator.mic.request import context, track_context
 from coordinator.mic.state import records, rollout_progress, rollout_record, rollout_store
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, mirror
 from coordinator.propagation.protocol import by_application, objects
 
 JOINT = mic_state.JOINT
-_Component = TypeVar("_Component")
 
 
-class _Master:
-    """The coordinator's connections, with the convergence of some applications."""
+class ProjectedTarget(mirror.SignedTarget, frozen=True):
+    """The target as one track sees it. It has no signature, so it can be neither committed nor sent to a server."""
 
-    def __init__(self, root: context.RequestContext, applications: frozenset[str]) -> None:
-        self._root, self._applications = root, applications
+    def __post_init__(self) -> None:
+        assert not self.raw, "a signature covers only the target of the whole system"
 
-    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 any member of the master
-        return getattr(self._root.master, name)
-
-    @property
-    def convergence(self) -> convergence.Convergence:
-        return self._root.master.convergence.for_applications(self._applications)
+    @classmethod
+    def from_content(cls, content: objects.Target) -> "ProjectedTarget":
+        return cls(b"", content)
 
 
-class _View:
-    """Stands in for the coordinator's context, to which it passes everything that does not depend on the track."""
-
-    def __init__(self, root: context.RequestContext, track: str, applications: frozenset[str]) -> None:
-        self.root, self.track, self.applications = root, track, applications
-        self.master = _Master(root, applications)
-        self.rollout_progress = progress(root, track)
-        self._components: dict[type, Any] = {}
-        self._projected: tuple[mic_state.State, mic_state.State] | None = None
-
-    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 any member of the context
-        return getattr(self.root, name)
-
-    @property
-    def state(self) -> mic_state.State:
-        whole = self.root.state
-        if self._projected is None or self._projected[0] is not whole:
-            self._projected = whole, project_state(whole, self.track, self.applications)
-        return self._projected[1]
-
-    def component(self, kind: type[_Component]) -> _Component:
-        if not getattr(kind, "is_per_track", False):
-            return self.root.component(kind)
-        if kind not in self._components:
-            self._components[kind] = kind()
-        instance: _Component = self._components[kind]
-        return instance
-
-
-class _Views(dict[tuple[str, frozenset[str]], _View]):
+class _Views(dict[tuple[str, frozenset[str]], track_context.TrackContext]):
     """The views that have been used, by track and applications."""
 
 
@@ -104,8 +70,8 @@ def view(
         return root
     key, views = (track, frozenset((track,) if track else applications or known)), root.component(_Views)
     if key not in views:
-        views[key] = _View(root, *key)
-    return cast("context.RequestContext", views[key])
+        views[key] = track_context.TrackContext(root, *key, progress(root, track), project_state)
+    return views[key]
 
 
 def view_by_name(ctx: context.RequestContext, application: str) -> context.RequestContext:
@@ -242,7 +208,7 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
     is_own = latest.staged is not None or not any(one.staged for one in state.tracks.values())
     return msgspec.structs.replace(
         state,
-        content=state.content.with_object(mirror.SignedTarget(signed.raw, content)),
+        content=state.content.with_object(ProjectedTarget.from_content(content)),
         latest_rollout=latest,
         prepared=state.prepared if is_own else None,
     )

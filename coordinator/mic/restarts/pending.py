@@ -141,7 +141,7 @@ def running_revision(ctx: context.RequestContext, server: names.ServerId, applic
     reported, the server that it replaces counts. Without an `application`, the result is the oldest revision of the
     applications of `ctx`.
     """
-    facts = ctx.master.convergence.facts[server]
+    facts = ctx.convergence.facts[server]
     oldest = (facts.ack is None and _inherited(ctx, server, application)) or facts.oldest
     if application and facts.ack is not None and facts.ack.applications and facts.ack.version == oldest:
         own = by_application.ack_of(facts.ack, (application,))
@@ -151,7 +151,7 @@ def running_revision(ctx: context.RequestContext, server: names.ServerId, applic
 
 def last_version(ctx: context.RequestContext, server: names.ServerId) -> names.Version | None:
     """Return the version that a server, or the machine that it has replaced, last reported as running."""
-    facts = ctx.master.convergence.facts.get(server)
+    facts = ctx.convergence.facts.get(server)
     if facts is None or facts.ack is None:
         return _inherited(ctx, server)
     return None if facts.oldest == names.NO_VERSION else facts.oldest
@@ -176,7 +176,7 @@ def _inherited(
         )
         cache.admissions = admissions
         cache.by_name = {one.name: one for one in sorted(records, key=lambda one: one.serial)}
-    entry = ctx.master.convergence.targets.get(server)
+    entry = ctx.convergence.targets.get(server)
     revoked = None if entry is None else cache.by_name.get(entry.name)
     if revoked is None or revoked.last_ran is None:
         return None
@@ -191,7 +191,7 @@ def still_running(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]
     result: dict[int, set[names.ServerId]] = {}
     ctx = ctx.root
     for server in restarts_by_server(ctx):
-        changes = _decode_cache(ctx, ctx.state).by_server[ctx.master.convergence.targets[server].name]
+        changes = _decode_cache(ctx, ctx.state).by_server[ctx.convergence.targets[server].name]
         for application in {change.application for change in changes}:
             if (revision := running_revision(ctx, server, application)) in ctx.state.records:
                 result.setdefault(revision, set()).add(server)
@@ -216,7 +216,7 @@ def restart_of(
 def _restart_of(
     ctx: context.RequestContext, server: names.ServerId, state: mic_state.State, cache: _DecodeCache
 ) -> Restart | None:
-    entry, target = ctx.master.convergence.targets.get(server), state.content.target
+    entry, target = ctx.convergence.targets.get(server), state.content.target
     if entry is None or target is None or entry.name not in cache.by_server:
         return None
     listed = cache.by_server[entry.name]
@@ -250,7 +250,7 @@ def restarts_by_server(
     """Return every server that owes a restart with conditions, whether or not the server is connected."""
     state = state or ctx.state
     cache = _decode_cache(ctx, state)
-    servers = ctx.master.convergence.targets if cache.by_server else ()
+    servers = ctx.convergence.targets if cache.by_server else ()
     found = ((server, _restart_of(ctx, server, state, cache)) for server in servers)
     return {server: restart for server, restart in found if restart is not None}
 
@@ -262,7 +262,7 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[OwedChange]) -> 
     """Remove the servers that have started a change, or that have left the system."""
     if not changes:
         return ()
-    view = ctx.master.convergence
+    view = ctx.convergence
     known = {entry.name: server for server, entry in view.targets.items()}
 
     def owes(server: names.ServerName, change: objects.Pending) -> bool:
@@ -354,7 +354,7 @@ def with_vanishing_windows(
     """Write a site's window into the entries that refer to the document, if the `new` document has no window for the
     site or no longer contains the site.
     """
-    sites = {entry.name: entry.site for entry in ctx.master.convergence.targets.values()} if changes else {}
+    sites = {entry.name: entry.site for entry in ctx.convergence.targets.values()} if changes else {}
     vanishing = {
         site: maintenance_windows.of_site(old, site)
         for site in set(sites.values())

@@ -29,11 +29,11 @@ def of_servers(
     """Describe the restarts that the servers of one site owe. If they differ, each is preceded by its servers.
     `is_delivered` assumes that even the offline servers have the current instructions, as after the import of a bundle.
     """
-    targets, by_text = ctx.master.convergence.targets, dict[str, list[str]]()
+    targets, by_text = ctx.convergence.targets, dict[str, list[str]]()
     for server in servers if pending.exists(ctx) else ():
         if (restart := pending.restart_of(ctx, server)) is not None:
             text = f"will start revision {restart.revision}{_when(ctx, restart, server)}"
-            if not (is_delivered or ctx.master.convergence.facts[server].links):
+            if not (is_delivered or ctx.convergence.facts[server].links):
                 text = _undelivered(ctx, server, restart) or text
             by_text.setdefault(text, []).append(targets[server].name)
     if len(by_text) == 1:
@@ -45,7 +45,7 @@ def _undelivered(ctx: context.RequestContext, server: names.ServerId, restart: p
     """Describe the restart of an offline server whose last ack shows that it lacks the revision or its conditions.
     Return an empty string if the server has both, and will therefore restart without reconnecting.
     """
-    ack = ctx.master.convergence.facts[server].ack
+    ack = ctx.convergence.facts[server].ack
     awaited, when = 0 if ack is None else restarts.awaited_revision(ack), _when(ctx, restart, server)
     if ack is None or awaited != restart.revision:
         text = (
@@ -85,7 +85,7 @@ def _window(ctx: context.RequestContext) -> objects.RestartPolicy | None:
 def _situation(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> restart_gate.Situation:
-    window, site = _window(ctx), ctx.master.convergence.targets[server].site
+    window, site = _window(ctx), ctx.convergence.targets[server].site
     window = window and msgspec.structs.replace(window, hold=window.hold.union(tracks.outside_hold(ctx)))
     return restart_gate.situation(window, restart.conditions, server, (site,), ctx.state.document)
 
@@ -94,7 +94,7 @@ def _reasons(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> set[restarts.Reason]:
     """Return why the gate delays a restart, apart from the window and the other replicas."""
-    entry = ctx.master.convergence.targets[server]
+    entry = ctx.convergence.targets[server]
     gated = restart_gate.Restart(entry.name, entry.site, restart.conditions)
     return {wait.reason for wait in restart_gate.waits(gated, _situation(ctx, restart, server))}
 
@@ -109,7 +109,7 @@ def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = 
     """Return the servers, connected or not, that would restart if their windows opened now. A server that runs a
     document with one of the `digests` is left out.
     """
-    facts = ctx.master.convergence.facts
+    facts = ctx.convergence.facts
     return [
         server
         for server, restart in pending.restarts_by_server(ctx).items()
@@ -121,7 +121,7 @@ def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = 
 
 def count_scheduled(ctx: context.RequestContext) -> int:
     """Return how many connected servers have stored the active revision, and wait for their window or for a thaw."""
-    view, count = ctx.master.convergence, 0
+    view, count = ctx.convergence, 0
     for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
         is_counted = facts.links and server not in view.in_maintenance and not view.expected.is_ahead(server)
@@ -133,7 +133,7 @@ def count_scheduled(ctx: context.RequestContext) -> int:
 
 def only_windows_remain(ctx: context.RequestContext) -> bool:
     """Return whether every reachable server that is not ready waits for its maintenance window or for a thaw."""
-    summary = ctx.master.convergence.summary
+    summary = ctx.convergence.summary
     return 0 < count_scheduled(ctx) >= summary.reachable - summary.ready
 
 
@@ -141,7 +141,7 @@ def count_left_waiting(ctx: context.RequestContext) -> int:
     """Return how many connected servers wait for a freeze to end, or wait for an earlier change while the active
     revision does not affect them.
     """
-    view, count = ctx.master.convergence, 0
+    view, count = ctx.convergence, 0
     for server, restart in pending.restarts_by_server(ctx).items():
         if view.facts[server].links and view.is_deferring(server) and not view.expected.is_ahead(server):
             is_earlier = ctx.state.last_change.revision not in restart.changes
@@ -156,7 +156,7 @@ def interrupted_servers(ctx: context.RequestContext) -> list[names.ServerName]:
     """Return the offline servers that were connected during the active rollout, and whose restart was due when they
     disconnected. A server that was offline from the start, or that waits for a window or a thaw, is not among them.
     """
-    view, result = ctx.master.convergence, []
+    view, result = ctx.convergence, []
     for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
         if facts.links or facts.ack is None or not view.is_deferring(server):

@@ -50,7 +50,7 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
     """
     if not (servers := servers_sharing_secret(ctx, difference, has_stages=False)):
         return set()
-    view, roles, fetching = ctx.master.convergence, ctx.state.expanded.roles, set[names.ServerName | None]()
+    view, roles, fetching = ctx.convergence, ctx.state.expanded.roles, set[names.ServerName | None]()
     for change in difference.roles:
         if (role := change.placed) is not None:
             before = roles.get(change.role)
@@ -68,7 +68,7 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
 
 def _may_be_downloading(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether a server reports a download, or uses artifacts and has not reported on the active revision."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     if server_facts.is_downloading(view.facts[server]):
         return True
     is_unknown = (
@@ -84,7 +84,7 @@ def _waiting(
     owing = pending.drop_started(ctx, [owed for owed in changes if owed.change.conditions.rotates])
     servers = frozenset[names.ServerName]().union(*(owed.servers for owed in owing))
     by_site: dict[names.SiteName, set[names.ServerName]] = {}
-    for entry in ctx.master.convergence.targets.values() if servers else ():
+    for entry in ctx.convergence.targets.values() if servers else ():
         if entry.name in servers:
             by_site.setdefault(entry.site, set()).add(entry.name)
     return list(by_site.values())

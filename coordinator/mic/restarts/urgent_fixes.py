@@ -22,7 +22,7 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
     """Return the servers whose urgent fix would wait for a later change, each with the revision of the fix."""
     assert state.content.target is not None
     view, target, changes = (
-        ctx.master.convergence,
+        ctx.convergence,
         state.content.target.content,
         pending.changes_of(ctx, state),
     )
@@ -78,7 +78,7 @@ def offered_fix(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]
 
 def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId]]:
     """Return what the target should offer now. The servers that have begun with a fix finish before the next fix."""
-    state, view = ctx.state, ctx.master.convergence
+    state, view = ctx.state, ctx.convergence
     assert state.content.target is not None
     if is_blocked(state):
         return 0, frozenset()
@@ -98,7 +98,7 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
 
 def undeliverable_sites(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:
     """Return the sites that cannot get their urgent fix alone, each with the revision of the fix."""
-    targets = ctx.master.convergence.targets
+    targets = ctx.convergence.targets
     return {
         targets[server].site: revision
         for server, revision in postponed_servers(ctx, state).items()

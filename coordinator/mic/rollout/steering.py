@@ -209,7 +209,7 @@ async def _steer_owed(
     for record in changing:
         if result is State.RUNNING:
             txn.save_owed(
-                owed_releases.resume_release(tracks.of_record(ctx, record).master.convergence, record, reason)
+                owed_releases.resume_release(tracks.of_record(ctx, record).convergence, record, reason)
             )
         else:
             txn.save_owed(rollout_record.with_state(record, result, reason))
@@ -312,18 +312,14 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
 
 def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:
     """Return the connected servers that wait for other replicas."""
-    blocked = {
-        ctx.master.convergence.targets[server].name: server for server in windows.short_of_replicas(ctx)
-    }
+    blocked = {ctx.convergence.targets[server].name: server for server in windows.short_of_replicas(ctx)}
     target = ctx.state.content.target
     hold = target.content.window.hold if target and target.content.window else None
     if hold is not None and hold.for_replicas:
         blocked |= {
-            entry.name: server
-            for server, entry in ctx.master.convergence.targets.items()
-            if server in hold.servers
+            entry.name: server for server, entry in ctx.convergence.targets.items() if server in hold.servers
         }
-    view = ctx.master.convergence
+    view = ctx.convergence
     for release in _stopped(ctx):  # the failure that has stopped it may be that of the other replica
         held = owed_releases.unstarted_servers(view, release, release.owing)
         blocked |= {view.targets[server].name: server for server in held if view.facts[server].links}

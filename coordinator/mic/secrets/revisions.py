@@ -82,7 +82,7 @@ async def still_used(ctx: context.RequestContext) -> list[tuple[names.ServerId, 
             )
             result += ((server, known[digest]) for server in servers)
         cache.by_digest = known
-    return [one for one in result if one[0] in ctx.master.convergence.targets]
+    return [one for one in result if one[0] in ctx.convergence.targets]
 
 
 async def _by_server(ctx: context.RequestContext, revision: int) -> _ByServer:
@@ -101,7 +101,7 @@ async def used_at_site(
     ctx: context.RequestContext, server: objects.Admission
 ) -> set[secret_references.Reference]:
     """Return the secret versions that a server needs for the earlier revisions that its site still runs."""
-    running, targets = await still_used(ctx), ctx.master.convergence.targets
+    running, targets = await still_used(ctx), ctx.convergence.targets
     at_site = (used for one, used in running if targets[one].site == server.site)
     return {reference for used in at_site for reference in used.get(server.name, ())}
 
@@ -112,7 +112,7 @@ async def waiting_references(
     """Return the secret versions that servers use while they wait for a change, each with the names of those servers."""
     result: dict[secret_references.Reference, set[names.ServerName]] = {}
     for server, used in await still_used(ctx):
-        name = ctx.master.convergence.targets[server].name
+        name = ctx.convergence.targets[server].name
         for reference in used.get(name, ()):
             result.setdefault(reference, set()).add(name)
     return result

@@ -54,7 +54,7 @@ async def status(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
 ) -> secrets.Status:
     """Return one row for each secret of each role, with the version that its server last reported."""
-    observed, active = ctx.master.convergence, ctx.state.expanded
+    observed, active = ctx.convergence, ctx.state.expanded
     facts = {target.name: observed.facts[server] for server, target in observed.targets.items()}
     acked = {version for one in facts.values() if one.ack for version in by_application.versions(one.ack)}
     documents = {one: await revisions.expanded(ctx, one.revision) for one in acked if one.revision}

@@ -90,7 +90,7 @@ def _artifacts(ctx: context.RequestContext, site: names.SiteName) -> dict[str, s
     servers of the site have reported it.
     """
     used = [used for role, used in artifact_references.in_use(ctx.state.expanded) if role.site == site]
-    release, view = release_labels.current(ctx.state.document), ctx.master.convergence
+    release, view = release_labels.current(ctx.state.document), ctx.convergence
     acks = [view.facts[server].ack for server, entry in view.targets.items() if entry.site == site]
     if release and any(
         ack is None or (ack.platform and ack.program != release_labels.version(release)) for ack in acks
@@ -205,7 +205,7 @@ def _verify_receipt(
 def _record(
     ctx: context.RequestContext, server: names.ServerId, name: names.ServerName, ack: messages.AckState
 ) -> api.Acknowledged:
-    convergence = ctx.master.convergence
+    convergence = ctx.convergence
     facts = convergence.facts.get(server)
     outdated = facts is not None and (
         bool(facts.links) or (facts.ack is not None and facts.ack.epoch > ack.epoch)

@@ -108,7 +108,7 @@ async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
     revision lists it again. Do nothing if the active document still lists the server.
     """
     async with ctx.write_lock:
-        target = ctx.master.convergence.targets.get(server)
+        target = ctx.convergence.targets.get(server)
         member = ctx.state.content.admissions.get(server)
         if target is None or not target.leaving or member is None:
             return

@@ -46,7 +46,7 @@ def _still_running(ctx: context.RequestContext, admission: objects.Admission) ->
     """Return a warning if a server has not reported that it has stopped its programs. No change reaches the server
     after its revocation.
     """
-    view, name = ctx.master.convergence, admission.name
+    view, name = ctx.convergence, admission.name
     facts = view.facts.get(admission.server_id)
     if admission.state is objects.AdmissionState.EXPELLED:
         return ""

@@ -61,7 +61,7 @@ def _applications_ran(
     ctx: context.RequestContext, server: names.ServerId, oldest: names.Version | None
 ) -> dict[str, names.Version]:
     """Return the applications for which a server has last reported another revision than its oldest."""
-    if oldest is None or server not in ctx.master.convergence.facts:
+    if oldest is None or server not in ctx.convergence.facts:
         return {}
     revisions = {
         name: pending.running_revision(ctx, server, name) for name in tracks.application_names(ctx.state)

@@ -247,7 +247,7 @@ def progress(ctx: context.RequestContext) -> Progress:
 
 def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> LaggingServer:
     parked = admission.state is objects.AdmissionState.PARKED
-    view, server = ctx.master.convergence, admission.server_id
+    view, server = ctx.convergence, admission.server_id
     is_held = _has_old_signing_key(ctx) and server in view.facts and view.is_deferring(server)
     return LaggingServer(admission.name, server, parked, unplaced.describe_connection(ctx, server), is_held)
 

@@ -19,7 +19,7 @@ def admissions(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
     """Return the membership records of the unassigned servers, sorted by name. A server that was removed from the
     document is not included while it still runs an older revision.
     """
-    targets = ctx.master.convergence.targets
+    targets = ctx.convergence.targets
     parked = [
         admission.content
         for server, admission in ctx.state.content.admissions.items()
@@ -55,7 +55,7 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
 
 def describe_connection(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Describe the server's connection for display, or return an empty string if the server is offline."""
-    facts = ctx.master.convergence.facts.get(server)
+    facts = ctx.convergence.facts.get(server)
     if facts is not None and facts.links:
         through = next(reversed(facts.links))
     elif (relay_link := ctx.master.sightings.route_to(server)) is not None:
@@ -73,7 +73,7 @@ def offline_s(ctx: context.RequestContext, server: names.ServerId) -> float | No
     """Return for how many seconds the server has been offline, or None if this coordinator has never seen it
     connected.
     """
-    facts = ctx.master.convergence.facts.get(server)
+    facts = ctx.convergence.facts.get(server)
     if facts is None or facts.links or facts.ack is None:
         return None
     return max(0.0, ctx.clock.monotonic() - facts.since)
@@ -85,6 +85,6 @@ def ack(ctx: context.RequestContext, server: names.ServerId) -> messages.AckStat
 
 
 def _note(ctx: context.RequestContext, server: names.ServerId) -> str:
-    if server in ctx.master.convergence.facts and (own := ctx.master.convergence.warning(server)):
+    if server in ctx.convergence.facts and (own := ctx.convergence.warning(server)):
         return own
     return ctx.master.sightings.warning(server)

@@ -43,7 +43,7 @@ async def check(
         message = f"these standby groups have no known active instance, and the release cannot choose one safely: {wording.listing(unsettled)}"
         obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
     warnings = [warning async for warning in _ignored(ctx, protocol)]
-    view = ctx.master.convergence
+    view = ctx.convergence
     if offline := [one for one in restart_status.waiting_for_windows(ctx) if not view.facts[one].links]:
         listed = wording.listing(sorted(view.targets[one].name for one in offline))
         warnings.append(
@@ -74,7 +74,7 @@ def _has_weekly_window(document: model.Document) -> bool:
 
 
 def _unfinished(ctx: context.RequestContext) -> Iterator[Obstacle]:
-    state, view = ctx.state, ctx.master.convergence
+    state, view = ctx.state, ctx.convergence
     if (record := next(iter(state.rollouts_in_progress), None)) is not None:
         hint = "let it finish, or run `tiercast rollout abort --any-kind`"
         yield Obstacle("rollout", f"{guards.describe(record)} is in progress", hint)

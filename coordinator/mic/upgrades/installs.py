@@ -42,7 +42,7 @@ async def create_token(
 def _is_unmanaged(ctx: context.RequestContext, name: names.ServerName) -> bool:
     """Return whether a server has joined, but has not reported that it was installed from a release."""
     member = membership.by_name(ctx.state.content).get(name)
-    facts = None if member is None else ctx.master.convergence.facts.get(member.server_id)
+    facts = None if member is None else ctx.convergence.facts.get(member.server_id)
     return member is not None and (facts is None or facts.ack is None or not facts.ack.platform)
 
 

@@ -59,7 +59,7 @@ def describe(ctx: context.RequestContext, server: names.ServerId) -> tuple[str, 
 
 
 def _is_locked_out(ctx: context.RequestContext, server: names.ServerId, release: Reference) -> bool:
-    facts = ctx.master.convergence.facts[server]
+    facts = ctx.convergence.facts[server]
     ack = facts.ack
     if ack is None or ack.code != site_reader.UNREADABLE or not (facts.links and ack.platform):
         return False
@@ -68,7 +68,7 @@ def _is_locked_out(ctx: context.RequestContext, server: names.ServerId, release:
 
 async def reconcile(ctx: context.RequestContext) -> float:
     """Take the next step for each connected server that needs an interim revision."""
-    view, known = ctx.master.convergence, ctx.component(_Servers)
+    view, known = ctx.convergence, ctx.component(_Servers)
     if not known and known.index == view.index:
         return CHECK_S
     known.index, release = view.index, release_labels.current(ctx.state.document)
@@ -118,7 +118,7 @@ def _is_due(ctx: context.RequestContext, server: names.ServerId, progress: _Prog
 
 def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Describe what the server would wait for if it could read the active revision, or return an empty string."""
-    restart, site = pending.restart_of(ctx, server), ctx.master.convergence.targets[server].site
+    restart, site = pending.restart_of(ctx, server), ctx.convergence.targets[server].site
     if restart is None:
         return ""
     owed, target = restart.conditions, ctx.state.content.target

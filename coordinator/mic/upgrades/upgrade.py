@@ -191,14 +191,14 @@ async def status(
 
 
 def _servers(ctx: context.RequestContext, version: str) -> tuple[upgrades.ServerRelease, ...]:
-    listed = (server for server, entry in ctx.master.convergence.targets.items() if not entry.leaving)
+    listed = (server for server, entry in ctx.convergence.targets.items() if not entry.leaving)
     return tuple(
         sorted((_server(ctx, server, version) for server in listed), key=lambda one: (one.site, one.server))
     )
 
 
 def _server(ctx: context.RequestContext, server: names.ServerId, version: str) -> upgrades.ServerRelease:
-    view = ctx.master.convergence
+    view = ctx.convergence
     entry, facts = view.targets[server], view.facts[server]
     ack, detail = facts.ack and by_application.ack_of(facts.ack, (applications.DEFAULT,)), ""
     if ack is None:

@@ -42,7 +42,7 @@ def due_roles(ctx: context.RequestContext, refresh: release_labels.Refresh) -> D
     """Return the programs and jobs in outdated worker processes, for each upgraded server that the request has not
     labelled. A server that waits to start another change is left out, because that change must keep its own window.
     """
-    view, servers, due = ctx.master.convergence, ctx.state.document.servers, {}
+    view, servers, due = ctx.convergence, ctx.state.document.servers, {}
     for server, entry in view.targets.items():
         ack = view.facts[server].ack
         if ack is None or not ack.workers or ack.program != refresh.version or entry.name not in servers:

@@ -47,7 +47,7 @@ def observe(
 
     If `unwell` is given, the snapshot omits the converged servers, except those that `unwell` names.
     """
-    observed, current = ctx.master.convergence, ctx.state
+    observed, current = ctx.convergence, ctx.state
     rollout_entry, record = (
         current.rollouts.get(current.rollout),
         current.records.get(current.version.revision),

@@ -16,7 +16,7 @@ async def for_server(ctx: context.RequestContext, name: names.ServerName) -> tup
     """Return the roles of a server, according to the last revision that the server reported. The result is empty if
     that revision is unknown.
     """
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     ack = next(
         (observed.facts[server].report for server, target in observed.targets.items() if target.name == name),
         None,

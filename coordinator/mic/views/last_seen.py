@@ -64,7 +64,7 @@ class ServersBySite:
     def sites(
         self, ctx: context.RequestContext
     ) -> Mapping[str, list[tuple[names.ServerId, convergence.Facts]]]:
-        admissions, known = ctx.state.content.admissions, ctx.master.convergence.facts
+        admissions, known = ctx.state.content.admissions, ctx.convergence.facts
         if self._of[0] is not admissions or self._of[1] != len(known):  # no server is ever forgotten there
             self._of, self._sites = (admissions, len(known)), {}
             for server, facts in known.items():
@@ -83,7 +83,7 @@ def take_snapshot(
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
     protocol = versions.OLDEST if ctx.store.level <= commands.RELEASED else messages.PROTOCOL
     remember, nothing_owed, seen_of = (
-        ctx.master.convergence.state_to_store,
+        ctx.convergence.state_to_store,
         names.RolloutId(""),
         convergence.Seen,
     )
@@ -194,7 +194,7 @@ class Watcher:
     @property
     def has_changes(self) -> bool:
         """Whether the state of the servers may have changed since it was last saved."""
-        moved = self._ctx.master.convergence.index != self._index or self._ctx.settled != self._settled
+        moved = self._ctx.convergence.index != self._index or self._ctx.settled != self._settled
         return moved and not self._ctx.recovery
 
     async def commit(self) -> bool:
@@ -204,14 +204,14 @@ class Watcher:
         if not self.has_changes:
             return False
         ctx = self._ctx
-        index, settled = ctx.master.convergence.index, ctx.settled
+        index, settled = ctx.convergence.index, ctx.settled
         log = await past_events.log(ctx)
         changes, trace = None, ""
         if log.revision != ctx.state.version:
             changes = await revision_changes.of_revision(ctx, ctx.state.version.revision)
             trace = await revision_traces.trace_id_of(ctx, ctx.state.version.revision)
         async with ctx.write_lock:
-            links = frozenset(s for s, facts in ctx.master.convergence.facts.items() if facts.links)
+            links = frozenset(s for s, facts in ctx.convergence.facts.items() if facts.links)
             happened = self._new_events(log, "" if changes is None else changes.line)
             happened = tuple(_with_trace(event, trace) for event in happened)
             change = self._change(links ^ self._links, kept_events.writes(log, happened))

@@ -75,7 +75,7 @@ async def servers(
     """List the servers of the document, followed by the unassigned servers. Accounts of other domains see only
     the servers of their sites.
     """
-    observed, visible_sites = ctx.master.convergence, visibility.sites(ctx, caller.person)
+    observed, visible_sites = ctx.convergence, visibility.sites(ctx, caller.person)
     selector = _selector(request)
     unfiltered = selector == selection.Selector()
     selected = (
@@ -138,7 +138,7 @@ def _server_entries(
     """Return the servers of the active document that match the request and that the caller may see, sorted by
     site and name.
     """
-    observed, visible_sites = ctx.master.convergence, visibility.sites(ctx, caller.person)
+    observed, visible_sites = ctx.convergence, visibility.sites(ctx, caller.person)
     selected = selection.select(ctx.state.expanded, _selector(request), visible_sites)
     ids = {item.name: server_id for server_id, item in observed.targets.items()}
     result = []
@@ -380,7 +380,7 @@ async def state(
     ctx: context.RequestContext, _caller: context.Caller, request: views.State
 ) -> views.StateView:
     """List the deviations from the document, by site and server. An empty list means that the system is healthy."""
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     deviating = sorted(
         (f"{item.site}/{item.name}", server)
         for server, item in observed.targets.items()
@@ -400,7 +400,7 @@ def _is_deviation(reported: messages.RoleAck) -> bool:
 
 
 def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator[views.Deviation]:
-    item, facts = ctx.master.convergence.targets[server], ctx.master.convergence.facts[server]
+    item, facts = ctx.convergence.targets[server], ctx.convergence.facts[server]
     ago = status.since_s(ctx, server)
     if not status.is_good(ctx, server):
         reason = status.reason(ctx, server)

@@ -39,7 +39,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
         table.load({item.key: item.value for item in (await ctx.store.scan(machine_table.PREFIX)).items})
         progress.saved_at = now - SAVE_S + machine_table.SHORTEST_S
         return TICK_S  # the servers are still connecting
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     connections = {
         server: (ack.epoch.boot, tuple(facts.links))
         for server in observed.targets
@@ -96,7 +96,7 @@ async def _save(ctx: context.RequestContext, servers: Collection[names.ServerId]
     table, remaining = ctx.component(machine_table.Table), iter(sorted(servers))
     while batch := tuple(itertools.islice(remaining, AT_ONCE)):
         async with ctx.write_lock:
-            removed = {server for server in batch if server not in ctx.master.convergence.targets}
+            removed = {server for server in batch if server not in ctx.convergence.targets}
             writes = tuple(
                 commands.delete(key)
                 if server in removed
@@ -116,11 +116,9 @@ def last_known(ctx: context.RequestContext, server: names.ServerId) -> machine_f
 
 def low_disks(ctx: context.RequestContext, sites: Collection[str] | None = None) -> list[base.LowDisk]:
     """Return the disks with little free space at these sites or at all sites, the fullest first."""
-    listed = ctx.master.convergence.targets
+    listed = ctx.convergence.targets
     disks = [
-        base.LowDisk(
-            item.name, item.site, disk, reading.age_s, bool(ctx.master.convergence.facts[server].links)
-        )
+        base.LowDisk(item.name, item.site, disk, reading.age_s, bool(ctx.convergence.facts[server].links))
         for server in ctx.component(machine_table.Table).low
         if (item := listed.get(server))
         and (sites is None or item.site in sites)
@@ -136,7 +134,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     return machine_facts.metric_families(
         [
             ({"site": item.site, "server": item.name}, reading)
-            for server, item in ctx.master.convergence.targets.items()
+            for server, item in ctx.convergence.targets.items()
             if (reading := last_known(ctx, server))
         ]
     )

@@ -63,7 +63,7 @@ async def rollout(
 
 
 def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     for site, servers in sorted(by_site(ctx).items()):
         facts = [observed.facts[server] for server in servers if not observed.expected.is_ahead(server)]
         worst = min((item.sync for item in facts), key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
@@ -78,7 +78,7 @@ def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.Serv
     included with an empty list.
     """
     sites: dict[names.SiteName, list[names.ServerId]] = {site: [] for site in ctx.state.document.structure}
-    for server, item in ctx.master.convergence.targets.items():
+    for server, item in ctx.convergence.targets.items():
         sites.setdefault(item.site, []).append(server)
     return sites
 
@@ -114,26 +114,26 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
 
 
 def _is_planned(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    facts = ctx.master.convergence.facts[server]
+    facts = ctx.convergence.facts[server]
     return facts.ack is None and health.of_server(ctx, server).presence == conditions.NOT_INSTALLED
 
 
 def _count_planned(ctx: context.RequestContext) -> int:
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     return sum(
         _is_planned(ctx, server) and not observed.expected.is_ahead(server) for server in observed.targets
     )
 
 
 def _waiting_for_window(ctx: context.RequestContext) -> int:
-    known = ctx.master.convergence.facts
+    known = ctx.convergence.facts
     return sum(
         (facts := known[server]).sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
         and facts.ack is not None
         and facts.ack.code == messages.WINDOW_CLOSED
         for server, restart in pending.restarts_by_server(ctx).items()
         if restart.conditions.period  # an operator may have ended the wait since the server last reported
-        and not ctx.master.convergence.expected.is_ahead(server)
+        and not ctx.convergence.expected.is_ahead(server)
     )
 
 
@@ -146,7 +146,7 @@ def _missing(
     A staged rollout tells some servers to run its revision early. If `ahead` is set, the lists cover only those
     servers. Otherwise, the lists cover all other servers.
     """
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     reachable: dict[convergence.Sync, list[names.ServerId]] = {}
     offline: dict[convergence.Sync, list[names.ServerId]] = {}
     unjoined: dict[convergence.Sync, list[names.ServerId]] = {}
@@ -166,7 +166,7 @@ def _worst_servers(
     """Return up to `NAMED` of the servers that a rollout is waiting for, ordered by severity and name. The function
     avoids sorting all servers, because that would dominate the request's cost.
     """
-    targets = ctx.master.convergence.targets
+    targets = ctx.convergence.targets
     result: list[names.ServerId] = []
     for sync in convergence.WORST_FIRST:
         remaining = NAMED - len(result)
@@ -179,14 +179,14 @@ def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
     """Return for how many seconds a server has been in its current state. For a connected server, the count
     restarts when a revision is activated.
     """
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     facts = observed.facts[server]
     since = max(facts.since, observed.activated) if facts.links else facts.since
     return max(0.0, ctx.clock.monotonic() - since)
 
 
 def blocking(ctx: context.RequestContext, server: names.ServerId) -> base.Blocking:
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     facts, target = observed.facts[server], observed.targets[server]
     return base.Blocking(target.name, target.site, str(facts.sync), reason(ctx, server), since_s(ctx, server))
 
@@ -194,7 +194,7 @@ def blocking(ctx: context.RequestContext, server: names.ServerId) -> base.Blocki
 def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     if not membership.is_enrolled(server):
         return membership.NOT_ENROLLED
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
         maintenance = holds.maintenance_of(ctx.state.holds, observed.targets[server], ctx.clock.wall())
         return "" if maintenance is None else holds.format_hold(maintenance)
@@ -244,7 +244,7 @@ def _without_canaries(ctx: context.RequestContext, active: base.RolloutView) -> 
     """Leave out the servers that `_next_revision` counts, although their other applications run the active revision."""
     if (staged := _oldest_staged(ctx)) is None or staged[0] is ctx:
         return active
-    own, ahead = ctx.master.convergence, staged[0].master.convergence.expected
+    own, ahead = ctx.convergence, staged[0].convergence.expected
     canaries = {
         entry.name: own.facts[server]
         for server, entry in own.targets.items()
@@ -265,7 +265,7 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
     if (staged := _oldest_staged(ctx)) is None:
         return None
     ctx, record = staged
-    counts, (blocking, absent) = ctx.master.convergence.expected.ahead_summary, _missing(ctx, ahead=True)
+    counts, (blocking, absent) = ctx.convergence.expected.ahead_summary, _missing(ctx, ahead=True)
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
         version=record.version,
@@ -365,7 +365,7 @@ def _with_old_workers(
     ctx: context.RequestContext, wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]
 ) -> list[str]:
     """Return the servers of these sites that last reported a worker process of an older version."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     servers = (server for site in wanted for server in sites[names.SiteName(site)])
     return sorted(view.targets[one].name for one in servers if (ack := view.facts[one].ack) and ack.workers)
 
@@ -374,7 +374,7 @@ def _programs(
     ctx: context.RequestContext, wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]
 ) -> dict[str, int]:
     """Return the number of servers for each Tiercast version."""
-    facts = ctx.master.convergence.facts
+    facts = ctx.convergence.facts
     linked = (
         facts[server] for site in wanted for server in sites[names.SiteName(site)] if facts[server].links
     )
@@ -387,7 +387,7 @@ def _servers_with_warnings(ctx: context.RequestContext, sites: frozenset[str]) -
     """Return the converged servers of these sites that have a warning, sorted by name. No other part of the
     response lists these servers.
     """
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     result = [
         server
         for server in observed.servers_with_warnings()
@@ -422,7 +422,7 @@ def _site(
     wanted: tuple[base.Status, _ListingBudget],
 ) -> base.SiteView:
     request, budget = wanted
-    observed, servers = ctx.master.convergence, sites[site]
+    observed, servers = ctx.convergence, sites[site]
     counted = collections.Counter(observed.facts[server].sync for server in servers)
     worst = min(counted, key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
     counts = {str(sync): number for sync, number in counted.items()}
@@ -452,7 +452,7 @@ def _site(
 
 def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
     """Name those of the servers that disconnected before they had reported the result of a revision."""
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     lost = sorted(
         observed.targets[one].name for one in servers if observed.facts[one].sync is convergence.Sync.LOST
     )
@@ -465,7 +465,7 @@ def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId])
 
 def is_good(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether the server has converged and has no warning about its identity."""
-    return ctx.master.convergence.is_good(server)
+    return ctx.convergence.is_good(server)
 
 
 def _expelled(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
@@ -492,7 +492,7 @@ def _expelled_view(ctx: context.RequestContext, admission: objects.Admission) ->
 
 def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
     """Describe the state of one server that must acknowledge the active revision."""
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     facts, target = observed.facts[server], observed.targets[server]
     ack, linked = facts.report, bool(facts.links)
     roles = ctx.state.expanded.by_server.get(target.name, ())
@@ -588,14 +588,14 @@ def _unknown_server_hint(ctx: context.RequestContext, name: str) -> str:
     """Return a hint for an unknown server name. If the name belongs to something other than a server, the hint says
     so. Otherwise, the hint suggests a similar server name.
     """
-    known = [item.name for item in ctx.master.convergence.targets.values()]
+    known = [item.name for item in ctx.convergence.targets.values()]
     return other_names.hint(ctx.state.document, name, None) or findings.suggest(
         name, known, "run `tiercast servers` to see the existing servers"
     )
 
 
 def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.ServerView, names.ServerId]:
-    observed = ctx.master.convergence
+    observed = ctx.convergence
     for server, target in observed.targets.items():
         if target.name == name:
             return server_view(ctx, server), server

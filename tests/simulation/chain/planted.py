@@ -158,7 +158,7 @@ def stopped_servers_stay_voters():
 )
 def offline_branch_loses_its_window():
     def forget_offline(changes, ctx, _listed):
-        view = ctx.master.convergence
+        view = ctx.convergence
         online = {entry.name for server, entry in view.targets.items() if view.facts[server].links}
         return tuple(
             pending.OwedChange(owed.change, owed.servers & online)

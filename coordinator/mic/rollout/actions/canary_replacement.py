@@ -16,7 +16,7 @@ def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names
     content, record, targets = (
         ctx.state.content,
         ctx.state.latest_rollout.in_progress,
-        ctx.master.convergence.targets,
+        ctx.convergence.targets,
     )
     if record is None or content.target is None or content.target.content.early is None:
         return {}

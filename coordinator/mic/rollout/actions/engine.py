@@ -90,7 +90,7 @@ def release(txn: transaction.Transaction, record: Record, early: objects.EarlySe
 def _add_pending(
     txn: transaction.Transaction, change: objects.Pending, servers: Iterable[names.ServerId]
 ) -> None:
-    changes, targets = pending.changes_of(txn.ctx, txn.state), txn.ctx.master.convergence.targets
+    changes, targets = pending.changes_of(txn.ctx, txn.state), txn.ctx.convergence.targets
     owing = frozenset(targets[server].name for server in servers if server in targets)
     owing = owing.union(*(owed.servers for owed in changes if owed.change == change))
     others = (owed for owed in changes if owed.change != change)
@@ -99,7 +99,7 @@ def _add_pending(
 
 def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     """Withdraw the revision of a staged rollout. Its healthy canaries return to the active revision in turn."""
-    policy, targets, revision = record.policy, txn.ctx.master.convergence.targets, record.version.revision
+    policy, targets, revision = record.policy, txn.ctx.convergence.targets, record.version.revision
     canaries = [
         server
         for server in record.servers
@@ -125,7 +125,7 @@ def _may_run(ctx: context.RequestContext, canary: names.ServerId, revision: int,
     """
     reported = pending.running_revision(ctx, canary)
     possible = [number for number in record.earlier_revisions if number >= reported]
-    first = possible[:1] if ctx.master.convergence.facts[canary].links else possible[:MISSED_REVISIONS]
+    first = possible[:1] if ctx.convergence.facts[canary].links else possible[:MISSED_REVISIONS]
     return revision in first or revision in possible[-MISSED_REVISIONS:]
 
 
@@ -271,7 +271,7 @@ def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
     """Record which of the servers in this update are offline. Only the servers that this transaction newly tells to
     run the revision are considered.
     """
-    view, before = txn.ctx.master.convergence, txn.ctx.state.content.target
+    view, before = txn.ctx.convergence, txn.ctx.state.content.target
     assert before is not None
     offline = (
         server

@@ -97,7 +97,7 @@ class Transaction:
         )
         self.operations += puts
 
-    def _signed_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
+    def _next_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
         # a plan builds a transaction even while this coordinator cannot commit
         leadership = self.ctx.leadership
         term = self.target.term if leadership is None else leadership.term
@@ -105,13 +105,15 @@ class Transaction:
         marked = dict.fromkeys(target.second_schema, True) | self._second_schema
         revisions = {pointer.revision for pointer in (target.active, *effective.other_revisions(target))}
         target = msgspec.structs.replace(target, second_schema=tuple(sorted(filter(marked.get, revisions))))
+        if self.ctx is not self.ctx.root:  # `commit` signs the target after merging it back
+            return tracks.ProjectedTarget.from_content(signed_revision.with_record_digest(target, record))
         return signed_revision.sign_target(self.ctx.signer, target, record)
 
     def retarget(self, **changes: Any) -> None:  # noqa: ANN401 fields of a target
         """Sign a new target (the signed message that tells servers which revision to run), with the given fields
         changed.
         """
-        content = self.state.content.with_object(self._signed_target(self.state.content.record, **changes))
+        content = self.state.content.with_object(self._next_target(self.state.content.record, **changes))
         self._update(content=content)
 
     def release_newer_sites(self, offered: mirror.Content) -> None:
@@ -255,7 +257,7 @@ class Transaction:
         signed, _ = await self._store(revision)
         record, expanded = signed.content, expansion.expand(document.document)
         rollout = rollout or strategy.rollout_id(ctx, record.revision)
-        target = self._signed_target(
+        target = self._next_target(
             signed,
             active=objects.Pointer(record.revision, record.digest),
             rollout=rollout,
@@ -483,7 +485,7 @@ class Transaction:
             self.end_owed(record)  # a release is never both in progress and owed
             return
         self.change_window(hold=objects.HeldServers())
-        if is_ending and (owed := owed_releases.from_rollout(self.ctx.master.convergence, record)):
+        if is_ending and (owed := owed_releases.from_rollout(self.ctx.convergence, record)):
             self.set_owed(owed_releases.with_release(latest.owed, owed))
         self._hold_for_owed()
 
@@ -571,7 +573,7 @@ class Transaction:
                 self.state = write_back.with_window(self.state, name, window)
 
     def _sign(self) -> None:
-        """Sign the folded target, unless it is the current one."""
+        """Sign the merged target, unless it is the current one."""
         current = self.ctx.state.content.target
         assert current is not None
         if msgspec.structs.replace(self.target, seq=current.content.seq) == current.content:

@@ -191,10 +191,10 @@ def _entries(
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
-    sites = {ctx.master.convergence.targets[server].site for server in servers}
+    sites = {ctx.convergence.targets[server].site for server in servers}
     periods = {site: _period(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
-        entry = ctx.master.convergence.targets[server]
+        entry = ctx.convergence.targets[server]
         is_at_once = entry.name in coordinators or (policy.forced and not policy.keep)
         keep, keep_per = (policy.keep if server in in_turn and not is_at_once else 0), policy.keep_per
         if entry.name in bound and not is_at_once and (owed := pending.restart_of(ctx, server)):
@@ -290,9 +290,7 @@ def _following_moves(
         and change.placed
         and not moved.isdisjoint(map(references.role_of, change.placed.references))
     }
-    return referring | {
-        entry.name for entry in ctx.master.convergence.targets.values() if entry.site in sites
-    }
+    return referring | {entry.name for entry in ctx.convergence.targets.values() if entry.site in sites}
 
 
 def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerId]:
@@ -302,7 +300,7 @@ def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerI
     changed, running = changed_servers(change.difference), ctx.state.expanded.by_server
     return [
         server
-        for server, entry in ctx.master.convergence.targets.items()
+        for server, entry in ctx.convergence.targets.items()
         if entry.name in changed
         and (membership.is_enrolled(server) or pending.last_version(ctx, server))
         and (running.get(entry.name) or change.policy.skip_frozen or pending.restart_of(ctx, server))
@@ -337,7 +335,7 @@ def _restarting_in_turn(
     enforces it for the sites whose affected servers are all connected and belong to a stage. It does not wait for a
     server in maintenance, which may serve nevertheless, and it releases the servers in `sharing` together.
     """
-    policy, view = change.policy, ctx.master.convergence
+    policy, view = change.policy, ctx.convergence
     if policy.window or policy.kind:
         return frozenset(servers)
     if not policy.keep:
@@ -361,7 +359,7 @@ def _restarting_in_turn(
 
 
 def _is_serving(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    facts = ctx.master.convergence.facts[server]
+    facts = ctx.convergence.facts[server]
     return bool(facts.links) and facts.ack is not None and role_states.unready_roles(facts.ack) == frozenset()
 
 
@@ -427,7 +425,7 @@ def _for_release_0_3(
     if not before.period or not any(owed.change.conditions.period for owed in changes):
         return "", 0, ""
     affected = () if kind_of(policy) == restarts.PLANNED else changed_servers(change.difference)
-    view = ctx.master.convergence
+    view = ctx.convergence
     connected = [
         entry.name
         for server, entry in view.targets.items()

@@ -48,7 +48,7 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
     """Return the roles that are failing before any server has started a change. A changed role that has fallen back
     to earlier parameters is not among them, because its program works.
     """
-    roles = [role for _, role in failing_roles(ctx.master.convergence)]
+    roles = [role for _, role in failing_roles(ctx.convergence)]
     changed = {change.role for change in difference.roles} if roles else ()
     return tuple(sorted({role.role for role in roles if not (role.serves and role.role in changed)}))
 
@@ -155,12 +155,10 @@ class Attribution:
 async def of_rollout(ctx: context.RequestContext, record: Record) -> Attribution:
     """Return the attribution for the revision of a rollout."""
     scope, state = await scopes.of_revision(ctx, record.own_revision), ctx.state
-    is_needed = not record.activated and any(failing_roles(ctx.master.convergence))
+    is_needed = not record.activated and any(failing_roles(ctx.convergence))
     expanded = (
         await restart_queue.expanded_revision(ctx, state, record.version.revision)
         if is_needed
         else state.expanded
     )
-    return Attribution(
-        ctx.master.convergence, scope, expanded, record.is_contained_in, record.already_failing
-    )
+    return Attribution(ctx.convergence, scope, expanded, record.is_contained_in, record.already_failing)

@@ -185,7 +185,7 @@ def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal)
         roles = (active.roles[name] for name, role in active.document.roles.items() if role.like == template)
         servers = {role.server for role in roles} if known else set()
         for own in (tracks.view(ctx, name) for name in sides if name in known):
-            targets, staged = own.master.convergence.targets, own.state.latest_rollout.staged
+            targets, staged = own.convergence.targets, own.state.latest_rollout.staged
             owing = (*pending.restarts_by_server(own), *(() if staged is None else staged.servers))
             if sites := sorted(
                 {targets[one].site for one in owing if one in targets and targets[one].name in servers}

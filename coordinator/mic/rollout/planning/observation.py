@@ -43,7 +43,7 @@ Check = Callable[
 
 def is_released(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
     """Return whether a server has been instructed to run the revision of this rollout."""
-    target, entry = ctx.state.content.target, ctx.master.convergence.targets.get(server)
+    target, entry = ctx.state.content.target, ctx.convergence.targets.get(server)
     if record.activated or target is None or entry is None or not record.in_progress:
         return record.activated
     return effective.is_early(target.content, server, entry.site)
@@ -97,7 +97,7 @@ class Observer:
         if record.version != self._version:
             await self._follow(ctx, record)
         attribution, now = await faults.of_rollout(ctx, record), ctx.clock.monotonic()
-        view, skipped = ctx.master.convergence, frozenset(record.skipped)
+        view, skipped = ctx.convergence, frozenset(record.skipped)
         frozen = freezes.frozen_sites(ctx) if record.policy.skip_frozen and record.migration is None else ()
         counted = await _replicas(ctx, record)
         ready: dict[names.ServerName, list[restart_gate.Replica]] = {}
@@ -152,7 +152,7 @@ class Observer:
         passing = await scopes.of_revision(ctx, ctx.state.version.revision) if is_passed else None
         if is_passed and tracks.application_names(ctx.state) and ctx.state.last_change <= self._version:
             passing = scopes.Scope(diff.Difference())  # only other applications have changed
-        targets = ctx.master.convergence.targets
+        targets = ctx.convergence.targets
         self._earlier_s = {
             server: healthy_s
             for server, healthy_s in (self._earlier_s | self._healthy_s).items()
@@ -201,7 +201,7 @@ class Observer:
         """
         migration = record.migration
         documents = ctx.state.latest_rollout.documents
-        view = ctx.master.convergence
+        view = ctx.convergence
         if migration is None or documents is None:
             return steps.Done()
         access, index = ctx.component(admin_access.EndpointUsage), view.index
@@ -284,7 +284,7 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
     if not (record.policy.keep and record.restarts) or record.policy.window or record.activated:
         return ()
     wanted = await restart_queue.expanded_revision(ctx, ctx.state, record.version.revision)
-    view = ctx.master.convergence
+    view = ctx.convergence
 
     def not_ready(server: names.ServerId) -> frozenset[names.RoleName] | None:
         facts, released = view.facts[server], is_released(ctx, record, server)
@@ -402,7 +402,7 @@ async def _servers_can_run_it(
                 return decide.Wait("download", text, decide.SKIP, decide.Skip((affected[server.server],)))
     if ctx.clock.monotonic() - ctx.rollout_progress.since >= CHECK_S:
         return None
-    view = ctx.master.convergence
+    view = ctx.convergence
     never_sent = {entry.name for server, entry in view.targets.items() if view.keeps_newer(server)}
     checking = [
         server.server

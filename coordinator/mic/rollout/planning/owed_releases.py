@@ -92,7 +92,7 @@ def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozen
     for record in state.latest_rollout.owed:
         if not record.is_halted or record.is_replaced:
             continue
-        view = tracks.of_record(ctx, record).master.convergence
+        view = tracks.of_record(ctx, record).convergence
         servers, begun = unstarted_servers(view, record, record.owing), set[str]()
         if record.policy.by_site and record.state is State.PAUSED:
             acks = ((server, view.facts[server].ack) for server in record.servers if server in view.targets)
@@ -120,7 +120,7 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     a hold only if its restart has conditions.
     """
     assert state.content.target is not None
-    view = ctx.master.convergence
+    view = ctx.convergence
     free = [server for server in _held_servers(ctx, state) if pending.restart_of(ctx, server, state) is None]
     changes = pending.changes_of(ctx, state)
     added = frozenset(
@@ -139,7 +139,7 @@ async def is_overwritten_untried(
     scope = await scopes.of_revision(ctx, record.own_revision) if record.activated and record.steps else None
     if scope is None:
         return False
-    started = started_servers(ctx.master.convergence, record)
+    started = started_servers(ctx.convergence, record)
     return any(map(started.isdisjoint, scope.overwritten(wanted)))
 
 
@@ -170,7 +170,7 @@ class Watcher:
         """Return the record without the servers that have finished, or None if the release has ended. Also return
         what must happen because of a failure.
         """
-        view, now = ctx.master.convergence, ctx.clock.monotonic()
+        view, now = ctx.convergence, ctx.clock.monotonic()
         attribution = await faults.of_rollout(ctx, record)
         scope = attribution.scope
         listed = frozenset(record.owing) if scope is None else scope.servers.intersection(record.owing)
@@ -220,9 +220,9 @@ async def _answers_for(
     """
     restart = pending.restart_of(ctx, server)
     is_repairing = restart is not None and restarts.overrides_halt(restart.conditions)
-    if is_repairing or ctx.master.convergence.facts[server].sync is convergence.Sync.APPLYING:
+    if is_repairing or ctx.convergence.facts[server].sync is convergence.Sync.APPLYING:
         return False
-    ack, roles = ctx.master.convergence.facts[server].ack, set(verdict.roles)
+    ack, roles = ctx.convergence.facts[server].ack, set(verdict.roles)
     for later in ctx.state.latest_rollout.unfinished:
         is_started = bool(later.steps) and ack is not None and later.is_contained_in(ack.version)
         if is_started and later.own_revision > record.own_revision:
@@ -238,7 +238,7 @@ def _reaction(
     failures: dict[names.ServerId, faults.Verdict],
 ) -> decide.Stop | decide.Revert:
     """Revert a release only if it alone explains a failure. If a later change has touched the role too, only stop it."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     server, verdict = next(iter(failures.items()))
     entry = view.targets[server]
     reason = f"{entry.name} ({entry.site}): failed, {verdict.reason or view.reason(server)}"

@@ -73,7 +73,7 @@ def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
 
 async def restores_untried(ctx: context.RequestContext, restored: int) -> bool:
     """Return whether a revision contains a release that waits for its window, and that no server has started."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     for record in ctx.state.latest_rollout.unfinished:
         if (
             record.activated

@@ -72,7 +72,7 @@ def list_replicas(
     """Return the replicas that a document places in `sets`. `not_ready` returns the roles that are not ready on a
     connected server, or None if no role is ready. Servers that the rollout has skipped are left out.
     """
-    view, record = ctx.master.convergence, ctx.state.latest_rollout.in_progress
+    view, record = ctx.convergence, ctx.state.latest_rollout.in_progress
     ids = {entry.name: server for server, entry in view.targets.items()} if sets else {}
     skipped, result = frozenset(record.skipped if record else ()), list[restart_gate.Replica]()
     for name, roles in expanded.by_server.items() if sets else ():
@@ -116,7 +116,7 @@ def budget(
     """
 
     def not_ready(server: names.ServerId) -> Collection[str] | None:
-        ack = ctx.master.convergence.facts[server].ack
+        ack = ctx.convergence.facts[server].ack
         return None if ack is None else role_states.unready_roles(ack, is_untouched=server in owing)
 
     return restart_gate.Budget(list_replicas(ctx, sets, expanded or ctx.state.expanded, not_ready))
@@ -132,7 +132,7 @@ def last_replicas(
     """Return the connected servers whose restart leaves fewer than `keep` replicas, because other replicas of their
     site are offline. A plan must announce these restarts, which then do not wait (`Conditions.ignores_offline`).
     """
-    view, result = ctx.master.convergence, {}
+    view, result = ctx.convergence, {}
     known = budget(ctx, {name for roles in stops.values() for _, name in roles}, wanted)
     for server, roles in stops.items():
         entry = view.targets[server]
@@ -154,7 +154,7 @@ def announced_last_replicas(
     policy: rollout_record.Policy,
 ) -> tuple[names.ServerId, ...]:
     """Return the `last_replicas` of a change. Without a `difference`, as in a migration, any role may restart."""
-    view, active = ctx.master.convergence, ctx.state.expanded
+    view, active = ctx.convergence, ctx.state.expanded
     sites = {entry.site for server, entry in view.targets.items() if is_offline(view, server)}
     sites.update(
         site for name, site in topology.site_by_server(wanted).items() if name not in active.document.servers

@@ -41,14 +41,14 @@ class _YieldedTurns(dict[names.ServerId, int]):
 def replica_note(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return which replicas a connected server's pending restart waits for or does without, or an empty string."""
     text = ctx.rollout_progress.replica_notes.get(server, "")
-    return text if text and ctx.master.convergence.is_deferring(server) else ""
+    return text if text and ctx.convergence.is_deferring(server) else ""
 
 
 async def update_window(
     ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
 ) -> objects.RestartPolicy:
     """Return the window settings of `state` with the current freezes, and with the queued and the cleared servers."""
-    owing, view = pending.restarts_by_server(ctx, state), ctx.master.convergence
+    owing, view = pending.restarts_by_server(ctx, state), ctx.convergence
     sites = {view.targets[server].site for server in owing}
     if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
         sites.update(state.document.sites)
@@ -89,7 +89,7 @@ class _Round:
         window: objects.RestartPolicy,
         owing: Mapping[names.ServerId, pending.Restart],
     ) -> None:
-        self._ctx, self._state, self._view = ctx, state, ctx.master.convergence
+        self._ctx, self._state, self._view = ctx, state, ctx.convergence
         self._window = msgspec.structs.replace(window, hold=window.hold.union(tracks.outside_hold(ctx)))
         acks = {server: self._view.facts[server].ack for server in owing if self._view.facts[server].links}
         self._acks = {server: ack for server, ack in acks.items() if ack is not None}
@@ -286,7 +286,7 @@ async def _changing(
     ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, restart: pending.Restart
 ) -> tuple[tuple[names.RoleName, str], ...]:
     """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""
-    name = ctx.master.convergence.targets[server].name
+    name = ctx.convergence.targets[server].name
     current = await expanded_revision(ctx, state, pending.running_revision(ctx, server))
     wanted = await expanded_revision(ctx, state, restart.revision)
     stops = replica_sets.changing_roles(current, wanted, name)

@@ -133,7 +133,7 @@ def _divide(
     if not is_upgrade:
         divided = cohorts.divide(layout, members, version)
         return divided, len(divided) - 1
-    facts = ctx.master.convergence.facts
+    facts = ctx.convergence.facts
     managed = [one for one in members if (ack := facts[one.id].ack) is None or ack.platform]
     return cohorts.divide_upgrade(layout, managed, version, ctx.deps.server)
 
@@ -146,7 +146,7 @@ def _without_adopted(
     """
     if ctx.master.offers.adopted_as(document.digest) is None:
         return members
-    return [one for one in members if not ctx.master.convergence.keeps_newer(one.id)]
+    return [one for one in members if not ctx.convergence.keeps_newer(one.id)]
 
 
 def _without_frozen(
@@ -283,7 +283,7 @@ def affected_servers(
         bound |= rotations.started_by(ctx, changed)
     changed |= bound
     changed -= set(known_versions.servers_lacking(ctx, features.STAGES, changed))
-    convergence = ctx.master.convergence
+    convergence = ctx.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
     active = _with_active_instance(ctx, difference)
     return [

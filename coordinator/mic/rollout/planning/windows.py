@@ -58,7 +58,7 @@ def servers_still_waiting(ctx: context.RequestContext) -> dict[names.ServerId, t
     """Return the servers that have not started an earlier change yet, because they are waiting for a maintenance
     window. The result maps each server to the replica sets of its pending restarts.
     """
-    view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
+    view, earlier = ctx.convergence, ctx.state.latest_rollout.record
     restarts = {} if earlier is None else earlier.restarts
     return {
         server: restarts.get(server, ())
@@ -72,7 +72,7 @@ def is_scheduled(ctx: context.RequestContext) -> bool:
     """Return whether the active revision only waits for windows and thaws. That is not the case while a server that
     had to start the revision immediately is not ready.
     """
-    view, active = ctx.master.convergence, ctx.state.last_change.revision
+    view, active = ctx.convergence, ctx.state.last_change.revision
     immediate = {
         server
         for owed in pending.changes_of(ctx, ctx.state)
@@ -95,7 +95,7 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
     """Return the connected servers that may not restart because too few other replicas are up. The site relay or
     `restart_queue` makes this decision.
     """
-    view, target = ctx.master.convergence, ctx.state.content.target
+    view, target = ctx.convergence, ctx.state.content.target
     queued = target.content.window.queued if target and target.content.window else ()
     return tuple(
         server
@@ -109,7 +109,7 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
 
 def awaited_window(ctx: context.RequestContext) -> str:
     """Return the window for which connected servers are waiting, or an empty string if none is waiting for one."""
-    view = ctx.master.convergence
+    view = ctx.convergence
     waiting = (
         restart for server, restart in pending.restarts_by_server(ctx).items() if view.facts[server].links
     )
@@ -163,7 +163,7 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
     """Reject an urgent change if one of its servers would take along its half of a waiting move."""
     if not proposal.request.options.urgent:
         return
-    view = ctx.master.convergence
+    view = ctx.convergence
     changed = {
         location.server
         for change in proposal.plan.difference.roles

@@ -160,7 +160,7 @@ def _target(state: mic_state.State) -> objects.Target:
 
 
 def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
-    view = ctx.master.convergence
+    view = ctx.convergence
     for server, entry in view.targets.items():
         facts, since = view.facts[server], pending.running_revision(ctx, server)
         if membership.is_enrolled(server):
@@ -208,7 +208,7 @@ def _joining(
 
 def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> int:
     """Return the revision of a server that has not reported one since a recovery, or to this coordinator."""
-    view, records = ctx.master.convergence, ctx.state.records
+    view, records = ctx.convergence, ctx.state.records
     ack, owed = view.facts[server].ack, pending.restart_of(ctx, server)
     if same := [
         number for number, record in records.items() if ack is not None and record.digest == ack.digest

@@ -59,7 +59,7 @@ def _replicas(
     ctx: context.RequestContext, found: Sequence[projection.Restart], document: model.Document
 ) -> Iterator[forecast.Note]:
     """Ask the gate about each restart at a site where some of the replicas in `document` may not be ready."""
-    active, view = ctx.state.expanded, ctx.master.convergence
+    active, view = ctx.state.expanded, ctx.convergence
     working = {
         entry.name
         for server, entry in view.targets.items()
@@ -116,7 +116,7 @@ def _older_agents(found: Sequence[projection.Restart]) -> Iterator[forecast.Note
 
 
 def _busy(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
-    postponing, facts = replica_sets.postponing_roles(ctx.state.document), ctx.master.convergence.facts
+    postponing, facts = replica_sets.postponing_roles(ctx.state.document), ctx.convergence.facts
     asking = [one for one in found if one.asks_programs and not postponing.isdisjoint(one.stopped)]
     roles: set[names.RoleName] = {role for one in asking for role in one.stopped if role in postponing}
     longest_s = max((replica_sets.postpones_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0)

@@ -98,7 +98,7 @@ class _Application:
         """Describe the sites that have a role of the application, or that one of its releases concerns."""
         hosts, targets = (
             _servers(self._ctx.state.document).get(self._name, ()),
-            self._ctx.master.convergence.targets,
+            self._ctx.convergence.targets,
         )
         found: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         others: dict[str, list[names.ServerId]] = collections.defaultdict(list)
@@ -113,7 +113,7 @@ class _Application:
         return tuple(self._site(site, servers) for site, servers in sorted(found.items()))
 
     def _site(self, site: str, servers: Sequence[names.ServerId]) -> api.Site:
-        facts = self._ctx.master.convergence.facts
+        facts = self._ctx.convergence.facts
         servers = [server for server in servers if health.is_installed(self._ctx, server)]
         acks = {one: by_application.ack_of(ack, (self._name,)) for one in servers if (ack := facts[one].ack)}
         running = filter(None, (self._running(server, acks.get(server)) for server in servers))
@@ -162,7 +162,7 @@ class _Application:
         restarts = [one for server in owing if (one := pending.restart_of(view, server))]
         if not restarts and any(one.revision in self.staged for one in awaited):
             yield "stage", 0.0
-        facts = self._ctx.master.convergence.facts
+        facts = self._ctx.convergence.facts
         yield "restart" if all(facts[server].links for server in servers) else "connection", 0.0
         for restart in restarts:
             if until := restart_status.frozen_until(view, restart.conditions, site):

@@ -70,7 +70,7 @@ def _programs(scope: scopes.Scope | None) -> tuple[str, ...]:
 
 
 def _sites(ctx: context.RequestContext, attribution: faults.Attribution) -> stages.Sites:
-    view, scope, now = ctx.master.convergence, attribution.scope, ctx.clock.monotonic()
+    view, scope, now = ctx.convergence, attribution.scope, ctx.clock.monotonic()
     found: dict[str, set[str]] = collections.defaultdict(set)
     for server, entry in view.targets.items():
         if scope is not None and entry.name not in scope.servers:
@@ -103,7 +103,7 @@ async def of_active_change(ctx: context.RequestContext, entry: records.Rollout) 
         (one for one in ctx.state.latest_rollout.unfinished if one.own_revision == record.revision), None
     )
     attribution = faults.Attribution(
-        ctx.master.convergence,
+        ctx.convergence,
         scope,
         ctx.state.expanded,
         lambda version: version >= entry.version or (own is not None and own.is_contained_in(version)),
@@ -127,7 +127,7 @@ def _states(
     ctx: context.RequestContext, attribution: faults.Attribution, entry: records.Rollout
 ) -> Iterator[str]:
     """Yield the progress of each reachable server that the change has to wait for."""
-    view, scope, now = ctx.master.convergence, attribution.scope, ctx.clock.monotonic()
+    view, scope, now = ctx.convergence, attribution.scope, ctx.clock.monotonic()
     hurried = _expedited_servers(ctx)
     for server, place in view.targets.items():
         facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
@@ -184,10 +184,10 @@ def _has_new_failure(facts: convergence.Facts, entry: records.Rollout) -> bool:
 
 def _wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return what keeps a connected server from starting the revision that it should run."""
-    ack, restart = ctx.master.convergence.facts[server].ack, pending.restart_of(ctx, server)
+    ack, restart = ctx.convergence.facts[server].ack, pending.restart_of(ctx, server)
     if ack is None or restart is None or restarts.awaited_revision(ack) != restart.revision:
         return stages.RUNNING
-    if restart_status.frozen_until(ctx, restart.conditions, ctx.master.convergence.targets[server].site):
+    if restart_status.frozen_until(ctx, restart.conditions, ctx.convergence.targets[server].site):
         return stages.FROZEN
     if restart.conditions.period and ack.code == messages.WINDOW_CLOSED:
         return stages.SCHEDULED

@@ -75,7 +75,7 @@ def _from_history(ctx: context.RequestContext) -> Record:
         )
     version = names.Version(revision.generation, revision.revision)
     parent = names.Version(revision.generation, history.parent(ctx, revision.revision))
-    step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.master.convergence.targets))
+    step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.convergence.targets))
     return Record(
         id=state.rollout if is_active else f"r{revision.revision}",
         author=revision.author,
@@ -192,7 +192,7 @@ def view(
         first_revision=record.first_revision,
         id=record.id,
         applications=record.applications,
-        downloads=usage.downloads(ctx, ctx.master.convergence.targets),
+        downloads=usage.downloads(ctx, ctx.convergence.targets),
         confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
         migration=None
         if progress is None
@@ -213,7 +213,7 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
     if _outcome(ctx, record) != convergence.RolloutState.RUNNING:
         return rollout_progress.Waiting()
     # A rollout ends without its offline servers, which may then return and wait for their window.
-    view = ctx.master.convergence
+    view = ctx.convergence
     sites = [
         entry.site
         for server, entry in view.targets.items()
@@ -233,7 +233,7 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
 
 
 def _stage(ctx: context.RequestContext, record: Record, index: int, state: State) -> stages.Stage:
-    step, observed = record.steps[index], ctx.master.convergence
+    step, observed = record.steps[index], ctx.convergence
     position = min(record.step, len(record.steps) - 1)
     if state is State.DONE or index < position or (record.current is None and record.in_progress):
         stage_state = "done"
@@ -358,14 +358,14 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
 
 
 def _has_converged(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    facts = ctx.master.convergence.facts.get(server)
+    facts = ctx.convergence.facts.get(server)
     return facts is not None and facts.sync is convergence.Sync.CONVERGED
 
 
 def _blocking(
     ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None
 ) -> base.Blocking:
-    if server is not None and server in ctx.master.convergence.targets:
+    if server is not None and server in ctx.convergence.targets:
         return status.blocking(ctx, server)
     return base.Blocking(name, "", "unknown", membership.NOT_ENROLLED, 0.0)
 

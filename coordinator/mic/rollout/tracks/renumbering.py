@@ -55,7 +55,7 @@ def of_staged(
 
 def _with_offline(ctx: context.RequestContext, record: Record) -> Record:
     """Record which servers are offline when a rollout gets a new revision, which cannot have cut them off."""
-    facts = ctx.master.convergence.facts
+    facts = ctx.convergence.facts
     offline = (
         server
         for server in record.servers

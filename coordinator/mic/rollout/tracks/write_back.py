@@ -287,7 +287,7 @@ async def _attribute_changes(
     If that is unknown, the change applies to all applications.
     """
     view, names, result = (
-        ctx.master.convergence,
+        ctx.convergence,
         applications.of_document(after.document),
         list[pending.OwedChange](),
     )

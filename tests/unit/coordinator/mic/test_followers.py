@@ -27,7 +27,7 @@ async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_
 
     admission = types.SimpleNamespace(name="c1", server_id="c1", state=objects.AdmissionState.PLACED)
     ctx: Any = types.SimpleNamespace(
-        master=types.SimpleNamespace(convergence=types.SimpleNamespace(targets={})),
+        convergence=types.SimpleNamespace(targets={}),
         state=types.SimpleNamespace(
             version=types.SimpleNamespace(revision=1),
             prepared=None,
