@@ -145,7 +145,7 @@ class Client:
         return leases.Lock(self._api, election, value, ttl, timeout)
 
     def leader(self, election: str) -> kv.Item | None:
-        """Return the key and value of an election's leader, or None if there is no candidate."""
+        """Return the key and value of an election's leader, or None if no candidate has won."""
         return runtimes.run(operations.leader(self._api, election))
 
     # --- the configuration --------------------------------------------------------------------------------------------

@@ -114,6 +114,11 @@ async def consume(
     lease: leases.Lease | None = None
     try:
         while not consumer.has_ended:
+            if lease is not None and lease.is_inherited:
+                raise errors.UsageError(
+                    "a forked process cannot continue its parent's call of `take`",
+                    hint="end the child process before the handler returns, or fork before you call `take`",
+                )
             try:
                 if lease is not None and not lease.alive:
                     await lease.end(api.runtime)
@@ -133,7 +138,7 @@ async def consume(
                 )
                 count, first_failure = count + finished, first_failure or failure
     finally:
-        if lease is not None:
+        if lease is not None and not lease.is_inherited:
             await _stop(api, consumer, lease)
     if first_failure is not None:
         raise first_failure

@@ -4,9 +4,13 @@
 counts the time to live from the moment at which it sent the last successful renewal.
 
 Renewals run in threads even in an asyncio program, so that a busy event loop does not cost the program its lease.
+
+A lease belongs to the process that created it. A forked child sends no request for an inherited lease, and does not
+touch the lease's thread locks, which a thread of the parent may have held during the fork.
 """
 
 import contextlib
+import logging
 import math
 import threading
 import time
@@ -15,7 +19,7 @@ from typing import Self
 from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.client import key_requests
-from coordinator.client.portable import runtimes
+from coordinator.client.portable import ownership, runtimes
 from tiercast import transactions, transport
 
 RENEWALS = 3  # per time to live, at least
@@ -25,6 +29,7 @@ FAILOVER_S = (
 SHORTEST_INTERVAL_S = 1.0
 ATTEMPTS = 20  # per time to live, while no renewal succeeds
 _FINAL = (errors.NotFoundError, errors.NotAllowedError, errors.UnauthenticatedError)
+_LOG = logging.getLogger("tiercast")
 
 
 def _now() -> float:
@@ -51,6 +56,7 @@ class Lease:
 
     async def _grant(self, api: transport.Transport, ttl_s: float) -> None:
         self._api = api.on(runtimes.BLOCKING)
+        self._process = ownership.current_process()
         self.ttl_s = ttl_s
         self._until = _now() + ttl_s
         self.id = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl_s})).as_(kv.Lease).lease
@@ -64,10 +70,17 @@ class Lease:
         threading.Thread(target=self._keep_alive, name=f"tiercast lease {self.id}", daemon=True).start()
 
     @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a forked child of the process that owns the lease."""
+        return self._process != ownership.current_process()
+
+    @property
     def alive(self) -> bool:
         """Whether the lease is guaranteed to still exist at the coordinator. Once this property is false, it never
-        becomes true again.
+        becomes true again. It is false in a forked child, which does not learn of renewals.
         """
+        if self.is_inherited:
+            return False
         if _now() >= self._until:
             self._ended.set()
         return not self._ended.is_set()
@@ -91,6 +104,8 @@ class Lease:
 
     async def end(self, runtime: runtimes.Runtime) -> None:
         """Revoke the lease through a runtime. If the caller is interrupted, a thread makes the one attempt instead."""
+        if self.is_inherited:
+            return
         self._ended.set()
         try:
             await self._request_revocation(runtime)
@@ -178,6 +193,7 @@ class Lock:
         self._ttl_s, self._timeout = ttl_s, timeout
         self._lease: Lease | None = None
         self._is_first = False
+        self._obstacle = ""
         self.key = ""
         self.revision = 0
         """A fencing token. Each holder of the lock gets a greater value than all earlier holders."""
@@ -204,16 +220,19 @@ class Lock:
 
     async def enter(self, runtime: runtimes.Runtime, cancelled: threading.Event | None = None) -> None:
         """Acquire the lock through a runtime. An interrupted call leaves the lock's queue."""
-        if self._lease is not None:
+        if self._lease is not None and not self._lease.is_inherited:
             raise errors.UsageError(
                 f"this Lock object already holds or is waiting for the lock {self._name}",
                 hint="release the lock before you acquire it again",
             )
+        self._obstacle = ""
         deadline = math.inf if self._timeout is None else _now() + self._timeout
         try:
             while not await self._try_acquire(self._api.on(runtime), deadline):
                 if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
-                    raise errors.TimedOutError(f"gave up waiting for the lock {self._name}")  # noqa: TRY301 leaves the queue
+                    raise errors.TimedOutError(  # noqa: TRY301 leaves the queue
+                        f"gave up waiting for the lock {self._name}", hint=self._obstacle
+                    )
         except BaseException:
             await self.leave(runtime)
             raise
@@ -229,6 +248,7 @@ class Lock:
             if self._lease is None or not self._lease.alive:
                 await self._join(api)
             queued, revision = await key_requests.read_queue(api.send, self._name, self.revision)
+            self._report_obstacle(key_requests.describe_obstacle(self._name, queued))
             if queued:
                 wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
                 await key_requests.wait_for_turn(api.send, queued, revision, wait_s)
@@ -241,6 +261,12 @@ class Lock:
                 raise
             await api.pause()
         return False
+
+    def _report_obstacle(self, obstacle: str) -> None:
+        """Log ordinary keys that block the lock, because a caller without a timeout would wait for ever in silence."""
+        if obstacle and obstacle != self._obstacle:
+            _LOG.warning("%s", obstacle)
+        self._obstacle = obstacle
 
     async def _join(self, api: transport.Transport) -> None:
         await self.leave(api.runtime)
@@ -263,8 +289,9 @@ class Lock:
         """Release the lock through a runtime. With `check_held`, raises `ConflictError` if the lock had been lost."""
         was_lost = self._is_first and not self.held
         lease, self._lease, self._is_first = self._lease, None, False
-        if lease is not None:
-            await lease.end(runtime)
+        if lease is None or lease.is_inherited:
+            return
+        await lease.end(runtime)
         if was_lost and check_held:
             raise errors.ConflictError(
                 f"the lock {self._name} was lost before the work was finished",

@@ -93,8 +93,10 @@ async def wait_published(
 
 
 async def leader(api: transport.Transport, election: str) -> kv.Item | None:
-    candidates = await get_prefix(api, key_requests.lock_queue_prefix(election))
-    return min(candidates, key=lambda item: item.create_revision, default=None)
+    queue = await get_prefix(api, key_requests.lock_queue_prefix(election))
+    oldest = min(queue, key=lambda item: item.create_revision, default=None)
+    # No candidate wins while an older ordinary key exists.
+    return oldest if oldest is not None and key_requests.is_contender(election, oldest) else None
 
 
 async def status(api: transport.Transport, *, application: str | None = None) -> base.StatusView:

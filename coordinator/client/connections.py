@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import TypeVar
 
 from coordinator.client import http_messages, proxy
-from coordinator.client.portable import runtimes
+from coordinator.client.portable import ownership, runtimes
 from coordinator.support import http_proxy, redaction
 
 IDLE_CONNECTIONS = 16  # for each server; a client that needs more at one time closes the others
@@ -30,6 +30,10 @@ _failed_proxies: dict[tuple[str, str], str] = {}
 """Maps a pair of a proxy and a server to the reason why the proxy could not reach the server. An entry is added
 only if a direct connection then worked, and later connections to that server skip the proxy.
 """
+
+
+class ErrorPageError(OSError):
+    """A proxy in front of the API has responded with an error of its own. It may have forwarded the request."""
 
 
 class Connection:
@@ -74,8 +78,8 @@ class Connection:
                     pass
             if silent_s:
                 _detect_silence(plain, silent_s)
-            self._socket = self._tls.wrap_socket(
-                plain, server_hostname=self.server[0], do_handshake_on_connect=False
+            self._socket = ownership.register(
+                self._tls.wrap_socket(plain, server_hostname=self.server[0], do_handshake_on_connect=False)
             )
         try:
             await self._run_tls_operation(runtime, self._socket.do_handshake, timeout_s)
@@ -109,7 +113,11 @@ class Connection:
         return await self._run_tls_operation(runtime, lambda: self._socket.recv(_RECEIVE_BYTES), timeout_s)
 
     def is_quiet(self) -> bool:
-        """Return whether the server has neither closed this idle connection nor sent anything on it."""
+        """Return whether this idle connection belongs to this process, and the server has neither closed it nor sent
+        anything on it.
+        """
+        if ownership.is_foreign(self._socket):
+            return False
         try:
             self._socket.recv(1)
         except OSError as error:
@@ -117,7 +125,7 @@ class Connection:
         return False
 
     def close(self) -> None:
-        self._socket.close()
+        ownership.close(self._socket)
 
     def explain(self, error: Exception) -> str:
         """Return why the connection failed, including any failure of the proxy."""
@@ -133,15 +141,11 @@ class Pool:
 
     def __init__(self, idle_s: float) -> None:
         self._idle_s = idle_s
-        self._pid = os.getpid()
         self._idle: dict[Server, collections.deque[Connection]] = {}
         weakref.finalize(self, _close_all, self._idle)
 
     def acquire(self, server: Server) -> Connection | None:
         """Return the most recently used connection to a server that still appears to work."""
-        if self._pid != os.getpid():
-            self.close()
-            self._pid = os.getpid()
         with contextlib.suppress(LookupError):
             while True:
                 connection = self._idle[server].pop()
@@ -176,7 +180,9 @@ async def _connect(runtime: runtimes.Runtime, server: Server, timeout_s: float) 
     for family, kind, protocol, _, address in await runtime.resolve(*server):
         with contextlib.ExitStack() as on_failure:
             try:
-                connection = on_failure.enter_context(socket.socket(family, kind, protocol))
+                connection = on_failure.enter_context(
+                    ownership.register(socket.socket(family, kind, protocol))
+                )
                 connection.settimeout(0)
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 code = connection.connect_ex(address)
@@ -222,6 +228,8 @@ def failure_reason(error: Exception) -> str:
         return f"the TLS connection failed ({cause})" if cause else "the TLS connection failed"
     if isinstance(error, TimeoutError):
         return "timed out"
+    if isinstance(error, ErrorPageError):
+        return str(error)
     if isinstance(error, http_messages.NotHttpError):
         return "the response is not HTTP"
     return redaction.reason(error).lower()

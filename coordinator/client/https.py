@@ -6,6 +6,7 @@
 - If a request for a change gets no response, the client never sends it to another server automatically, because the
   change may already have been made. The caller may repeat the request with the same idempotency key.
 - A connection is used again if the server has not closed it.
+- A proxy's error page counts as a missing response.
 - Refused connections are retried briefly (see `retry`).
 """
 
@@ -170,6 +171,7 @@ class HttpsClient:
                 self._pool.release(connection)
             else:
                 connection.close()
+        _reject_error_page(response)
         headers = response.headers
         as_of = headers.get(api_client.AS_OF.lower(), "")
         answer = api_client.answered(response.status, bytes(response.body), as_of)
@@ -197,6 +199,24 @@ def _check_size(response: http_messages.Response, limit_bytes: int) -> None:
         raise errors.ProtocolError(f"the system's response is too large (limit {limit_bytes} bytes)")
 
 
+class _OwnError(msgspec.Struct):
+    """The fields that every error response of the API has."""
+
+    code: str
+    detail: str
+
+
+def _reject_error_page(response: http_messages.Response) -> None:
+    """Raise `ErrorPageError` for a server error that does not come from Tiercast."""
+    if response.status >= 500:
+        try:
+            msgspec.json.decode(response.body, type=_OwnError)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            raise connections.ErrorPageError(
+                f"a proxy or another server sent an error page with HTTP status {response.status}"
+            ) from None
+
+
 def _lines(connection: connections.Connection, timeout_s: float) -> Iterator[bytes]:
     response = http_messages.Response()
     while not response.is_complete:
@@ -206,6 +226,7 @@ def _lines(connection: connections.Connection, timeout_s: float) -> Iterator[byt
             yield from bytes(response.body[: end - 1]).split(b"\n")
             del response.body[:end]
         _check_size(response, ANSWER_BYTES)
+    _reject_error_page(response)
     api_client.answered(response.status, bytes(response.body))
     if response.body:
         yield bytes(response.body)
@@ -253,7 +274,9 @@ class _Attempts:
         self._reasons[connection.url] = connection.explain(error)
         self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(error, socket.gaierror)
-        if connection.idle_since is not None and not isinstance(error, TimeoutError):
+        if connection.idle_since is not None and not isinstance(
+            error, (TimeoutError, connections.ErrorPageError)
+        ):
             # The server closed a kept connection just now, so a new connection may well work.
             self._untried.insert(0, connection.server)
             self.has_connected = False

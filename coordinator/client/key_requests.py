@@ -12,6 +12,7 @@ import msgspec
 from coordinator.apitypes import kv
 from coordinator.client import api_client, polling
 from coordinator.client.portable import runtimes
+from coordinator.support import wording
 
 KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
@@ -134,6 +135,27 @@ def lock_queue_prefix(lock: str) -> str:
     prefix, and the client with the oldest key holds the lock.
     """
     return f"{lock.rstrip('/')}/"
+
+
+def is_contender(lock: str, item: kv.Item) -> bool:
+    """Return whether a key below a lock's name stands for a client in the lock's queue. Such a key is named after its
+    lease, which a few of etcd's client libraries write in decimal.
+    """
+    prefix = lock_queue_prefix(lock)
+    return bool(item.lease) and item.name.endswith((f"{prefix}{item.lease:x}", f"{prefix}{item.lease}"))
+
+
+def describe_obstacle(lock: str, queued: list[kv.Item]) -> str:
+    """Return an explanation if ordinary keys block a lock, or else an empty string."""
+    ordinary = [item for item in queued if not is_contender(lock, item)]
+    if not ordinary:
+        return ""
+    lifetime = "" if any(item.lease for item in ordinary) else ", which have no lease and never expire"
+    return (
+        f"the lock {lock} is blocked by ordinary keys below its name{lifetime}: "
+        f"{wording.listing([wording.one_line(item.name) for item in ordinary])}; "
+        "choose a lock name that has no keys below it, or delete those keys"
+    )
 
 
 async def read_queue(send: Send, lock: str, revision: int) -> tuple[list[kv.Item], int]:

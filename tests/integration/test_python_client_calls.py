@@ -30,13 +30,16 @@ class Server:
     def __init__(self):
         self.entries, self.leases, self.writes, self.transports = ["1", "2", "3"], set(), [], []
         self.waiting = self.dropped_responses = 0
+        self.items = [{"key": "/kv/held/1", "value": "1", "create_revision": 1, "lease": 1}]
+        self.error_pages = []
 
     async def respond(self, request):
         if request.transport not in self.transports:
             self.transports.append(request.transport)
         body = await request.json() if request.can_read_body else {}
         action = getattr(self, f"on_{request.path.rpartition('/')[2]}", self.hang)
-        return web.json_response(await action(request, body))
+        result = await action(request, body)
+        return self.error_pages.pop() if self.error_pages else web.json_response(result)
 
     async def hang(self, _request, _body):
         self.waiting += 1
@@ -46,7 +49,7 @@ class Server:
             self.waiting -= 1
 
     async def on_keys(self, _request, _body):
-        return {"revision": 5, "items": [{"key": "/kv/held/1", "value": "1", "create_revision": 1}]}
+        return {"revision": 5, "items": self.items}
 
     async def on_txn(self, request, _body):
         self.writes.append(request.headers["Idempotency-Key"])
@@ -136,6 +139,45 @@ async def test_a_forked_process_opens_its_own_connection(server):
     )
     await anyio.run_process([sys.executable, "-c", script])
     assert len(server.transports) == 2
+
+
+@pytest.mark.parametrize(
+    ("status", "page"), [(502, "<html>Bad Gateway</html>"), (503, ""), (504, '{"message": "timeout"}')]
+)
+async def test_an_error_page_of_a_proxy_is_an_outage(server, status, page):
+    def fail(count):
+        server.error_pages = [web.Response(status=status, text=page) for _ in range(count)]
+
+    fail(2)
+    assert await server.client.get("a")
+    fail(1)
+    assert await server.client.put("a", "1") == 7
+    assert (len(server.writes), len(set(server.writes))) == (2, 1)
+    impatient = aio.Client(tiercast.Client(**server.settings, retry=0))
+    fail(2)
+    with pytest.raises(tiercast.UnreachableError, match=str(status)):
+        await impatient.get("a")
+    with pytest.raises(tiercast.UnknownOutcomeError):
+        await impatient.put("a", "1")
+
+
+@pytest.mark.parametrize(("name", "lease"), [("last-run", 0), ("last-run", 26), ("inner/1a", 26)])
+async def test_an_ordinary_key_is_not_the_leader_and_is_named_as_the_obstacle(server, caplog, name, lease):
+    async def on_watch(_request, _body):
+        return {"revision": 5}
+
+    server.on_watch = on_watch
+    candidate = {"key": "/kv/vote/1b", "lease": 27, "create_revision": 3}
+    server.items = [candidate, {"key": f"/kv/vote/{name}", "lease": lease, "create_revision": 2}]
+    assert await server.client.leader("vote") is None
+    with pytest.raises(tiercast.TimedOutError) as raised:
+        async with server.client.campaign("vote", "n1", timeout=0):
+            pass
+    assert f"vote/{name}" in raised.value.hint
+    assert "vote/1b" not in raised.value.hint
+    assert caplog.messages == [raised.value.hint]
+    candidate["create_revision"] = 1
+    assert (await server.client.leader("vote")).key == "/kv/vote/1b"
 
 
 def handlers(server, booked, pool):

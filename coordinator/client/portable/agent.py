@@ -13,7 +13,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
 
-from . import exceptions, runtimes
+from . import exceptions, ownership, runtimes
 
 RESPONSE_S = 30.0
 RETRY_S = 0.5
@@ -66,7 +66,7 @@ class Exchange:
         line = json.dumps(request, ensure_ascii=False, separators=(",", ":")).encode() + b"\n"
         try:
             if self._socket is None:
-                self._socket = socket.socket(socket.AF_UNIX)
+                self._socket = ownership.register(socket.socket(socket.AF_UNIX))
                 await self._connect(self._socket)
             with contextlib.suppress(BrokenPipeError):  # a denial is sent before the request is read
                 await runtimes.send_all(self._runtime, self._socket, line, self._timeout_s)
@@ -103,9 +103,17 @@ class Exchange:
         self._answered_at = time.monotonic()
         return checked(line)
 
+    def is_foreign(self) -> bool:
+        """Return whether this process has inherited the connection or lost its descriptor."""
+        return self._socket is not None and ownership.is_foreign(self._socket)
+
     def is_reusable(self) -> bool:
         """Return whether the last response is recent, and the agent has not closed the connection since."""
-        if self._socket is not None and time.monotonic() < self._answered_at + _REUSE_S:
+        if (
+            self._socket is not None
+            and time.monotonic() < self._answered_at + _REUSE_S
+            and not self.is_foreign()
+        ):
             try:
                 self._socket.recv(1)
             except OSError as error:
@@ -114,7 +122,7 @@ class Exchange:
 
     def close(self) -> None:
         if self._socket is not None:
-            self._socket.close()
+            ownership.close(self._socket)
 
 
 _idle: dict[tuple[runtimes.Runtime, str], list[Exchange]] = {}
@@ -128,7 +136,6 @@ def _close_idle() -> None:
 
 
 atexit.register(_close_idle)
-os.register_at_fork(after_in_child=_close_idle)
 
 
 def _kept_exchange(runtime: runtimes.Runtime, place: str) -> Exchange:
@@ -334,7 +341,9 @@ class Watch:
         self._has_responded = False
 
     async def next(self, on_outage: Callable[[str], None] = lambda _reason: None) -> bytes:
-        """Return the next batch of changes."""
+        """Return the next batch of changes. A forked process gets its own connection, and starts with all keys."""
+        if self._exchange is not None and self._exchange.is_foreign():
+            self.close()
         while True:
             try:
                 if self._exchange is None:

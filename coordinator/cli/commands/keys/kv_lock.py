@@ -25,7 +25,6 @@ from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import options, session
 from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
 from coordinator.client import api_client, key_requests
-from coordinator.support import wording
 
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
 RENEWALS: Final = 3  # renewals per TTL
@@ -198,7 +197,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
             if not before:
                 lease.renew()
                 return
-            blocker = _ordinary_keys(key, before)
+            blocker = key_requests.describe_obstacle(key, before)
             if announced != blocker:
                 console.message(blocker or f"{key} is locked; waiting at position {len(before)} in the queue")
                 announced = blocker
@@ -219,19 +218,6 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
         lease.renew()
         if console.clock.monotonic() >= lease.until:
             raise LostError("the lock's lease has expired")
-
-
-def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
-    """Return an explanation if the lock is blocked by keys that have no lease and therefore never expire.
-    Otherwise return an empty string.
-    """
-    ordinary = [wording.one_line(item.name) for item in queued if not item.lease]
-    if not ordinary:
-        return ""
-    return (
-        f"the lock {key} is blocked by ordinary keys below its name, which have no lease and never expire: {wording.listing(ordinary)}; "
-        "choose a lock name that has no keys below it, or delete those keys"
-    )
 
 
 def _renew_until_exit(
