@@ -58,7 +58,7 @@ async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     if ctx.track or not ctx.applications:  # the pending changes of a joint release belong to its applications
         is_owed = await _delay_restarts(ctx)
         is_owed |= await _offer_urgent_fix(ctx)
-    await _watch_owed_releases(ctx)
+    await _reconcile_owed_releases(ctx)
     if ctx.state.latest_rollout.in_progress is None:
         return TURNS_POLL_S if is_owed or ctx.state.latest_rollout.owed else None
     try:
@@ -97,7 +97,7 @@ async def _offer_urgent_fix(ctx: context.RequestContext) -> bool:
     return bool(wanted[0])
 
 
-async def _watch_owed_releases(ctx: context.RequestContext) -> None:
+async def _reconcile_owed_releases(ctx: context.RequestContext) -> None:
     """Store the progress of the owed releases, and stop or revert one that has failed. The newest comes first, because
     it is the likeliest cause of a failure.
     """
@@ -107,21 +107,27 @@ async def _watch_owed_releases(ctx: context.RequestContext) -> None:
         txn = transaction.Transaction(ctx, None)
         for stored in reversed(ctx.state.latest_rollout.owed):
             own = tracks.of_record(ctx, stored)
-            record, reaction = await own.component(owed_releases.Watcher).watch(own, stored)
-            if record is None:
-                txn.end_owed(stored)
-            elif reaction is None:
-                txn.save_owed(record)
-            else:
-                await _react(tracks.for_change(ctx, stored.applications), record, reaction)
-                return
+            observer = own.component(owed_releases.Observer)
+            observed = await observer.observe(own, stored)
+            record = owed_releases.with_progress(stored, observed)
+            match decision := decide.decide_owed(stored, observed):
+                case decide.Finish():
+                    observer.forget(stored)
+                    txn.end_owed(stored)
+                case decide.Wait():
+                    txn.save_owed(record)
+                case decide.Stop() | decide.Revert():
+                    await _stop_or_revert_owed(tracks.for_change(ctx, stored.applications), record, decision)
+                    return
         if txn.state is not txn.ctx.state:
             await txn.commit()
 
 
-async def _react(ctx: context.RequestContext, record: Record, reaction: decide.Stop | decide.Revert) -> None:
-    reason = reaction.reason
-    if isinstance(reaction, decide.Revert):
+async def _stop_or_revert_owed(
+    ctx: context.RequestContext, record: Record, decision: decide.Stop | decide.Revert
+) -> None:
+    reason = decision.reason
+    if isinstance(decision, decide.Revert):
         message = f"revision {record.first_version.revision} was reverted automatically: {reason}"
         txn = transaction.Transaction(ctx, context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""))
         txn.detail = message

@@ -2,7 +2,8 @@
 
 A rollout ends without its offline servers, and a later change can take its place while servers wait for their windows.
 Its record then becomes an *owed release* (`rollout_store.Latest.owed`), which remains until the last server has started
-the release. Until then, an operator can pause or abort the release, and a failure halts or reverts it.
+the release. Until then, an operator can pause or abort the release, and a failure halts or reverts it;
+`decide.decide_owed` makes that decision.
 """
 
 from collections.abc import Iterable
@@ -41,8 +42,8 @@ def unstarted_servers(
 
 
 def from_rollout(view: convergence.Convergence, record: Record) -> Record | None:
-    """Return the owed release of a rollout that has just ended, or None if no server owes the release. `Watcher` later
-    drops the servers that the release does not affect.
+    """Return the owed release of a rollout that has just ended, or None if no server owes the release. `Observer` later
+    finds the servers that the release does not affect.
     """
     if record.state is not State.DONE or not record.activated or record.migration is not None:
         return None
@@ -156,28 +157,29 @@ def resume_release(view: convergence.Convergence, record: Record, reason: str) -
     return msgspec.structs.replace(record, state=State.RUNNING, reason=reason, owing=owing)
 
 
-class Watcher:
-    """Evaluates the servers that start an owed release, and remembers since when each of them has been healthy."""
+def with_progress(record: Record, observed: decide.ObservedOwed) -> Record:
+    """Return the record of an owed release without the servers that have finished."""
+    owing = tuple(sorted((*observed.unstarted, *observed.unproven)))
+    return msgspec.structs.replace(record, owing=owing, already_failing=observed.already_failing)
+
+
+class Observer:
+    """Observes the servers of the owed releases, and remembers since when each of them has been healthy."""
 
     is_per_track = True
 
     def __init__(self) -> None:
         self._healthy_since: dict[tuple[str, names.ServerId], float] = {}
 
-    async def watch(
-        self, ctx: context.RequestContext, record: Record
-    ) -> tuple[Record | None, decide.Stop | decide.Revert | None]:
-        """Return the record without the servers that have finished, or None if the release has ended. Also return
-        what must happen because of a failure.
-        """
+    async def observe(self, ctx: context.RequestContext, record: Record) -> decide.ObservedOwed:
         view, now = ctx.convergence, ctx.clock.monotonic()
         attribution = await faults.of_rollout(ctx, record)
         scope = attribution.scope
         listed = frozenset(record.owing) if scope is None else scope.servers.intersection(record.owing)
-        waiting, watched, failures = [], [], {}
+        unstarted, unproven, failures = [], [], []
         for server in (one for one, entry in view.targets.items() if entry.name in listed):
             if not attribution.has_started(server):
-                waiting.append(server)
+                unstarted.append(view.targets[server].name)
             elif (
                 view.facts[server].links
                 and server not in view.in_maintenance
@@ -185,23 +187,20 @@ class Watcher:
             ):
                 verdict = attribution.verdict(server, now)
                 if not self._has_finished(record, server, verdict.health, now):
-                    watched.append(server)
+                    unproven.append(view.targets[server].name)
                 if verdict.health is _Health.FAILED and await _answers_for(ctx, record, server, verdict):
-                    failures[server] = verdict
-        is_watching = bool(watched) and record.policy.auto_revert and not record.is_halted
-        # An abort of the rollout in progress can bring a replaced release back.
-        is_obsolete = record.is_replaced and ctx.state.latest_rollout.in_progress is None
-        if is_obsolete or not (waiting or is_watching):
-            self._healthy_since = {key: at for key, at in self._healthy_since.items() if key[0] != record.id}
-            return None, None
-        record = msgspec.structs.replace(
-            record,
-            owing=tuple(sorted(view.targets[server].name for server in (*waiting, *watched))),
+                    failures.append(_describe_failure(ctx, scope, server, verdict))
+        return decide.ObservedOwed(
+            tuple(unstarted),
+            tuple(unproven),
+            tuple(failures),
+            has_rollout_in_progress=ctx.state.latest_rollout.in_progress is not None,
             already_failing=tuple(sorted(attribution.already_failing)),
         )
-        if not failures or record.is_halted or record.is_replaced:
-            return record, None
-        return record, _reaction(ctx, record, scope, failures)
+
+    def forget(self, record: Record) -> None:
+        """Drop the timers of a release that has ended."""
+        self._healthy_since = {key: at for key, at in self._healthy_since.items() if key[0] != record.id}
 
     def _has_finished(
         self, record: Record, server: names.ServerId, health: decide.Health, now: float
@@ -231,19 +230,13 @@ async def _answers_for(
     return bool(roles) or not verdict.roles
 
 
-def _reaction(
-    ctx: context.RequestContext,
-    record: Record,
-    scope: scopes.Scope | None,
-    failures: dict[names.ServerId, faults.Verdict],
-) -> decide.Stop | decide.Revert:
-    """Revert a release only if it alone explains a failure. If a later change has touched the role too, only stop it."""
-    view = ctx.convergence
-    server, verdict = next(iter(failures.items()))
-    entry = view.targets[server]
-    reason = f"{entry.name} ({entry.site}): failed, {verdict.reason or view.reason(server)}"
-    if scope is None or not record.policy.auto_revert:
-        return decide.Stop(reason)
-    if verdict.roles and all(scope.is_untouched(role, ctx.state.expanded) for role in verdict.roles):
-        return decide.Revert(reason)
-    return decide.Stop(reason)
+def _describe_failure(
+    ctx: context.RequestContext, scope: scopes.Scope | None, server: names.ServerId, verdict: faults.Verdict
+) -> decide.OwedFailure:
+    entry = ctx.convergence.targets[server]
+    reason = f"{entry.name} ({entry.site}): failed, {verdict.reason or ctx.convergence.reason(server)}"
+    if scope is None or not verdict.roles:
+        return decide.OwedFailure(reason, is_sole_cause=False)
+    return decide.OwedFailure(
+        reason, all(scope.is_untouched(role, ctx.state.expanded) for role in verdict.roles)
+    )

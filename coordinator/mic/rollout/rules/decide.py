@@ -1,4 +1,4 @@
-"""Decides the next action of a rollout from its record and the observed state of the servers.
+"""Decides the next action of a rollout or an owed release from its record and the observed state of the servers.
 
 The module is pure, and `decide` keeps no memory, so a new coordinator continues a rollout from the record alone.
 docs/design/rollouts.md explains the rules.
@@ -165,6 +165,26 @@ class Observed(msgspec.Struct, frozen=True):
     """The current value for `Record.already_failing`, or None if the servers have not been observed."""
 
 
+class OwedFailure(msgspec.Struct, frozen=True):
+    """The failure of a server that has started an owed release."""
+
+    reason: str
+    is_sole_cause: bool
+    """Whether the release alone explains the failure, because no later change has touched the failed roles."""
+
+
+class ObservedOwed(msgspec.Struct, frozen=True):
+    """The state of the servers of an owed release, which `decide_owed` needs in addition to the record."""
+
+    unstarted: tuple[names.ServerName, ...] = ()
+    unproven: tuple[names.ServerName, ...] = ()
+    """The connected servers that have started the release, and have not yet been healthy on it for long enough."""
+    failures: tuple[OwedFailure, ...] = ()
+    has_rollout_in_progress: bool = False
+    already_failing: tuple[names.RoleName, ...] = ()
+    """The current value for `Record.already_failing`."""
+
+
 def decide(record: Record, observed: Observed, now: float) -> Decision:
     """Return the next action of a rollout in progress. `now` is the monotonic time."""
     decision = _next_action(record, observed, now)
@@ -172,6 +192,22 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
         hold = _hold(record, observed).union(observed.owed_hold)
         return decision if hold == observed.hold else hold
     return observed.owed_hold if _outlives_its_cause(record, observed) else decision
+
+
+def decide_owed(record: Record, observed: ObservedOwed) -> Finish | Stop | Revert | Wait:
+    """Return the next action of an owed release, whose rollout has ended before every server has started it."""
+    needs_watch = bool(observed.unproven) and record.policy.auto_revert and not record.is_halted
+    # An abort of the rollout in progress can bring a replaced release back.
+    is_obsolete = record.is_replaced and not observed.has_rollout_in_progress
+    if is_obsolete or not (observed.unstarted or needs_watch):
+        return Finish()
+    if record.is_halted:
+        return Wait("operator")
+    if record.is_replaced or not observed.failures:
+        return Wait("servers")
+    failure = observed.failures[0]
+    is_reverted = record.policy.auto_revert and failure.is_sole_cause
+    return Revert(failure.reason) if is_reverted else Stop(failure.reason)
 
 
 def _outlives_its_cause(record: Record, observed: Observed) -> bool:
