@@ -467,18 +467,19 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.restarts.projection": "Staged=StagedRevision",
     "coordinator.mic.restarts.restart_status": "interrupted=interrupted_servers left_waiting=count_left_waiting scheduled=count_scheduled",
     "coordinator.mic.rollout.rules.cohorts": "early=encode_early_servers",
-    "coordinator.mic.rollout.planning.conditions": "activated=window_for_activation opened=without_windows prepared=window_for_prepare",
+    "coordinator.mic.rollout.planning.conditions": "activated=restart_policy_for_activation opened=without_windows prepared=restart_policy_for_prepare",
     "coordinator.mic.rollout.actions.controller": "carry_out=commit_decision",
     "coordinator.mic.rollout.rules.decide": "early=encode_early_servers",
     "coordinator.mic.rollout.actions.engine": "pass_rollout=overtake_rollout way_to=plan_migration",
+    "coordinator.mic.rollout.actions.transaction": "Transaction.change_window=change_restart_policy Transaction.set_window=set_restart_policy",
     "coordinator.mic.rollout.reports.forecast": "of=predict_restarts",
     "coordinator.mic.rollout.reports.forecast_notes": "of=for_restarts",
-    "coordinator.mic.rollout.rules.recovered_limits": "with_way_back=with_return_conditions",
+    "coordinator.mic.rollout.rules.recovered_limits": "window=restart_policy_of with_way_back=with_return_conditions",
     "coordinator.mic.rollout.planning.replicas": "announced=announced_last_replicas census=list_replicas down=unready_roles",
     "coordinator.mic.rollout.tracks.request": "RuledOutError=RuleViolationError",
     "coordinator.mic.rollout.starting": "Built=BuiltChange",
     "coordinator.mic.rollout.planning.strategy": "affected=affected_servers",
-    "coordinator.mic.rollout.planning.restart_queue": "remark=replica_note updated=update_window",
+    "coordinator.mic.rollout.planning.restart_queue": "remark=replica_note updated=update_restart_policy",
     "coordinator.mic.rollout.tracks.overtaking": "passes=overtakes separated=separate_from_rollout",
     "coordinator.mic.rollout.reports.views": (
         "look=poll_rollout look_at_migration=poll_migration look_at_prepared=describe_prepared "
@@ -684,7 +685,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.propagation.protocol.messages": "Level.word=label",
     "coordinator.propagation.protocol.objects": (
         "Early=EarlyServers Fresh=CoordinatorHeartbeat HeldServers.joined=union Hold=HeldServers "
-        "Window=RestartPolicy"
+        "Window=RestartPolicy Application.window=restart_policy"
     ),
     "coordinator.propagation.protocol.port_messages": "Asked=PortCheck Held=PortCheckResult Place=UnavailablePort",
     "coordinator.propagation.protocol.restarts": (

@@ -519,6 +519,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.cli.commands.remote.sessions:interruptible": "coordinator.cli.interrupts:interruptible",
     "coordinator.mic.artifacts.usage:is_downloading": "coordinator.propagation.server_facts:is_downloading",
     "coordinator.mic.rollout.submit:Built": "coordinator.mic.rollout.starting:BuiltChange",
+    "coordinator.mic.rollout.policy:Keep": "coordinator.propagation.protocol.objects:Keep",
     "coordinator.mic.rollout.submit:build": "coordinator.mic.rollout.starting:build",
     "coordinator.mic.config.secret_pins:Rotation": "coordinator.mic.secrets.versions:Rotation",
     "coordinator.mic.keyspace.transactions:BusyError": "coordinator.errors:BusyError",

@@ -92,7 +92,11 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
     if document is None:
         return {}
     target, keep = ctx.state.content.target, 0 if record.restarts_together else record.policy.keep
-    promoted = target.content.window.promoted if target and target.content.window else record.promoted
+    promoted = (
+        target.content.restart_policy.promoted
+        if target and target.content.restart_policy
+        else record.promoted
+    )
     return await plan.run_in_thread_if_large(
         ctx.state,
         lambda: replica_sets.turns(expansion.expand(document), keep, record.policy.keep_per, promoted),
@@ -102,8 +106,8 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
 async def delays(
     ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
 ) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
-    """Return the queued servers and the freezes for the window settings of `state`."""
-    updated = await gate.update_window(ctx, state, window)
+    """Return the queued servers and the freezes for the restart policy of `state`."""
+    updated = await gate.update_restart_policy(ctx, state, window)
     return updated.queued, updated.frozen
 
 

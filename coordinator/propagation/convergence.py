@@ -98,7 +98,7 @@ class Convergence:
         The caller must call `activate` afterwards.
         """
         before, self.expected = self.expected, expected.ExpectedRevisions(target, self._applications)
-        self._has_window = target is not None and target.window is not None
+        self._has_window = target is not None and target.restart_policy is not None
         self._recovered = () if target is None else target.recovered
         targeted = ((server, item.site) for server, item in self.targets.items())
         for server in self.expected.changed_servers(before, targeted):

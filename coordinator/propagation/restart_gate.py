@@ -210,7 +210,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def situation(
-    window: objects.RestartPolicy | None,
+    restart_policy: objects.RestartPolicy | None,
     owed: objects.Conditions,
     server: names.ServerId,
     sites: Sequence[names.SiteName],
@@ -220,12 +220,12 @@ def situation(
     """Return what the signed target and a document say about a server's restart. `sites` holds the name of the
     server's site in `document`, and then any other name under which the site may be frozen.
     """
-    window = window or objects.RestartPolicy("")
+    restart_policy = restart_policy or objects.RestartPolicy("")
     return Situation(
         wall=wall,
         zone=rollout_settings.zone_name(document, sites[0]),
-        frozen_until=max(restarts.frozen_until(window, owed, site) for site in sites),
-        is_halted=window.hold.halts(server) and not restarts.overrides_halt(owed),
+        frozen_until=max(restarts.frozen_until(restart_policy, owed, site) for site in sites),
+        is_halted=restart_policy.hold.halts(server) and not restarts.overrides_halt(owed),
     )
 
 

@@ -257,7 +257,7 @@ class Chain:
     def _may_start(self, agent, pointer):
         schedule = None
         window, runs = (
-            agent.target.window or objects.RestartPolicy("", pending=()),
+            agent.target.restart_policy or objects.RestartPolicy("", pending=()),
             agent.pointer and agent.pointer.revision,
         )
         active = self.documents[agent.target.active.digest].document

@@ -185,13 +185,15 @@ class Teams:
             one for one in PROGRAMS if application == (one if one in server.runs else applications.DEFAULT)
         ]
         code, servers = "", self.documents[target.active.digest].document.servers
-        if target.window and any(
+        if target.restart_policy and any(
             self._role(server, one, current) != self._role(server, one, wanted) for one in programs
         ):
-            owed = restarts.conditions(target.window, servers, server.name, current.revision, wanted.revision)
+            owed = restarts.conditions(
+                target.restart_policy, servers, server.name, current.revision, wanted.revision
+            )
             if owed and owed.period and server.open.isdisjoint(programs):
                 code = messages.WINDOW_CLOSED
-            elif owed and target.window.hold.halts(server.id) and not restarts.overrides_halt(owed):
+            elif owed and target.restart_policy.hold.halts(server.id) and not restarts.overrides_halt(owed):
                 code = messages.TURN_PENDING
         runs = server.runs[application] = current if code else wanted
         roles = filter(None, (self._role(server, one) for one in programs))

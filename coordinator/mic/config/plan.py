@@ -109,7 +109,9 @@ def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[
     unconfirmed = target.content.unconfirmed
     latest = (target.content.active if unconfirmed is None else unconfirmed.previous).revision
     waiting = (
-        (server for server in view.targets if view.is_deferring(server)) if target.content.window else ()
+        (server for server in view.targets if view.is_deferring(server))
+        if target.content.restart_policy
+        else ()
     )
     awaited = {
         view.targets[server].name: restarts.awaited_revision(facts.ack)

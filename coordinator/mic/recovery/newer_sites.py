@@ -140,8 +140,8 @@ async def overwrite(
 def _conditions(offered: offered_revisions.OfferedRevision) -> objects.Conditions:
     """Return the window and the turns with which the servers were still to start a site's revision."""
     target, revision = offered.content.target, offered.content.version.revision
-    window = None if target is None else target.content.window
-    listed = () if window is None else window.pending or ()
+    restart_policy = None if target is None else target.content.restart_policy
+    listed = () if restart_policy is None else restart_policy.pending or ()
     changes = (one.conditions for one in listed if restarts.applies_to_switch(one, 0, revision))
     return restarts.combine_conditions(changes) or objects.Conditions()
 

@@ -135,8 +135,8 @@ def busy_views(ctx: context.RequestContext) -> list[context.RequestContext]:
     """Return the view of the joint track, and of each application that has an unfinished release or a pending change."""
     state = ctx.root.state
     assert state.content.target is not None or not application_names(state)
-    window = state.content.target.content.window if state.content.target else None
-    owing = {change.application for change in (window and window.pending) or ()}
+    restart_policy = state.content.target.content.restart_policy if state.content.target else None
+    owing = {change.application for change in (restart_policy and restart_policy.pending) or ()}
     parts = state.content.target.content.applications if state.content.target else ()
     found = (
         one.name
@@ -156,7 +156,9 @@ def outside_hold(ctx: context.RequestContext) -> objects.HeldServers:
     own = next((one for one in target.content.applications if one.name in ctx.applications), None)
     if own is None:
         return objects.HeldServers()
-    return own.joint_hold if ctx.track else objects.HeldServers() if own.window is None else own.window.hold
+    if ctx.track:
+        return own.joint_hold
+    return objects.HeldServers() if own.restart_policy is None else own.restart_policy.hold
 
 
 def affects_applications(entry: records.Rollout, applications: Collection[str]) -> bool:
@@ -192,17 +194,20 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
     if len(applications) == 1:
         pending = tuple(msgspec.structs.replace(change, application="") for change in pending)
     parts = [one for one in target.applications if one.name in applications]
-    window: objects.RestartPolicy | None
+    restart_policy: objects.RestartPolicy | None
     if track == JOINT:
-        early, window = target.early, _joint_window(target, parts)
+        early, restart_policy = target.early, _joint_restart_policy(target, parts)
     else:
         own = parts[0] if parts else objects.Application(track)
-        early, window = own.early, own.window or (objects.RestartPolicy("") if pending else None)
+        early, restart_policy = (
+            own.early,
+            own.restart_policy or (objects.RestartPolicy("") if pending else None),
+        )
     newest = next(iter(changes(state, applications)), None)
     content = msgspec.structs.replace(
         target,
         early=early,
-        window=window and msgspec.structs.replace(window, pending=pending),
+        window=restart_policy and msgspec.structs.replace(restart_policy, pending=pending),
         rollout=target.rollout if newest is None else names.RolloutId(newest.id),
     )
     is_own = latest.staged is not None or not any(one.staged for one in state.tracks.values())
@@ -214,11 +219,13 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
     )
 
 
-def _joint_window(target: objects.Target, parts: Collection[objects.Application]) -> objects.RestartPolicy:
+def _joint_restart_policy(
+    target: objects.Target, parts: Collection[objects.Application]
+) -> objects.RestartPolicy:
     """Return the settings of the joint track, with the queues and the freezes that its applications maintain."""
-    windows = [one.window for one in parts if one.window is not None]
+    policies = [one.restart_policy for one in parts if one.restart_policy is not None]
     return msgspec.structs.replace(
-        target.window or objects.RestartPolicy(""),
-        queued=tuple(sorted({server for window in windows for server in window.queued})),
-        frozen=tuple(dict.fromkeys(freeze for window in windows for freeze in window.frozen)),
+        target.restart_policy or objects.RestartPolicy(""),
+        queued=tuple(sorted({server for policy in policies for server in policy.queued})),
+        frozen=tuple(dict.fromkeys(freeze for policy in policies for freeze in policy.frozen)),
     )

@@ -63,11 +63,11 @@ def _decode_cache(ctx: context.RequestContext, state: mic_state.State) -> _Decod
 
 
 def _decode(target: objects.Target, document: model.Document) -> tuple[OwedChange, ...]:
-    window = target.window
-    if window is None:
+    restart_policy = target.restart_policy
+    if restart_policy is None:
         return ()
-    if window.pending is None:  # release 0.3.0 applies its window to all servers
-        conditions = objects.Conditions(window.period, window.keep, window.keep_per)
+    if restart_policy.pending is None:  # release 0.3.0 applies its window to all servers
+        conditions = restart_policy.conditions_of_0_3
         pointers = filter(None, (target.active, target.prepared))
         return tuple(
             OwedChange(objects.Pending(one.revision, conditions), frozenset(document.servers))
@@ -78,7 +78,7 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[OwedChang
         OwedChange(
             msgspec.structs.replace(one, listed=b"", others=()), restarts.selected_servers(one, ordered)
         )
-        for one in window.pending
+        for one in restart_policy.pending
     )
 
 

@@ -236,7 +236,7 @@ class Instructions:
     ) -> None:
         self.target, self._active, self._former, self._wall = target, active, former, wall
         self._changes = pending.by_server(target, active)
-        self._hold = objects.HeldServers() if target.window is None else target.window.hold
+        self._hold = objects.HeldServers() if target.restart_policy is None else target.restart_policy.hold
         self._timings: dict[tuple[names.SiteName, objects.Conditions, int, bool], Timing] = {}
 
     def revision(self, server: Server) -> int:
@@ -252,15 +252,15 @@ class Instructions:
         self, server: Server, wanted: int
     ) -> tuple[objects.Conditions | None, objects.Conditions | None]:
         """Return the conditions that the server's agent observes, and those that it is too old to read."""
-        window = self.target.window
-        if window is None:
+        restart_policy = self.target.restart_policy
+        if restart_policy is None:
             return None, None
         owed = restarts.combine_conditions(change.conditions for change in self.changes(server, wanted))
         if server.protocol >= features.PENDING_RESTARTS.since:
             return owed, None
         if server.protocol < features.WINDOW.since:
             return None, owed
-        only_window = msgspec.structs.replace(window, pending=None)
+        only_window = msgspec.structs.replace(restart_policy, pending=None)
         return restarts.conditions(only_window, (), server.name, server.since, wanted), owed
 
     def timing(self, server: Server, wanted: int, document: model.Document) -> Timing:
@@ -277,7 +277,9 @@ class Instructions:
         site = server.site
         owed = msgspec.structs.replace(owed, period=restarts.period(owed, site, document, self._active))
         known = next((one for one in (document, self._active) if site in one.sites), self._former)
-        situation = restart_gate.situation(self.target.window, owed, server.id, (site,), known, self._wall)
+        situation = restart_gate.situation(
+            self.target.restart_policy, owed, server.id, (site,), known, self._wall
+        )
         restart, when, at = restart_gate.Restart(server.name, site, owed), str(forecast.NOW), 0.0
         while isinstance(wait := restart_gate.may_restart(restart, situation), restart_gate.Wait):
             when = wait.reason.value if when == forecast.NOW or not wait.until else when

@@ -76,18 +76,20 @@ def _when(ctx: context.RequestContext, restart: pending.Restart, server: names.S
     return text
 
 
-def _window(ctx: context.RequestContext) -> objects.RestartPolicy | None:
-    """Return the window settings with the freezes, which the target of the whole system lists by application."""
+def _restart_policy(ctx: context.RequestContext) -> objects.RestartPolicy | None:
+    """Return the restart policy with the freezes, which the target of the whole system lists by application."""
     target = (ctx if ctx.applications else tracks.view(ctx, tracks.JOINT)).state.content.target
-    return None if target is None else target.content.window
+    return None if target is None else target.content.restart_policy
 
 
 def _situation(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> restart_gate.Situation:
-    window, site = _window(ctx), ctx.convergence.targets[server].site
-    window = window and msgspec.structs.replace(window, hold=window.hold.union(tracks.outside_hold(ctx)))
-    return restart_gate.situation(window, restart.conditions, server, (site,), ctx.state.document)
+    restart_policy, site = _restart_policy(ctx), ctx.convergence.targets[server].site
+    restart_policy = restart_policy and msgspec.structs.replace(
+        restart_policy, hold=restart_policy.hold.union(tracks.outside_hold(ctx))
+    )
+    return restart_gate.situation(restart_policy, restart.conditions, server, (site,), ctx.state.document)
 
 
 def _reasons(
@@ -101,8 +103,8 @@ def _reasons(
 
 def frozen_until(ctx: context.RequestContext, owed: objects.Conditions, site: names.SiteName) -> float:
     """Return the Unix time until which a freeze delays a pending restart at a site, or 0."""
-    window = _window(ctx)
-    return 0.0 if window is None else restarts.frozen_until(window, owed, site)
+    restart_policy = _restart_policy(ctx)
+    return 0.0 if restart_policy is None else restarts.frozen_until(restart_policy, owed, site)
 
 
 def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = ()) -> list[names.ServerId]:

@@ -29,7 +29,7 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
     fixing = set[str]().union(
         *(owed.servers for owed in changes if restarts.overrides_halt(owed.change.conditions))
     )
-    hold = (objects.HeldServers() if target.window is None else target.window.hold).union(
+    hold = (objects.HeldServers() if target.restart_policy is None else target.restart_policy.hold).union(
         tracks.outside_hold(ctx)
     )
     result = {}

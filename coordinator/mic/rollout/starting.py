@@ -165,7 +165,7 @@ async def _begin(
         record.policy
     ):  # the first step may wait for the servers that wait for a window
         opened = conditions.without_windows(pending.changes_of(ctx, txn.state), forced=record.policy.forced)
-        txn.set_window(conditions.with_changes(txn.state, opened))
+        txn.set_restart_policy(conditions.with_changes(txn.state, opened))
     txn.save(record, documents)
     return record
 

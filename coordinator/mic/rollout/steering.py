@@ -314,7 +314,7 @@ def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.Server
     """Return the connected servers that wait for other replicas."""
     blocked = {ctx.convergence.targets[server].name: server for server in windows.short_of_replicas(ctx)}
     target = ctx.state.content.target
-    hold = target.content.window.hold if target and target.content.window else None
+    hold = target.content.restart_policy.hold if target and target.content.restart_policy else None
     if hold is not None and hold.for_replicas:
         blocked |= {
             entry.name: server for server, entry in ctx.convergence.targets.items() if server in hold.servers

@@ -130,8 +130,8 @@ def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
             return str(window)
     hold = (
         objects.HeldServers()
-        if target is None or target.content.window is None
-        else target.content.window.hold
+        if target is None or target.content.restart_policy is None
+        else target.content.restart_policy.hold
     )
     return "once the rollout continues" if hold.halts(server) and not restarts.overrides_halt(owed) else ""
 

@@ -27,11 +27,13 @@ def target_of(target: objects.Target, name: str) -> objects.Target:
     parts = {one.name: one for one in target.applications}
     own = parts.get(name) or parts[applications.DEFAULT]
     changes = pending_of(target, (own.name,))
-    window = own.window
-    if window is not None or changes or own.joint_hold != objects.HeldServers():
-        window = window or objects.RestartPolicy("")
-        window = msgspec.structs.replace(window, hold=window.hold.union(own.joint_hold), pending=changes)
-    return msgspec.structs.replace(target, early=own.early, window=window, applications=())
+    restart_policy = own.restart_policy
+    if restart_policy is not None or changes or own.joint_hold != objects.HeldServers():
+        restart_policy = restart_policy or objects.RestartPolicy("")
+        restart_policy = msgspec.structs.replace(
+            restart_policy, hold=restart_policy.hold.union(own.joint_hold), pending=changes
+        )
+    return msgspec.structs.replace(target, early=own.early, window=restart_policy, applications=())
 
 
 def is_staged(target: objects.Target) -> bool:
@@ -41,7 +43,7 @@ def is_staged(target: objects.Target) -> bool:
 
 def pending_of(target: objects.Target, wanted: Collection[str]) -> tuple[objects.Pending, ...]:
     """Return the pending changes of some applications. A change that names no application applies to all of them."""
-    changes = (target.window and target.window.pending) or ()
+    changes = (target.restart_policy and target.restart_policy.pending) or ()
     return tuple(change for change in changes if not change.application or change.application in wanted)
 
 

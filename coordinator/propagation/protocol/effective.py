@@ -6,7 +6,7 @@ Every server runs the active revision, with these exceptions:
 - During a staged rollout, the servers in `Target.early` run the prepared revision.
 - If `Target.unconfirmed` is set, each server reverts to the previous revision when its confirmation timeout
   expires.
-- If `Target.window` is set, a server may keep its revision until the conditions of its restart are met (see
+- If `Target.restart_policy` is set, a server may keep its revision until the conditions of its restart are met (see
   `restarts`). The server agent makes that decision.
 
 Invariants:

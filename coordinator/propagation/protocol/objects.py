@@ -9,6 +9,7 @@ the same serial number, they are in conflict.
 
 import enum
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 import msgspec
 
@@ -36,6 +37,13 @@ class Pointer(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
+class Keep(NamedTuple):
+    """How many replicas stay up, and where they are counted."""
+
+    replicas: int = 0
+    per: str = ""
+
+
 class EarlyServers(msgspec.Struct, frozen=True, array_like=True):
     """Selects the servers that a staged rollout has reached, which run the prepared revision before it becomes
     active. `effective.running_revision` evaluates the selection.
@@ -53,8 +61,12 @@ class EarlyServers(msgspec.Struct, frozen=True, array_like=True):
     selection therefore stays the same when an urgent change gives the prepared revision a new number.
     """
     keep: int = 1
-    """How many replicas stay up if a recovery takes the revision back. Only the coordinator reads this field."""
     keep_per: str = ""
+
+    @property
+    def keep_on_recovery(self) -> Keep:
+        """The replicas that stay up if a recovery takes the revision back. Only the coordinator needs this limit."""
+        return Keep(self.keep, self.keep_per)
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
@@ -71,8 +83,12 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     server reboots, the timeout counts as expired, because the elapsed time is unknown.
     """
     keep: int = 0
-    """How many replicas stay up while the servers revert."""
     keep_per: str = ""
+
+    @property
+    def keep_on_revert(self) -> Keep:
+        """The replicas that stay up while the servers revert."""
+        return Keep(self.keep, self.keep_per)
 
 
 class HeldServers(msgspec.Struct, frozen=True, array_like=True):
@@ -183,14 +199,19 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     None if a coordinator before protocol 6 signed the target.
     """
 
+    @property
+    def conditions_of_0_3(self) -> Conditions:
+        """The conditions of every restart if `pending` is None. Otherwise, each pending change has its own."""
+        return Conditions(self.period, self.keep, self.keep_per)
+
 
 class Application(msgspec.Struct, frozen=True, array_like=True):
     """The part of a target that concerns one application. `by_application.target_of` interprets it."""
 
     name: str
     early: EarlyServers | None = None
-    window: RestartPolicy | None = None
-    """The application's settings, without its pending changes. Those are listed in `Target.window`."""
+    restart_policy: RestartPolicy | None = msgspec.field(default=None, name="window")
+    """The application's settings, without its pending changes. Those are listed in `Target.restart_policy`."""
     joint_hold: HeldServers = HeldServers()
     """The servers that a joint release of several applications holds back."""
 
@@ -215,6 +236,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     from the previous one.
     """
     window: RestartPolicy | None = None
+    """Read this field as `restart_policy`. The field keeps the name that released programs pass to the constructor."""
     compatible_0_2: bool = False
     """Whether the system is in the compatibility mode 0.2."""
     second_schema: tuple[int, ...] = ()
@@ -231,10 +253,14 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """
     applications: tuple[Application, ...] = ()
     """All applications, including `default`, if the document declares any. Servers then ignore `early`, and all fields
-    of `window` except `pending`, which describe a joint release for the coordinator.
+    of `restart_policy` except `pending`, which describe a joint release for the coordinator.
     """
     recent_mode: str = ""
     """The compatibility mode 0.5 or 0.6, if the system is in one. Read it with `SignedTarget.recent_mode`."""
+
+    @property
+    def restart_policy(self) -> RestartPolicy | None:
+        return self.window
 
     @property
     def serial(self) -> names.Serial:

@@ -106,7 +106,7 @@ def conditions(
     if there are no conditions. `servers` are all servers in the document of the target's active revision.
     """
     if window.pending is None:
-        return objects.Conditions(window.period, window.keep, window.keep_per) if wanted > runs else None
+        return window.conditions_of_0_3 if wanted > runs else None
     changes = [change for change in window.pending if applies_to_switch(change, runs, wanted)]
     if server not in servers:
         return combine_conditions(change.conditions for change in changes if server in change.others)
@@ -116,8 +116,9 @@ def conditions(
 
 def overdue_conditions(unconfirmed: objects.Unconfirmed) -> objects.Conditions | None:
     """Return the conditions under which a server leaves a revision that was not confirmed in time."""
-    revert = objects.Conditions("", unconfirmed.keep, unconfirmed.keep_per, REVERT, forced=True, overdue=True)
-    return revert if unconfirmed.keep else None
+    keep = unconfirmed.keep_on_revert
+    revert = objects.Conditions("", keep.replicas, keep.per, REVERT, forced=True, overdue=True)
+    return revert if keep.replicas else None
 
 
 def period(owed: objects.Conditions, site: names.SiteName, *documents: model.Document) -> str:

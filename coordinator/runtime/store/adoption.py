@@ -121,7 +121,7 @@ def _initial_puts(
     rollout = names.RolloutId(f"r{result.version.revision}-{env.random.token(ROLLOUT_BYTES)}")
     record, target = _reissue(result, signer, rollout, wall)
     digest, expanded = record.content.digest, expansion.expand(model.decode(result.body))
-    pending = (target.content.window and target.content.window.pending) or ()
+    pending = (target.content.restart_policy and target.content.restart_policy.pending) or ()
     own = (one.conditions for one in pending if one.revision == result.best.version.revision)
     # A rollback restarts servers in the same batches.
     owed = max(own, key=lambda one: one.keep, default=objects.Conditions())
@@ -188,7 +188,7 @@ def _reissue(
         compatible_0_2=best.content.target.published_mode != "",
         recent_mode=best.content.target.recent_mode,
         second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
-        window=_recovered_window(result, wall),
+        window=_recovered_restart_policy(result, wall),
         recovered=result.recovered_serials,
         freezes=holds.for_target(result.holds(wall), wall),
         applications=recovered_limits.applications(old_target, holds.for_target(result.holds(wall), wall)),
@@ -197,15 +197,15 @@ def _reissue(
     return signed, signed_revision.sign_target(signer, target, signed)
 
 
-def _recovered_window(result: recovery.SearchResult, wall: float) -> objects.RestartPolicy | None:
+def _recovered_restart_policy(result: recovery.SearchResult, wall: float) -> objects.RestartPolicy | None:
     assert result.best.content.target is not None
     chosen, document = result.best.content.target.content, model.decode(result.body)
-    window = recovered_limits.window(chosen)
-    window = recovered_limits.with_return_conditions(
-        window, result.newest_target, chosen.active, document, result.admissions
+    restart_policy = recovered_limits.restart_policy_of(chosen)
+    restart_policy = recovered_limits.with_return_conditions(
+        restart_policy, result.newest_target, chosen.active, document, result.admissions
     )
     frozen = holds.for_target(result.holds(wall), wall)
-    return None if window is None else msgspec.structs.replace(window, frozen=frozen)
+    return None if restart_policy is None else msgspec.structs.replace(restart_policy, frozen=frozen)
 
 
 def _corrected_admissions(

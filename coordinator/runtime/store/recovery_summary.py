@@ -97,7 +97,11 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
     unknown = sorted(topology.site_by_server(expanded.document).keys() - {result.server, *result.running})
     revision, target = result.best.version.revision, result.best.content.target
     if changed:
-        window = "" if target is None or target.content.window is None else target.content.window.period
+        window = (
+            ""
+            if target is None or target.content.restart_policy is None
+            else target.content.restart_policy.period
+        )
         when = f" in their maintenance window ({window})" if window else ""
         yield f"restart   roles may restart on {wording.listing(changed)}{when}, to switch to revision {revision}"
     if unknown and result.address:

@@ -23,16 +23,16 @@ def may_wait(target: objects.Target, active_body: bytes, own: objects.Admission)
     """Return whether a window, a freeze or a rollout may keep a server's site on another revision than the active one."""
     if target.early is not None:
         return True
-    if (window := target.window) is None or not window.pending:
+    if (restart_policy := target.restart_policy) is None or not restart_policy.pending:
         return False
     servers, wanted = (
         site_reader.server_names(active_body),
         effective.running_revision(target, own.server_id, own.site),
     )
     site = (own.name, *peers(site_reader.read(active_body, own.name, own.site), own))
-    owed = (restarts.conditions(window, servers, name, 0, wanted.revision) for name in site)
+    owed = (restarts.conditions(restart_policy, servers, name, 0, wanted.revision) for name in site)
     return any(
-        one.period or restarts.frozen_until(window, one, own.site) or window.hold.is_halt
+        one.period or restarts.frozen_until(restart_policy, one, own.site) or restart_policy.hold.is_halt
         for one in filter(None, owed)
     )
 

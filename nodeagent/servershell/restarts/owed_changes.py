@@ -22,23 +22,25 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
 
     def conditions(self, server: names.ServerName) -> objects.Conditions | None:
         """Return the conditions under which a server may make the switch, or None if there are none."""
-        window, unconfirmed, runs, wanted = (
-            self.target.window,
+        restart_policy, unconfirmed, runs, wanted = (
+            self.target.restart_policy,
             self.target.unconfirmed,
             self.runs,
             self.desired,
         )
-        servers = () if window is None else site_reader.server_names(self.active_body)
-        if self.roles_from and wanted < runs and window is not None:
+        servers = () if restart_policy is None else site_reader.server_names(self.active_body)
+        if self.roles_from and wanted < runs and restart_policy is not None:
             # The revision that is taken back may have withdrawn a change for which the server was waiting.
-            owed = restarts.conditions(window, servers, server, self.roles_from, wanted.revision)
+            owed = restarts.conditions(restart_policy, servers, server, self.roles_from, wanted.revision)
             if owed is not None:
                 return owed
         if unconfirmed is not None and self.timer.expired and wanted < runs:
             return None if self.timer.restarted else restarts.overdue_conditions(unconfirmed)
         since = runs.revision if runs.generation == wanted.generation else 0
         return (
-            None if window is None else restarts.conditions(window, servers, server, since, wanted.revision)
+            None
+            if restart_policy is None
+            else restarts.conditions(restart_policy, servers, server, since, wanted.revision)
         )
 
     def conditions_of_partners(self, shared: rotation.Rotation | None) -> objects.Conditions | None:
@@ -63,7 +65,9 @@ def removes_unknown_role(
 
 def with_all_changes(view: objects.Target, target: objects.Target) -> objects.Target:
     """Return an application's view of a target with the pending changes of all applications."""
-    if target.window is None:
+    if target.restart_policy is None:
         return view
-    window = msgspec.structs.replace(view.window or objects.RestartPolicy(""), pending=target.window.pending)
-    return msgspec.structs.replace(view, window=window)
+    restart_policy = msgspec.structs.replace(
+        view.restart_policy or objects.RestartPolicy(""), pending=target.restart_policy.pending
+    )
+    return msgspec.structs.replace(view, window=restart_policy)

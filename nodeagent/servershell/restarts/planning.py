@@ -147,7 +147,7 @@ def schedule(
 
 def _in_turn(
     planned: Schedule,
-    window: objects.RestartPolicy,
+    restart_policy: objects.RestartPolicy,
     owed: objects.Conditions,
     switch: Switch,
     *,
@@ -161,15 +161,15 @@ def _in_turn(
     if not owed.period and not others:
         return planned  # without a window, the coordinator queues the servers of different sites in advance
     whole = switch.document_for_counting(owed.keep_per)
-    turns = replica_sets.turns(whole, owed.keep, owed.keep_per, window.promoted)
+    turns = replica_sets.turns(whole, owed.keep, owed.keep_per, restart_policy.promoted)
     turn = turns.get(server, 0)
     earlier = tuple(sorted((one for one in others if turns[one] < turn), key=lambda one: (turns[one], one)))
     rearranged, is_rearranged = _role_move_order(switch, others, sets)
     if is_rearranged:  # these servers go before all turns
         earlier = rearranged
-    needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(whole, window.promoted).is_local(
-        server, sets, owed.keep, owed.keep_per
-    )
+    needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(
+        whole, restart_policy.promoted
+    ).is_local(server, sets, owed.keep, owed.keep_per)
     local_turn = (
         len(earlier) if is_rearranged else len({turns[other] for other in earlier}) + bool(rearranged)
     )
@@ -178,7 +178,7 @@ def _in_turn(
         planned,
         turn=turn if needs_clearance else local_turn,
         needs_clearance=needs_clearance,
-        is_cleared=switch.own.server_id in (window.cleared or ()) and not is_cut_off,
+        is_cleared=switch.own.server_id in (restart_policy.cleared or ()) and not is_cut_off,
     )
     if (
         not (relays or is_cut_off or planned.rotation)
@@ -186,7 +186,7 @@ def _in_turn(
     ):
         return planned
     # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it is.
-    is_uncertain = planned.is_cleared or (window.cleared is None and not is_cut_off)
+    is_uncertain = planned.is_cleared or (restart_policy.cleared is None and not is_cut_off)
     permit = msgspec.structs.replace(
         permit,
         after=earlier[-AWAITED_SERVERS:] if owed.period or is_rearranged else (),

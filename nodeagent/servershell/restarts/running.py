@@ -341,7 +341,7 @@ class RevisionTracker:
             return 0
         if wanted.version == runs:
             return self.roles_from
-        if target.window is None:
+        if target.restart_policy is None:
             return 0
         old, new = (
             self.application_excerpt(self.content.digest, own),
@@ -462,7 +462,9 @@ class RevisionTracker:
             self.documents, self.content.digest, wanted.digest, own
         ):
             target = owed_changes.with_all_changes(target, wanted.target.content)
-        if wanted.digest == self.content.digest or (target.window is None and not self.revert_timer.expired):
+        if wanted.digest == self.content.digest or (
+            target.restart_policy is None and not self.revert_timer.expired
+        ):
             return None
         active_body, new_body = map(self._verifier.bodies.get, (target.active.digest, wanted.digest))
         old, new = (
@@ -493,7 +495,7 @@ class RevisionTracker:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
         return planning.schedule(
-            target.window or objects.RestartPolicy(""),
+            target.restart_policy or objects.RestartPolicy(""),
             msgspec.structs.replace(owed, period=period),
             switch,
             is_cut_off=self.is_cut_off,
@@ -533,5 +535,5 @@ class RevisionTracker:
 
 def _may_wait(target: objects.Target) -> bool:
     """Return whether a server may keep its revision for a time after it has accepted this target."""
-    is_staged = any(one.early or one.window or one.joint_hold.is_halt for one in target.applications)
-    return is_staged or target.window is not None or target.unconfirmed is not None
+    is_staged = any(one.early or one.restart_policy or one.joint_hold.is_halt for one in target.applications)
+    return is_staged or target.restart_policy is not None or target.unconfirmed is not None

@@ -181,7 +181,7 @@ def returning_branch_ignores_keep():
     "branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback"
 )
 def undo_restarts_all_replicas():
-    replace(policy_inputs, "undone_keep", returning(policy.Keep()))
+    replace(policy_inputs, "undone_keep", returning(objects.Keep()))
     replace(restarts, "overdue_conditions", returning(None))
 
 

@@ -88,7 +88,9 @@ async def test_turns_and_delays_describe_the_waiting_rollout():
     chain = await waiting_chain()
     turns = await released("mic.rollout.windows:turns")(chain.ctx, chain.record)
     assert turns["a1"] != turns["a2"]
-    assert await released("mic.rollout.turns:delays")(chain.ctx, chain.ctx.state, chain.target.window) == (
+    assert await released("mic.rollout.turns:delays")(
+        chain.ctx, chain.ctx.state, chain.target.restart_policy
+    ) == (
         (),
         (),
     )

@@ -222,9 +222,9 @@ async def _apply_decision(
     ctx, state_before = txn.ctx, record.state
     match decision:
         case objects.HeldServers():
-            txn.set_window(
+            txn.set_restart_policy(
                 msgspec.structs.replace(
-                    txn.target.window or objects.RestartPolicy("", pending=()), hold=decision
+                    txn.target.restart_policy or objects.RestartPolicy("", pending=()), hold=decision
                 )
             )
         case decide.Release(servers):

@@ -46,8 +46,8 @@ async def begin(txn: transaction.Transaction, record: Record, revision: transact
     record = msgspec.structs.replace(record, already_failing=failing)
     if not record.is_staged:
         return await _activate(txn, record, revision)
-    window = conditions.window_for_prepare(txn.ctx, txn.state, change_of(record, revision))
-    summary = await txn.prepare(revision, window=window)
+    restart_policy = conditions.restart_policy_for_prepare(txn.ctx, txn.state, change_of(record, revision))
+    summary = await txn.prepare(revision, window=restart_policy)
     stages = ", ".join(step.stage for step in record.steps)
     txn.detail = f"{txn.detail} (stages {stages})"
     txn.announce(record, "begun", f"stages {stages}", summary.line)
@@ -94,7 +94,7 @@ def _add_pending(
     owing = frozenset(targets[server].name for server in servers if server in targets)
     owing = owing.union(*(owed.servers for owed in changes if owed.change == change))
     others = (owed for owed in changes if owed.change != change)
-    txn.set_window(conditions.with_changes(txn.state, (*others, pending.OwedChange(change, owing))))
+    txn.set_restart_policy(conditions.with_changes(txn.state, (*others, pending.OwedChange(change, owing))))
 
 
 def _withdraw(txn: transaction.Transaction, record: Record) -> None:
@@ -107,7 +107,7 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     ]
     txn.withdraw()
     remaining = (owed for owed in pending.changes_of(txn.ctx, txn.state) if owed.change.revision != revision)
-    txn.set_window(conditions.with_changes(txn.state, remaining))
+    txn.set_restart_policy(conditions.with_changes(txn.state, remaining))
     if canaries and policy.keep and not record.restarts_together:
         is_overdue = _is_overdue(txn, record)
         undo = objects.Conditions(
@@ -157,8 +157,8 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
 
 async def _activate(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    window = conditions.window_for_activation(txn.ctx, txn.state, change_of(record, revision))
-    await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), window)
+    restart_policy = conditions.restart_policy_for_activation(txn.ctx, txn.state, change_of(record, revision))
+    await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), restart_policy)
     _note_keep(txn, record.policy)
     record = _note_offline(txn, record)
     is_watched = record.steps[-1].on_failure is not OnFailure.REPORT
@@ -198,8 +198,9 @@ async def activate_alone(
     undone: int = 0,
     staged: int = 0,
 ) -> None:
-    """Activate a revision that has no rollout record of its own. `conditions.window_for_activation` describes `undone`
-    and `staged`.
+    """Activate a revision that has no rollout record of its own.
+
+    `conditions.restart_policy_for_activation` describes `undone` and `staged`.
     """
     number = txn.next_version(revision.document.digest).revision
     document, difference = revision.document.document, revision.difference
@@ -207,7 +208,9 @@ async def activate_alone(
     change = conditions.Change(number, document, difference, policy, last_replicas=announced)
     await txn.activate(
         revision,
-        window=conditions.window_for_activation(txn.ctx, txn.state, change, undone=undone, staged=staged),
+        window=conditions.restart_policy_for_activation(
+            txn.ctx, txn.state, change, undone=undone, staged=staged
+        ),
     )
     _note_keep(txn, policy)
 
@@ -228,10 +231,10 @@ async def overtake_rollout(
     old, early = record.version.revision, txn.target.early
     if staged is not None:
         txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
-    window = txn.target.window
+    restart_policy = txn.target.restart_policy
     await activate_alone(txn, revision, policy, staged=0 if staged is None else old)
-    if window is not None:
-        txn.change_window(hold=window.hold, exempt=window.exempt)
+    if restart_policy is not None:
+        txn.change_restart_policy(hold=restart_policy.hold, exempt=restart_policy.exempt)
     if staged is None:
         return renumbering.of_active(
             txn.ctx, record, txn.state.version, revision.document.digest, txn.state.rollout
@@ -303,7 +306,7 @@ def open_window(txn: transaction.Transaction) -> None:
     """Let the servers that wait for a maintenance window restart now. They still restart one after another."""
     txn.detail = txn.detail or f"revision {txn.state.version.revision}: maintenance window ignored"
     opened = conditions.without_windows(pending.changes_of(txn.ctx, txn.state), forced=True)
-    txn.change_window(period="", pending=pending.encode_changes(opened, txn.state.document))
+    txn.change_restart_policy(period="", pending=pending.encode_changes(opened, txn.state.document))
     record = txn.state.latest_rollout.in_progress
     if record is not None and record.policy.window and not record.ignores_window:
         txn.save(msgspec.structs.replace(record, ignores_window=True))
@@ -313,9 +316,9 @@ def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) ->
     """Allow these servers to restart in their maintenance window even if fewer than `--keep` replicas stay up.
     Return all servers that now have this permission.
     """
-    earlier = () if txn.target.window is None else txn.target.window.exempt
+    earlier = () if txn.target.restart_policy is None else txn.target.restart_policy.exempt
     servers = tuple(dict.fromkeys((*earlier, *servers)))[-limits.EARLY_SERVERS :]
-    txn.change_window(exempt=servers)
+    txn.change_restart_policy(exempt=servers)
     return servers
 
 
@@ -384,7 +387,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         if waiting := await withdrawn_changes.undone_conditions(
             ctx, undone, change_plan.difference.affected_servers
         ):
-            txn.set_window(
+            txn.set_restart_policy(
                 conditions.with_changes(
                     txn.state, withdrawn_changes.restore_conditions(ctx, txn.state, waiting)
                 )
@@ -462,7 +465,7 @@ def _going_back(
     if (
         return_steps
     ):  # no server may start the aborted revision before the controller has taken the first step
-        txn.change_window(hold=objects.HeldServers(everyone=True))
+        txn.change_restart_policy(hold=objects.HeldServers(everyone=True))
     policy = _undo_policy(txn.ctx, record, txn.ctx.state.document)
     record = msgspec.structs.replace(
         record, state=State.RUNNING, policy=policy, steps=(), step=0, confirmation=None

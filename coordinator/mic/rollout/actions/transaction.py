@@ -123,30 +123,30 @@ class Transaction:
         recovered = objects.with_recovered(self.target.recovered, lost.serial)
         if recovered == self.target.recovered:
             return
-        window, is_kept = (
-            self.target.window,
+        restart_policy, is_kept = (
+            self.target.restart_policy,
             self.ctx.master.offers.adopted_as(current.content.digest) is not None,
         )
         is_idle = current.version == self.ctx.state.version and current.latest_rollout.in_progress is None
-        if is_kept and is_idle and window is not None and recovered_limits.is_halted(lost):
-            window = msgspec.structs.replace(window, hold=objects.HeldServers(everyone=True))
+        if is_kept and is_idle and restart_policy is not None and recovered_limits.is_halted(lost):
+            restart_policy = msgspec.structs.replace(restart_policy, hold=objects.HeldServers(everyone=True))
         # Numbers from different generations cannot be compared, so only the documents decide what goes back.
         restored = lost.active if is_kept else objects.Pointer(0, current.content.digest)
-        window = recovered_limits.with_return_conditions(
-            window, lost, restored, current.document, current.content.admissions
+        restart_policy = recovered_limits.with_return_conditions(
+            restart_policy, lost, restored, current.document, current.content.admissions
         )
-        self.retarget(recovered=recovered, window=window)
+        self.retarget(recovered=recovered, window=restart_policy)
 
-    def change_window(self, **changes: object) -> None:
-        """Change the maintenance window settings that are sent to the servers. Do nothing if the current rollout
-        has no window.
+    def change_restart_policy(self, **changes: object) -> None:
+        """Change the restart policy that is sent to the servers. Do nothing if the current rollout
+        has none.
         """
-        if (window := self.target.window) is not None:
-            self.set_window(msgspec.structs.replace(window, **changes))
+        if (restart_policy := self.target.restart_policy) is not None:
+            self.set_restart_policy(msgspec.structs.replace(restart_policy, **changes))
 
-    def set_window(self, window: objects.RestartPolicy | None) -> None:
-        """Replace the maintenance window settings that are sent to the servers."""
-        if window != self.target.window:
+    def set_restart_policy(self, window: objects.RestartPolicy | None) -> None:
+        """Replace the restart policy that is sent to the servers."""
+        if window != self.target.restart_policy:
             self.retarget(window=window)
 
     def set_owed(self, owed: tuple[rollout_record.Record, ...]) -> None:
@@ -159,7 +159,7 @@ class Transaction:
         running = latest.in_progress
         # If the rollout in progress can hold servers too, its controller lets the others go.
         if was_halted and (running is None or not (running.policy.window or running.migration)):
-            self.change_window(hold=objects.HeldServers())
+            self.change_restart_policy(hold=objects.HeldServers())
         self._hold_for_owed()
 
     def save_owed(self, record: rollout_record.Record) -> None:
@@ -173,15 +173,18 @@ class Transaction:
         """Hold back the servers that owe a paused or stopped release. Only a pending change can be held."""
         if (hold := owed_releases.hold(self.ctx, self.state)) == objects.HeldServers():
             return
-        self.set_window(owed_releases.with_pending_changes(self.ctx, self.state))
-        if (window := self.target.window) is not None:
-            self.change_window(hold=window.hold.union(hold))
+        self.set_restart_policy(owed_releases.with_pending_changes(self.ctx, self.state))
+        if (restart_policy := self.target.restart_policy) is not None:
+            self.change_restart_policy(hold=restart_policy.hold.union(hold))
 
     async def delay_restarts(self) -> None:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
         is_joint = self.ctx.applications and self.ctx.track == tracks.JOINT  # see `_delay_applications`
-        if (window := self.target.window) is not None and window.pending and not is_joint:
-            self.set_window(await restart_queue.update_window(self.ctx, self.state, window))
+        restart_policy = self.target.restart_policy
+        if restart_policy is not None and restart_policy.pending and not is_joint:
+            self.set_restart_policy(
+                await restart_queue.update_restart_policy(self.ctx, self.state, restart_policy)
+            )
 
     def store_secrets(self, rotations: tuple[versions.Rotation, ...]) -> None:
         """Store new versions of secrets."""
@@ -310,8 +313,11 @@ class Transaction:
             needed.update(
                 entry.version.revision for entry in tracks.changes(whole, (name,))[:APPLICATION_REVISIONS]
             )
-        windows = (self.target.window, write_back.target_of(whole).window if self.ctx.applications else None)
-        return needed.union(change.revision for one in windows for change in (one and one.pending) or ())
+        policies = (
+            self.target.restart_policy,
+            write_back.target_of(whole).restart_policy if self.ctx.applications else None,
+        )
+        return needed.union(change.revision for one in policies for change in (one and one.pending) or ())
 
     async def _mark_never_run(self) -> None:
         """If the new document overwrites a value of a waiting release before any server has started that value, note
@@ -484,7 +490,7 @@ class Transaction:
         if record.in_progress:
             self.end_owed(record)  # a release is never both in progress and owed
             return
-        self.change_window(hold=objects.HeldServers())
+        self.change_restart_policy(hold=objects.HeldServers())
         if is_ending and (owed := owed_releases.from_rollout(self.ctx.convergence, record)):
             self.set_owed(owed_releases.with_release(latest.owed, owed))
         self._hold_for_owed()
@@ -568,9 +574,12 @@ class Transaction:
         """Do what `delay_restarts` does for each application of a joint change."""
         for name in applications:
             own = tracks.project_state(self.state, name, frozenset((name,)))
-            if (window := write_back.target_of(own).window) is not None and window.pending:
-                window = await restart_queue.update_window(tracks.view(self.ctx, name), own, window)
-                self.state = write_back.with_window(self.state, name, window)
+            restart_policy = write_back.target_of(own).restart_policy
+            if restart_policy is not None and restart_policy.pending:
+                restart_policy = await restart_queue.update_restart_policy(
+                    tracks.view(self.ctx, name), own, restart_policy
+                )
+                self.state = write_back.with_restart_policy(self.state, name, restart_policy)
 
     def _sign(self) -> None:
         """Sign the merged target, unless it is the current one."""

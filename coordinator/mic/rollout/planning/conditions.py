@@ -1,4 +1,4 @@
-"""Chooses the conditions under which each server restarts for a change, and writes them into the window settings of
+"""Chooses the conditions under which each server restarts for a change, and writes them into the restart policy of
 the signed target. `pending` keeps the conditions of earlier changes.
 """
 
@@ -62,10 +62,10 @@ def opens_all_windows(policy: Policy) -> bool:
     return not (policy.window or policy.respects_windows)
 
 
-def window_for_prepare(
+def restart_policy_for_prepare(
     ctx: context.RequestContext, state: mic_state.State, change: Change
 ) -> objects.RestartPolicy | None:
-    """Return the window settings for a target that distributes the revision of a staged rollout."""
+    """Return the restart policy for a target that distributes the revision of a staged rollout."""
     earlier = [owed for owed in pending.changes_of(ctx, state) if owed.change.revision != change.revision]
     changes = _by_application(
         ctx, earlier, lambda own, owed: (*owed, *_entries(own, change, owed, is_active=False))
@@ -73,10 +73,10 @@ def window_for_prepare(
     return _for_change(ctx, state, change, changes, state.document)
 
 
-def window_for_activation(
+def restart_policy_for_activation(
     ctx: context.RequestContext, state: mic_state.State, change: Change, *, undone: int = 0, staged: int = 0
 ) -> objects.RestartPolicy | None:
-    """Return the window settings for a target that activates a revision.
+    """Return the restart policy for a target that activates a revision.
 
     `undone` is a revision that the change reverts, whose conditions therefore end. `staged` is the revision of a staged
     rollout that the change passes.
@@ -158,14 +158,21 @@ def without_windows(changes: Iterable[pending.OwedChange], *, forced: bool) -> I
 def with_changes(
     state: mic_state.State, changes: Iterable[pending.OwedChange]
 ) -> objects.RestartPolicy | None:
-    """Return the window settings of `state` with another list of pending changes."""
+    """Return the restart policy of `state` with another list of pending changes."""
     assert state.content.target is not None
-    window, listed = state.content.target.content.window, pending.encode_changes(changes, state.document)
+    restart_policy, listed = (
+        state.content.target.content.restart_policy,
+        pending.encode_changes(changes, state.document),
+    )
     if not listed:
         return None
-    window = msgspec.structs.replace(window or objects.RestartPolicy(""), pending=listed)
+    restart_policy = msgspec.structs.replace(restart_policy or objects.RestartPolicy(""), pending=listed)
     has_window = any(change.conditions.period for change in listed)
-    return window if has_window or not window.period else msgspec.structs.replace(window, period="", keep=0)
+    return (
+        restart_policy
+        if has_window or not restart_policy.period
+        else msgspec.structs.replace(restart_policy, period="", keep=0)
+    )
 
 
 def _entries(
@@ -393,7 +400,7 @@ def _for_change(
 ) -> objects.RestartPolicy | None:
     assert state.content.target is not None
     before, listed = (
-        state.content.target.content.window or objects.RestartPolicy(""),
+        state.content.target.content.restart_policy or objects.RestartPolicy(""),
         pending.encode_changes(changes, active),
     )
     if not listed and not change.policy.window:

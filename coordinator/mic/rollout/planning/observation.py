@@ -71,12 +71,14 @@ class Observer:
     async def observe(self, ctx: context.RequestContext, record: Record) -> decide.Observed:
         """Return the observed state of a rollout in progress."""
         progress = ctx.rollout_progress
-        window = None if ctx.state.content.target is None else ctx.state.content.target.content.window
+        restart_policy = (
+            None if ctx.state.content.target is None else ctx.state.content.target.content.restart_policy
+        )
         observed = decide.Observed(
             settled=ctx.settled,
             since=progress.since,
             confirm_by=progress.confirm_by,
-            hold=None if window is None else window.hold,
+            hold=None if restart_policy is None else restart_policy.hold,
             owed_hold=owed_releases.hold(ctx, ctx.state),
         )
         if not ctx.settled:
@@ -105,8 +107,8 @@ class Observer:
             if replica.health in {restart_gate.Health.READY, restart_gate.Health.RESTARTING}:
                 ready.setdefault(replica.server, []).append(replica)
         target = ctx.state.content.target
-        window = None if target is None else target.content.window
-        queued = frozenset(window.queued if window else ())
+        restart_policy = None if target is None else target.content.restart_policy
+        queued = frozenset(restart_policy.queued if restart_policy else ())
         servers = {}
         on_probation = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.targets.__contains__, record.servers):

@@ -117,7 +117,7 @@ def hold(ctx: context.RequestContext, state: mic_state.State) -> objects.HeldSer
 
 
 def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) -> objects.RestartPolicy | None:
-    """Return the window settings of `state` with a pending change for each held server that has none. A server obeys
+    """Return the restart policy of `state` with a pending change for each held server that has none. A server obeys
     a hold only if its restart has conditions.
     """
     assert state.content.target is not None
@@ -128,7 +128,7 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
         view.targets[one].name for one in free if pending.running_revision(ctx, one) < state.version.revision
     )
     if not added:
-        return state.content.target.content.window
+        return state.content.target.content.restart_policy
     entry = pending.OwedChange(objects.Pending(state.version.revision, objects.Conditions()), added)
     return conditions.with_changes(state, (*changes, entry))
 

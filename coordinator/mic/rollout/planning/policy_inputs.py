@@ -12,6 +12,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import owed_releases, windows
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request, scopes
+from coordinator.propagation.protocol import objects
 
 
 async def of_change(
@@ -23,7 +24,7 @@ async def of_change(
     """Return the facts that do not depend on the rollout in progress or on the caller."""
     restored = change.source.revision if change.is_rollback else 0
     return policy.Situation(
-        undone=undone_keep(ctx, restored) if change.is_rollback else policy.Keep(),
+        undone=undone_keep(ctx, restored) if change.is_rollback else objects.Keep(),
         awaited_window=windows.awaited_window(ctx) if change.rotations else "",
         site_windows=site_windows(ctx, document, plan.difference, change.applications),
         affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
@@ -54,7 +55,7 @@ def settings(document: model.Document, applications: Collection[str]) -> model.D
     return msgspec.structs.replace(document, rollout=section)
 
 
-def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
+def undone_keep(ctx: context.RequestContext, since: int) -> objects.Keep:
     """Return how many replicas stay up while the revisions after `since` are undone. The numbers come from the rollouts
     of those revisions, or else from the changes that servers still owe, or else from the active document.
     """
@@ -62,7 +63,7 @@ def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
     undone = (entry for entry in later if tracks.affects_applications(entry, ctx.applications))
     owed = (one.change.conditions for one in pending.drop_started(ctx, pending.changes_of(ctx, ctx.state)))
     for changes in (undone, owed):
-        keeps = (policy.Keep(change.keep, change.keep_per) for change in changes if change.keep)
+        keeps = (objects.Keep(change.keep, change.keep_per) for change in changes if change.keep)
         if strictest := max(keeps, key=lambda keep: keep.replicas, default=None):
             return strictest
     return policy.keep_of(

@@ -44,10 +44,10 @@ def replica_note(ctx: context.RequestContext, server: names.ServerId) -> str:
     return text if text and ctx.convergence.is_deferring(server) else ""
 
 
-async def update_window(
+async def update_restart_policy(
     ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
 ) -> objects.RestartPolicy:
-    """Return the window settings of `state` with the current freezes, and with the queued and the cleared servers."""
+    """Return the restart policy of `state` with the current freezes, and with the queued and the cleared servers."""
     owing, view = pending.restarts_by_server(ctx, state), ctx.convergence
     sites = {view.targets[server].site for server in owing}
     if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
@@ -86,17 +86,19 @@ class _Round:
         self,
         ctx: context.RequestContext,
         state: mic_state.State,
-        window: objects.RestartPolicy,
+        restart_policy: objects.RestartPolicy,
         owing: Mapping[names.ServerId, pending.Restart],
     ) -> None:
         self._ctx, self._state, self._view = ctx, state, ctx.convergence
-        self._window = msgspec.structs.replace(window, hold=window.hold.union(tracks.outside_hold(ctx)))
+        self._restart_policy = msgspec.structs.replace(
+            restart_policy, hold=restart_policy.hold.union(tracks.outside_hold(ctx))
+        )
         acks = {server: self._view.facts[server].ack for server in owing if self._view.facts[server].links}
         self._acks = {server: ack for server, ack in acks.items() if ack is not None}
         self._owing = {
             server: owing[server]
             for server in self._acks
-            if owing[server].conditions.keep and server not in window.exempt
+            if owing[server].conditions.keep and server not in restart_policy.exempt
         }
         self._reasons = {server: restarts.wait_reason(self._acks[server]) for server in self._owing}
         self._due = {server for server in self._owing if self._is_due(server)}
@@ -115,7 +117,7 @@ class _Round:
             self._owing[server].conditions,
             self._state.document,
         )
-        situation = restart_gate.situation(self._window, owed, server, (entry.site,), document, wall)
+        situation = restart_gate.situation(self._restart_policy, owed, server, (entry.site,), document, wall)
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
         return isinstance(verdict, restart_gate.Go) and self._reasons[server] is not _Reason.SECRET
 
@@ -203,7 +205,10 @@ class _Round:
         }
         instances = self._ctx.component(failover.FailoverState).instances
         active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
-        waiting, yielded = self._due.intersection(self._window.queued), self._ctx.component(_YieldedTurns)
+        waiting, yielded = (
+            self._due.intersection(self._restart_policy.queued),
+            self._ctx.component(_YieldedTurns),
+        )
 
         def position(one: names.ServerId) -> tuple[bool, bool, bool, bool, str]:
             name, is_last = self._view.targets[one].name, yielded.get(one) == self._owing[one].revision
@@ -225,7 +230,7 @@ class _Round:
     def clear(self, queued: Collection[names.ServerId]) -> set[names.ServerId]:
         """Return the servers that may restart, and that wait for a turn or for replicas which their site cannot see."""
         granted = self._due.difference(queued)
-        cleared = granted.intersection(self._window.cleared or ())
+        cleared = granted.intersection(self._restart_policy.cleared or ())
         asking = [one for one in granted - cleared if self._reasons[one] in {_Reason.TURN, _Reason.KEEP}]
         asking = [one for one in asking if self._acks[one].speaks >= CLEARED_SINCE]
         if not asking:
@@ -238,7 +243,7 @@ class _Round:
         }
         for server in opening:  # their reports may still be on the way
             self._spend(server)
-        layout = replica_sets.Layout(self._state.expanded, self._window.promoted)
+        layout = replica_sets.Layout(self._state.expanded, self._restart_policy.promoted)
         unfinished = {
             self._view.targets[server].name
             for server in self._due | opening

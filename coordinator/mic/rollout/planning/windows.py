@@ -96,7 +96,7 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
     `restart_queue` makes this decision.
     """
     view, target = ctx.convergence, ctx.state.content.target
-    queued = target.content.window.queued if target and target.content.window else ()
+    queued = target.content.restart_policy.queued if target and target.content.restart_policy else ()
     return tuple(
         server
         for server, facts in view.facts.items()

@@ -255,14 +255,14 @@ def _instructions(
 ) -> projection.Instructions:
     """Return a target with the freezes that its commit adds."""
     wall = ctx.clock.wall()
-    if target.window is not None:
+    if target.restart_policy is not None:
         frozen = tuple(
             objects.Freeze(hold.until, (names.SiteName(hold.site),) if hold.site else ())
             for hold in holds.in_force(ctx.state.holds, wall, holds.FREEZE)
         )
-        hold = target.window.hold.union(tracks.outside_hold(ctx))
+        hold = target.restart_policy.hold.union(tracks.outside_hold(ctx))
         target = msgspec.structs.replace(
-            target, window=msgspec.structs.replace(target.window, frozen=frozen, hold=hold)
+            target, window=msgspec.structs.replace(target.restart_policy, frozen=frozen, hold=hold)
         )
     return projection.Instructions(target, active, ctx.state.document, wall)
 
@@ -271,11 +271,13 @@ def _activation(
     ctx: context.RequestContext, after: mic_state.State, change: conditions.Change
 ) -> projection.Instructions:
     """Return the target with which the rollout engine will activate a revision."""
-    active, window = (
+    active, restart_policy = (
         objects.Pointer(change.revision, names.Digest("")),
-        conditions.window_for_activation(ctx, after, change),
+        conditions.restart_policy_for_activation(ctx, after, change),
     )
-    target = msgspec.structs.replace(_target(after), active=active, prepared=None, early=None, window=window)
+    target = msgspec.structs.replace(
+        _target(after), active=active, prepared=None, early=None, window=restart_policy
+    )
     return _instructions(ctx, target, change.document)
 
 

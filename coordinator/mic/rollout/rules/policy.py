@@ -16,7 +16,7 @@ from coordinator.apitypes import stages as stage_types
 from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.host import durations
 from coordinator.mic.state.rollout_record import Origin, Policy
-from coordinator.propagation.protocol import restarts
+from coordinator.propagation.protocol import objects, restarts
 
 CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
 CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is reverted
@@ -55,17 +55,10 @@ UNDOS = REVERTS | {Kind.ROLLBACK}
 """The kinds that restore an earlier document. They ignore that document's stages, window and auto-revert."""
 
 
-class Keep(NamedTuple):
-    """How many replicas stay up, and where they are counted."""
-
-    replicas: int = 0
-    per: str = ""
-
-
 class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about the running system on which a policy depends."""
 
-    undone: Keep = Keep()
+    undone: objects.Keep = objects.Keep()
     """The `keep` of the changes that an undo takes back, or that servers still owe."""
     awaited_window: str = ""
     """A window for which connected servers are waiting."""
@@ -232,16 +225,16 @@ def warnings(kind: Kind, policy: Policy, situation: Situation) -> Iterator[str]:
             yield f"the setting `{name}` does not apply, because {cause}"
 
 
-def keep_of(document: model.Document, *, implied: bool = True) -> Keep:
+def keep_of(document: model.Document, *, implied: bool = True) -> objects.Keep:
     """Return the `keep` that a document asks for. A `rollout` section does, because its `keep` defaults to 1. However,
     a section that only watches a change with `auto_revert` must state `keep`, unless `implied` is set.
     """
     section = rollout_settings.of_document(document)
     if section == _DEFAULTS and document.rollout is None:
-        return Keep()
+        return objects.Keep()
     if rollout_settings.only_watches(section) and not (implied or rollout_settings.states_keep(document)):
-        return Keep()
-    return Keep(section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else ""))
+        return objects.Keep()
+    return objects.Keep(section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else ""))
 
 
 def _from_document(value: _Value, default: _Value, override: Origin | None = None) -> _Setting[_Value]:

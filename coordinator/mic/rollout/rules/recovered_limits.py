@@ -24,7 +24,13 @@ _EARLIER_GENERATION = 0
 def freezes(target: objects.Target, known: Iterable[records.Hold], wall: float) -> tuple[records.Hold, ...]:
     """Return the freezes in force according to a target. A freeze keeps its author and its reason if it is `known`."""
     # A target of release 0.4.0 lists only the freezes of the sites that owe a change.
-    listed = target.freezes if target.freezes is not None else target.window.frozen if target.window else ()
+    listed = (
+        target.freezes
+        if target.freezes is not None
+        else target.restart_policy.frozen
+        if target.restart_policy
+        else ()
+    )
     stored = {(one.site, one.until): one for one in known if one.kind == holds.FREEZE}
     return tuple(
         stored.get((site, freeze.until))
@@ -61,7 +67,7 @@ def _views(target: objects.Target) -> list[objects.Target]:
 
 def holds_back(target: objects.Target) -> bool:
     """Return whether the view of one track holds servers back from the active revision."""
-    settings, prepared = target.window or objects.RestartPolicy(""), target.prepared
+    settings, prepared = target.restart_policy or objects.RestartPolicy(""), target.prepared
     is_staged = prepared is not None and prepared.revision > target.active.revision
     if (
         prepared is not None and is_staged and target.applications
@@ -80,24 +86,27 @@ def applications(
     """
     result = []
     for one, view in zip(target.applications, _views(target), strict=False):
-        settings = window(view) or objects.RestartPolicy("")
-        hold = view.window.hold if view.window and holds_back(view) else objects.HeldServers()
+        settings = restart_policy_of(view) or objects.RestartPolicy("")
+        hold = view.restart_policy.hold if view.restart_policy and holds_back(view) else objects.HeldServers()
         result.append(
             objects.Application(
-                one.name, window=msgspec.structs.replace(settings, hold=hold, pending=(), frozen=frozen)
+                one.name,
+                restart_policy=msgspec.structs.replace(settings, hold=hold, pending=(), frozen=frozen),
             )
         )
     return tuple(result)
 
 
-def window(target: objects.Target) -> objects.RestartPolicy | None:
-    """Return the window settings with which a target's active revision is issued again."""
-    if target.window is None:
+def restart_policy_of(target: objects.Target) -> objects.RestartPolicy | None:
+    """Return the restart policy with which a target's active revision is issued again."""
+    if target.restart_policy is None:
         return None
-    listed = target.window.pending
+    listed = target.restart_policy.pending
     return msgspec.structs.replace(
-        target.window,
-        hold=target.window.hold if is_halted(target) and not target.applications else objects.HeldServers(),
+        target.restart_policy,
+        hold=target.restart_policy.hold
+        if is_halted(target) and not target.applications
+        else objects.HeldServers(),
         pending=listed and tuple(one for one in listed if one.revision <= target.active.revision),
         queued=(),
     )
@@ -127,7 +136,7 @@ def _add_return_conditions(
 ) -> objects.RestartPolicy | None:
     is_replaced = lost.active.digest != restored.digest and lost.active.revision > restored.revision
     keeps = (*_keeps(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
-    keep = max(keeps, key=lambda one: one.replicas, default=policy.Keep())
+    keep = max(keeps, key=lambda one: one.replicas, default=objects.Keep())
     settings_or_new = settings or objects.RestartPolicy("", pending=())
     if not keep.replicas or settings_or_new.pending is None:  # release 0.3.0 has one `keep` for all restarts
         return settings
@@ -149,13 +158,13 @@ def _add_return_conditions(
     return msgspec.structs.replace(settings_or_new, pending=listed)
 
 
-def _keeps(lost: objects.Target, restored: objects.Pointer) -> Iterator[policy.Keep]:
+def _keeps(lost: objects.Target, restored: objects.Pointer) -> Iterator[objects.Keep]:
     """Yield the `keep` of each change that the target `lost` has begun, and that the restored revision lacks."""
     if lost.early is not None:
-        yield policy.Keep(lost.early.keep, lost.early.keep_per)
+        yield lost.early.keep_on_recovery
     if lost.unconfirmed is not None and lost.active.revision > restored.revision:
-        yield policy.Keep(lost.unconfirmed.keep, lost.unconfirmed.keep_per)
-    for change in (lost.window and lost.window.pending) or ():
+        yield lost.unconfirmed.keep_on_revert
+    for change in (lost.restart_policy and lost.restart_policy.pending) or ():
         is_begun = change.withdrawn or change.revision <= lost.active.revision
         if change.revision > restored.revision and is_begun:
-            yield policy.Keep(change.conditions.keep, change.conditions.keep_per)
+            yield objects.Keep(change.conditions.keep, change.conditions.keep_per)

@@ -88,7 +88,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
             for name, latest in found.items()
         }
     changes, parts = _changes(ctx, after), _parts(ctx, after)
-    joint = own.window if ctx.track == _JOINT else target_of(before).window
+    joint = own.restart_policy if ctx.track == _JOINT else target_of(before).restart_policy
     early = own.early if ctx.track == _JOINT else target_of(before).early
     if not ctx.applications:
         changes = await _attribute_changes(ctx, after, changes)
@@ -110,13 +110,13 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
             [pending.of_application(one, "") for one in changes],
             _replace(settings, cleared=()),
         )
-    window = _replace(settings, pending=pending.encode_changes(changes, after.document))
+    restart_policy = _replace(settings, pending=pending.encode_changes(changes, after.document))
     target = _replace(
         own,
         rollout=own.rollout if after.version != before.version else target_of(before).rollout,
         prepared=target_of(before).prepared if is_kept else own.prepared,
         early=early,
-        window=window if needed or window.pending else None,
+        window=restart_policy if needed or restart_policy.pending else None,
         second_schema=tuple(sorted({*own.second_schema, *target_of(before).second_schema})),
         applications=tuple(
             _inherit_joint_settings(ctx, parts.get(name, objects.Application(name)), found, early, settings)
@@ -166,20 +166,22 @@ def _parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, obj
     """Return each application's part of the target, with the settings that the transaction has chosen."""
     own, parts = target_of(after), {one.name: one for one in target_of(ctx.root.state).applications}
     if ctx.track != _JOINT:
-        window = own.window and _replace(own.window, pending=())
-        return parts | {ctx.track: objects.Application(ctx.track, own.early, window)}
+        restart_policy = own.restart_policy and _replace(own.restart_policy, pending=())
+        return parts | {ctx.track: objects.Application(ctx.track, own.early, restart_policy)}
     earlier, settings = (
-        target_of(ctx.state).window or objects.RestartPolicy(""),
-        own.window or objects.RestartPolicy(""),
+        target_of(ctx.state).restart_policy or objects.RestartPolicy(""),
+        own.restart_policy or objects.RestartPolicy(""),
     )
     added = [server for server in settings.exempt if server not in earlier.exempt]
     is_new = moves_documents(ctx, after)
     for name in ctx.applications if added or is_new else ():
         part = parts.get(name, objects.Application(name))
-        window = part.window or objects.RestartPolicy("", pending=())
-        exempt = tuple(dict.fromkeys((*window.exempt, *added)))[-limits.EARLY_SERVERS :]
-        promoted = settings.promoted if is_new and settings.pending else window.promoted
-        parts[name] = _replace(part, window=_replace(window, exempt=exempt, promoted=promoted))
+        restart_policy = part.restart_policy or objects.RestartPolicy("", pending=())
+        exempt = tuple(dict.fromkeys((*restart_policy.exempt, *added)))[-limits.EARLY_SERVERS :]
+        promoted = settings.promoted if is_new and settings.pending else restart_policy.promoted
+        parts[name] = _replace(
+            part, restart_policy=_replace(restart_policy, exempt=exempt, promoted=promoted)
+        )
     return parts
 
 
@@ -217,11 +219,14 @@ def _inherit_joint_settings(
     return _replace(part, joint_hold=settings.hold if is_held else objects.HeldServers())
 
 
-def with_window(state: mic_state.State, application: str, window: objects.RestartPolicy) -> mic_state.State:
+def with_restart_policy(
+    state: mic_state.State, application: str, restart_policy: objects.RestartPolicy
+) -> mic_state.State:
     """Return the state of the whole system with other settings for one application."""
-    target, window = target_of(state), _replace(window, pending=())
+    target, restart_policy = target_of(state), _replace(restart_policy, pending=())
     parts = tuple(
-        _replace(one, window=window) if one.name == application else one for one in target.applications
+        _replace(one, restart_policy=restart_policy) if one.name == application else one
+        for one in target.applications
     )
     return with_target(state, _replace(target, applications=parts))
 
@@ -255,7 +260,7 @@ def with_prepared(
         prepared=objects.Pointer(record.revision, record.digest, len(prepared.body)),
         early=selection(_JOINT, target.early),
         window=_replace(
-            target.window or objects.RestartPolicy(""),
+            target.restart_policy or objects.RestartPolicy(""),
             pending=pending.encode_changes(changes, state.document),
         ),
         applications=tuple(
@@ -326,11 +331,11 @@ async def _divide_into_tracks(
     owed = tuple([await _narrow_record(ctx, after, record) for record in latest.owed])
     latest = _replace(latest if current is None else latest.with_record(current), owed=owed)
     unheld = _replace(settings, hold=objects.HeldServers(), pending=())
-    parts = {name: objects.Application(name, window=unheld) for name in names}
+    parts = {name: objects.Application(name, restart_policy=unheld) for name in names}
     owners = {record.applications for record in latest.unfinished}
     if len(owners) != 1 or len(owner := owners.pop()) != 1 or latest.staged is not None:
         return {_JOINT: latest}, parts, settings
-    parts[owner[0]] = objects.Application(owner[0], window=_replace(settings, pending=()))
+    parts[owner[0]] = objects.Application(owner[0], restart_policy=_replace(settings, pending=()))
     if current is not None:
         latest = latest.with_record(rollout_record.with_state(current, rollout_record.State.DONE))
     return {_JOINT: _replace(latest, owed=()), owner[0]: _Latest(current, owed=owed)}, parts, unheld

@@ -63,7 +63,7 @@ async def test_a_waiting_release_can_be_paused_after_a_branch_is_added(chain, is
         await chain.steer("pause")
         await chain.run(2)
     await chain.change(document("v2", change=with_new_site))
-    assert chain.target.window.hold.everyone == is_paused_first
+    assert chain.target.restart_policy.hold.everyone == is_paused_first
     assert (await chain.steer("pause"))[0] == ""
     await chain.run(4)
     await chain.at_utc(13)

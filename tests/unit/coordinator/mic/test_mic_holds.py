@@ -204,7 +204,10 @@ async def test_a_renamed_site_keeps_its_holds_also_for_the_next_coordinator() ->
         ("freeze", "harbour"),
     ]
     target = stored.content.target.content
-    assert [one.sites for one in (*target.freezes, *target.window.frozen)] == [("harbour",), ("harbour",)]
+    assert [one.sites for one in (*target.freezes, *target.restart_policy.frozen)] == [
+        ("harbour",),
+        ("harbour",),
+    ]
 
 
 async def test_a_server_cannot_escape_a_freeze_by_moving_to_another_site() -> None:

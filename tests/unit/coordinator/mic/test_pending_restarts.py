@@ -144,7 +144,7 @@ async def test_the_window_of_a_0_3_0_coordinator_is_taken_over(chain):
     await chain.set_line("b", is_up=False)
     await chain.change(document("v2"), 10, window=NIGHT)
     txn = transaction.Transaction(chain.ctx, None)
-    txn.set_window(objects.RestartPolicy(NIGHT, 1))
+    txn.set_restart_policy(objects.RestartPolicy(NIGHT, 1))
     await txn.commit()
     await chain.change(document("v2", change=with_shops(a="v3")), 10, window="11:00-13:00")
     await chain.set_line("b", is_up=True)
@@ -232,7 +232,7 @@ async def test_the_list_does_not_grow_while_a_branch_stays_offline(chain):
     await chain.set_line("b", is_up=False)
     for number in range(2, 8):
         await chain.change(document(f"v{number}"), 6, window=f"22:0{number}-05:00")
-    assert [change.conditions.period for change in chain.target.window.pending] == [
+    assert [change.conditions.period for change in chain.target.restart_policy.pending] == [
         "22:06-05:00",
         "22:07-05:00",
     ]

@@ -68,7 +68,7 @@ async def paused_without_record(chain):
     await chain.run(4)
     txn = transaction.Transaction(chain.ctx, None)
     txn.save(rollout_record.with_state(chain.record, rollout_record.State.DONE))
-    txn.set_window(recovered_limits.window(chain.target))
+    txn.set_restart_policy(recovered_limits.restart_policy_of(chain.target))
     await txn.commit()
 
 
@@ -86,4 +86,4 @@ async def test_an_abort_is_rejected_if_the_recovery_has_lost_the_previous_revisi
     await paused_without_record(chain)
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, records={3: chain.ctx.state.records[3]})
     await chain.run(2)
-    assert ((await chain.steer("abort"))[0], chain.target.window.hold.everyone) == ("refused", True)
+    assert ((await chain.steer("abort"))[0], chain.target.restart_policy.hold.everyone) == ("refused", True)

@@ -9,7 +9,8 @@ from coordinator import errors
 from coordinator.apitypes import stages
 from coordinator.config import maintenance_windows, model
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.rules.policy import Keep, Kind, Situation
+from coordinator.mic.rollout.rules.policy import Kind, Situation
+from coordinator.propagation.protocol.objects import Keep
 from tests.support import branches
 
 NIGHT, SUNDAY = "22:00-05:00", "Sun 02:00-06:00"

@@ -252,7 +252,7 @@ async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
     chain.ctx.component(failover.FailoverState).instances = {(active, f"shop{active}"): "active"}
     await chain.change(document("v2"), 10, window="22:00-05:00")
-    assert chain.target.window.promoted == promoted
+    assert chain.target.restart_policy.promoted == promoted
 
 
 async def test_a_window_is_rejected_if_an_affected_server_would_ignore_it(chain):
@@ -271,7 +271,7 @@ async def test_in_a_window_a_role_moves_only_within_its_time_zone_and_without_tu
     assert (await chain.apply(document(change=move), window="22:00-05:00"))[0] == code
     if not code:
         await chain.run(10)
-        assert (chain.target.window.keep, chain.waiting) == (0, "window")
+        assert (chain.target.restart_policy.keep, chain.waiting) == (0, "window")
         assert (await chain.apply(document("v2", change=move)))[0] == "conflict"
 
 

@@ -97,7 +97,7 @@ async def test_an_urgent_change_is_rejected_for_a_server_of_release_0_3_0(chain)
     await chain.change(document("v2"), 10, window=NIGHT)
     assert (await chain.apply(document("v2", change=FIX), urgent=True))[0] == "refused"
     await chain.change(document("v2", change=with_shops(a="fix")), urgent=True)
-    assert chain.target.window.period == NIGHT, "the old server must keep its window"
+    assert chain.target.restart_policy.period == NIGHT, "the old server must keep its window"
 
 
 @pytest.mark.parametrize("options", [{}, {"by": "site", "stage_s": 1.0}], ids=["plain", "staged"])
