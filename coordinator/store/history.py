@@ -48,7 +48,7 @@ class _Block:
         self.size_bytes += size_bytes
         self.newest_s = now
         if len(self.changes) >= BLOCK or self.size_bytes >= BLOCK_BYTES:
-            self.keys = tuple(sorted({event.item.key for change in self.changes for event in change}))
+            self.keys = tuple(sorted([event.item.key for change in self.changes for event in change]))
 
     def may_have(self, prefix: bytes) -> bool:
         if not self.keys:
@@ -82,11 +82,13 @@ class History:
         """Return the oldest revision from which all changes are known."""
         return max(self._blocks[0].revision + 1, self._compacted)
 
-    def add(self, state: mvcc.State, events: Events, now: float) -> None:
-        """Add the changes of one command, if any. `now` is the monotonic time in seconds."""
+    def add(self, state: mvcc.State, events: Events, now: float, size_bytes: int = 0) -> None:
+        """Add the changes of one command, if any. `now` is the monotonic time in seconds, and `size_bytes` is the
+        size of the changes, if that is known.
+        """
         self._compacted = state.compacted
         if events:
-            block, size_bytes = self._blocks[-1], size(events)
+            block, size_bytes = self._blocks[-1], size_bytes or size(events)
             block.add(events, size_bytes, now)
             self._size_bytes += size_bytes
             self._revision = state.revision

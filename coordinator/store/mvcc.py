@@ -13,7 +13,7 @@ Invariants:
 
 import bisect
 import operator
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -146,12 +146,15 @@ class _Draft:
         self.size_bytes += len(value) + len(key) if old is None else len(value) - len(old.value)
         self.events.append(port.Event(item))
 
-    def delete(self, item: port.KeyValue) -> None:
-        self.keys = self.keys.remove(item.key)
-        self._attach(item.key, item.lease, 0)
-        self.size_bytes -= len(item.key) + len(item.value)
-        tombstone = port.KeyValue(item.key, b"", 0, self.revision, 0)
-        self.events.append(port.Event(tombstone, deleted=True))
+    def delete(self, keys: Sequence[bytes]) -> list[port.KeyValue]:
+        """Delete the keys, which must be sorted, and return those that existed. The caller detaches them from their
+        leases.
+        """
+        self.keys, items = self.keys.remove_all(keys)
+        event, tombstone, revision = port.Event, port.KeyValue, self.revision
+        self.size_bytes -= sum([len(item.key) + len(item.value) for item in items])
+        self.events += [event(tombstone(item.key, b"", 0, revision, 0), True) for item in items]
+        return items
 
     def perform(self, operation: commands.Operation) -> port.Response:
         match operation:
@@ -159,9 +162,9 @@ class _Draft:
                 self.put(operation.key, operation.value, operation.lease)
                 return port.PutDone()
             case commands.Delete(key, end):
-                items, _more = select(self.keys, key, end, 0)
-                for item in items:
-                    self.delete(item)
+                items = self.delete(self.keys.keys_between(key, end) if end else (key,))
+                if leased := [id_key(item.lease) + item.key for item in items if item.lease]:
+                    self.attached, _keys = self.attached.remove_all(sorted(leased))
                 return port.Deleted(len(items))
             case commands.Range(key, end, limit):
                 return port.Ranged(*select(self.keys, key, end, limit))
@@ -351,10 +354,11 @@ def _end_lease(state: State, command: commands.LeaseExpire | commands.LeaseRevok
     if isinstance(command, commands.LeaseExpire) and command.keepalives != lease.keepalives:
         return state, Rejected("lease_alive", "cannot expire the lease, because it has just been renewed")
     draft = _Draft(state)
-    for _place, name in state.attached.pairs(key, commands.prefix_end(key)):
-        item = state.keys.get(name)
-        assert item is not None, "a deleted key must not remain attached to its lease"
-        draft.delete(item)
+    draft.attached, keys = state.attached.remove_all(
+        state.attached.keys_between(key, commands.prefix_end(key))
+    )
+    deleted = draft.delete(keys)
+    assert len(deleted) == len(keys), "a deleted key must not remain attached to its lease"
     after = msgspec.structs.replace(draft.finish(), leases=state.leases.remove(key))
     return after, Applied(events=tuple(draft.events))
 

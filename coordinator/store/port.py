@@ -18,7 +18,7 @@ from coordinator import names
 from coordinator.store import commands
 
 
-class KeyValue(msgspec.Struct, frozen=True, array_like=True):
+class KeyValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A key and its value, with the revisions of its creation and last change. `version` counts the writes since
     its creation.
     """
@@ -81,7 +81,7 @@ class TxnResult(msgspec.Struct, frozen=True):
     repeated: bool = False
 
 
-class Event(msgspec.Struct, frozen=True):
+class Event(msgspec.Struct, frozen=True, gc=False):
     """One change to a key. A deletion has an empty value, version 0, and the revision of the deletion."""
 
     item: KeyValue
@@ -270,10 +270,11 @@ class Store(Protocol):
         """
         ...
 
-    def watch(self, prefix: bytes, from_revision: int = 0) -> Watch:
+    def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> Watch:
         """Watch the changes to keys with this prefix, starting at `from_revision`.
 
-        If `from_revision` is 0, the first batch is a `reset` with the current keys, and the changes follow.
+        If `from_revision` is 0, the first batch is a `reset` with the current keys, and the changes follow. With
+        `exact`, the caller needs only the key that equals the prefix, and the store may omit all other keys.
         """
         ...
 

@@ -10,7 +10,7 @@ Invariants:
 
 import itertools
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Generic, TypeVar
 
 import msgspec
@@ -69,6 +69,26 @@ class Tree(Generic[V]):
         while isinstance(root, _Branch) and len(root.children) == 1:
             root = root.children[0]
         return Tree(root, self._size - 1)
+
+    def remove_all(self, keys: Sequence[bytes]) -> tuple["Tree[V]", list[V]]:
+        """Return a tree without the keys, which must be in ascending order, and the removed values in that order. Each
+        affected node is copied once, so this is far faster than removing the keys one by one.
+        """
+        removed: list[V] = []
+        root = _remove_all(self._root, tuple(keys), removed) if keys else self._root
+        while isinstance(root, _Branch) and len(root.children) == 1:
+            root = root.children[0]
+        return (Tree(root, self._size - len(removed)) if removed else self), removed
+
+    def keys_between(self, start: bytes, end: bytes) -> list[bytes]:
+        """Return the keys with start <= key < end, in order."""
+        keys: list[bytes] = []
+        for leaf, first in _leaves(self._root, start):
+            last = bisect_left(leaf.keys, end)
+            keys += leaf.keys[first:last]
+            if last < len(leaf.keys):
+                break
+        return keys
 
     def pairs(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, V]]:
         """Yield the pairs with start <= key < end, in order. Without `end`, continue to the last key."""
@@ -171,6 +191,34 @@ def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
     children = (*node.children[:position], *node.children[position + 1 :])
     cut = max(position - 1, 0)
     return _Branch((*node.bounds[:cut], *node.bounds[cut + 1 :]), children) if children else None
+
+
+def _remove_all(node: _Node[V], keys: tuple[bytes, ...], removed: list[V]) -> _Node[V] | None:
+    """Like `_remove` for several sorted keys, whose values are appended to `removed`."""
+    if isinstance(node, _Leaf):
+        if keys == node.keys:
+            removed += node.values
+            return None
+        left, values = list(node.keys), list(node.values)
+        for key in keys:
+            position = bisect_left(left, key)
+            if position < len(left) and left[position] == key:
+                del left[position]
+                removed.append(values.pop(position))
+        return _Leaf(tuple(left), tuple(values)) if left else None
+    bounds, children = list(node.bounds), list(node.children)
+    start = 0
+    while start < len(keys):
+        position = bisect_right(bounds, keys[start])
+        end = bisect_left(keys, bounds[position], start) if position < len(bounds) else len(keys)
+        if (child := _remove_all(children[position], keys[start:end], removed)) is not None:
+            children[position] = child
+        elif bounds:
+            del children[position], bounds[max(position - 1, 0)]
+        else:
+            return None
+        start = end
+    return _Branch(tuple(bounds), tuple(children))
 
 
 def _leaves(node: _Node[V], start: bytes) -> Iterator[tuple[_Leaf[V], int]]:

@@ -16,17 +16,26 @@ Invariants:
 - Between two resets, a watcher receives every change.
 """
 
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
 import msgspec
 
 from coordinator import limits
 from coordinator.store import commands, history, mvcc, port, tree
 
+FEW_EVENTS: Final = 256  # for a larger change, it is faster to search its keys for each watched prefix
+
 
 class Watcher:
     """One watch and its queue of pending changes. The queue holds only whole transactions."""
 
-    def __init__(self, prefix: bytes, from_revision: int) -> None:
+    def __init__(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> None:
         self.prefix = prefix
+        self.exact = exact
+        """Whether only the key that equals the prefix is watched."""
         self.revision = max(from_revision - 1, 0)
         """The revision up to which all changes have been delivered."""
         self._from_revision = from_revision
@@ -50,11 +59,11 @@ class Watcher:
         self._size_bytes = self._behind = 0
         self._reset = True
 
-    def offer(self, events: list[port.Event]) -> bool:
-        """Add the next change to the queue, and return whether it fitted."""
+    def offer(self, events: Sequence[port.Event], size_bytes: int = 0) -> bool:
+        """Add the next change to the queue, and return whether it fitted. `size_bytes` is its size, if that is known."""
         if self._reset or self._behind or not events or events[0].item.mod_revision < self._from_revision:
             return not self._behind
-        size_bytes = history.size(events)
+        size_bytes = size_bytes or history.size(events)
         if self._events and self._is_full(len(events), size_bytes):
             self._behind = events[0].item.mod_revision
             return False
@@ -69,7 +78,10 @@ class Watcher:
         if self._reset:
             self._reset = False
             self.revision = max(self.revision, state.revision)
-            result = scan(state, ScanQuery(self.prefix))
+            result = scan(
+                state,
+                ScanQuery(self.prefix, between=(self.prefix, self.prefix + b"\0") if self.exact else None),
+            )
             return port.Batch(state.revision, reset=result, oldest=past.oldest_complete)
         events, self._events, self._size_bytes = tuple(self._events), [], 0
         reached = self._behind - 1 if self._behind else state.revision
@@ -88,7 +100,9 @@ class Watcher:
             self.overflow()
             return
         for events in changes:
-            if not self.offer(events):
+            if not self.offer(
+                [event for event in events if event.item.key == self.prefix] if self.exact else events
+            ):
                 return
 
     def _is_full(self, count: int, size_bytes: int) -> bool:
@@ -98,6 +112,9 @@ class Watcher:
         )
 
 
+_Watchers = dict[bytes, dict[Watcher, None]]
+
+
 class WatchHub:
     """Holds all watches of one store member, and the history of recent changes that lets a watch start at an
     earlier revision.
@@ -105,59 +122,96 @@ class WatchHub:
 
     def __init__(self, state: mvcc.State) -> None:
         self.history = history.History(state)
-        self._watchers: dict[bytes, list[Watcher]] = {}
-        self._lengths: tuple[int, ...] = ()
+        self._by_prefix: _Watchers = {}
+        self._by_key: _Watchers = {}
+        self._lengths: Counter[int] = Counter()
+        """The number of watched prefixes of each length."""
 
-    def open(self, prefix: bytes, from_revision: int) -> Watcher:
+    def open(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> Watcher:
         """Open a watcher for the changes from `from_revision` on. If that revision is 0 or is older than the change
         history, the watcher's first batch contains all current keys of the prefix (a reset).
         """
-        watcher = Watcher(prefix, from_revision)
+        watcher = Watcher(prefix, from_revision, exact=exact)
         if from_revision > 0:
             watcher.catch_up(self.history, from_revision)
         else:
             watcher.overflow()
-        self._watchers.setdefault(prefix, []).append(watcher)
-        self._update_prefix_lengths()
+        if not exact and prefix not in self._by_prefix:
+            self._lengths[len(prefix)] += 1
+        (self._by_key if exact else self._by_prefix).setdefault(prefix, {})[watcher] = None
         return watcher
 
     def close(self, watcher: Watcher) -> None:
         """Forget the watcher; closing it twice has no effect."""
-        prefix_watchers = self._watchers.get(watcher.prefix, [])
-        if watcher in prefix_watchers:
-            prefix_watchers.remove(watcher)
-        if not prefix_watchers:
-            self._watchers.pop(watcher.prefix, None)
-            self._update_prefix_lengths()
+        index, length = self._by_key if watcher.exact else self._by_prefix, len(watcher.prefix)
+        if watcher not in index.get(watcher.prefix, ()):
+            return
+        del index[watcher.prefix][watcher]
+        if not index[watcher.prefix]:
+            del index[watcher.prefix]
+            if not watcher.exact:
+                self._lengths[length] -= 1
+                if not self._lengths[length]:
+                    del self._lengths[length]
 
     def publish(self, state: mvcc.State, events: tuple[port.Event, ...], now: float = 0.0) -> list[Watcher]:
         """Deliver one command's changes, and return the watchers to wake. `now` is the monotonic time in seconds."""
-        self.history.add(state, events, now)
-        woken: dict[bytes, list[port.Event]] = {}
+        total_bytes = history.size(events)
+        self.history.add(state, events, now, total_bytes)
+        woken: list[Watcher] = []
+        for watchers, changes in self._match(events):
+            is_most = 2 * len(changes) > len(events) > FEW_EVENTS  # then the total is a close upper bound
+            size_bytes = total_bytes if is_most else history.size(changes)
+            for watcher in watchers:
+                watcher.offer(changes, size_bytes)
+            woken += watchers
+        return woken
+
+    def _match(
+        self, events: tuple[port.Event, ...]
+    ) -> Iterator[tuple[Iterable[Watcher], Sequence[port.Event]]]:
+        """Yield the watchers of each changed key or prefix, with their events."""
+        if len(events) > max(FEW_EVENTS, len(self._by_prefix) + len(self._by_key)):
+            keys = [event.item.key for event in events]
+            if keys == sorted(keys):  # as for the end of a lease, and for the deletion of a prefix
+                yield from self._match_sorted(events, keys)
+                return
+        by_prefix: dict[bytes, list[port.Event]] = {}
+        by_key: dict[bytes, list[port.Event]] = {}
         for event in events:
+            key = event.item.key
+            if key in self._by_key:
+                by_key.setdefault(key, []).append(event)
             for length in self._lengths:
-                prefix = event.item.key[:length]
-                if len(prefix) == length and prefix in self._watchers:
-                    woken.setdefault(prefix, []).append(event)
-        watchers: list[Watcher] = []
-        for prefix, changes in woken.items():
-            for watcher in self._watchers[prefix]:
-                watcher.offer(changes)
-                watchers.append(watcher)
-        return watchers
+                if length <= len(key) and (prefix := key[:length]) in self._by_prefix:
+                    by_prefix.setdefault(prefix, []).append(event)
+        for prefix, changes in by_prefix.items():
+            yield self._by_prefix[prefix], changes
+        for key, changes in by_key.items():
+            yield self._by_key[key], changes
+
+    def _match_sorted(
+        self, events: tuple[port.Event, ...], keys: list[bytes]
+    ) -> Iterator[tuple[Iterable[Watcher], Sequence[port.Event]]]:
+        for index in (self._by_prefix, self._by_key):
+            for prefix, watchers in index.items():
+                start = bisect_left(keys, prefix)
+                if start < len(keys) and keys[start].startswith(prefix):
+                    end = prefix + b"\0" if index is self._by_key else ScanQuery(prefix).bounds[1]
+                    if changes := events[start : bisect_left(keys, end)]:
+                        yield watchers, changes
 
     def restart(self, state: mvcc.State) -> list[Watcher]:
         """Reset all watchers after a snapshot has replaced the whole state. Each watcher's next batch contains all
         current keys of its prefix.
         """
         self.history = history.History(state)
-        watchers = [watcher for prefix_watchers in self._watchers.values() for watcher in prefix_watchers]
+        watchers = [
+            watcher for same in (*self._by_prefix.values(), *self._by_key.values()) for watcher in same
+        ]
         for watcher in watchers:
             watcher.overflow()
         return watchers
-
-    def _update_prefix_lengths(self) -> None:
-        self._lengths = tuple(sorted({len(prefix) for prefix in self._watchers}))
 
 
 class ScanQuery(msgspec.Struct, frozen=True):

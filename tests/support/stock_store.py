@@ -165,7 +165,7 @@ class StockStore:
         assert isinstance(answer, port.TxnResult)
         return answer
 
-    def watch(self, prefix: bytes, from_revision: int = 0) -> port.Watch:
+    def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> port.Watch:
         return self._replica.open_watch(prefix, from_revision)
 
     async def open_session(self) -> int:

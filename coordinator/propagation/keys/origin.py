@@ -42,6 +42,9 @@ class Origin:
         """
         self.apply(((entry.key, entry) for entry in entries), revision)
 
+    def is_published(self, key: bytes) -> bool:
+        return bool(self._matcher.matching_prefixes(key))
+
     def apply(self, changes: Iterable[snapshot.Change], revision: int) -> set[names.SiteName]:
         """Apply the store's key changes up to `revision`, and return the sites that the changes affect. The changes
         must consist of whole transactions.

@@ -70,9 +70,9 @@ class Replica:
             )
         return watch.scan_keys(keys, revision, wanted)
 
-    def open_watch(self, prefix: bytes, from_revision: int) -> "LiveWatch":
+    def open_watch(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> "LiveWatch":
         """Open a watch. The caller must close it."""
-        watcher = self.hub.open(prefix, from_revision)
+        watcher = self.hub.open(prefix, from_revision, exact=exact)
         live = LiveWatch(self, watcher)
         self._watches[watcher] = live
         if watcher.has_pending or self._closed:

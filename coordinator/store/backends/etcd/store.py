@@ -206,7 +206,7 @@ class EtcdStore:
             await opened.reader.get(b"")
         return opened
 
-    def watch(self, prefix: bytes, from_revision: int = 0) -> port.Watch:
+    def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> port.Watch:  # noqa: ARG002 only a hint
         new_watch = watcher.EtcdWatch(self, prefix, from_revision)
         self._watches.add(new_watch)
         if self._closed:

@@ -116,8 +116,8 @@ class RaftStore:
         assert isinstance(answer, port.TxnResult)
         return answer
 
-    def watch(self, prefix: bytes, from_revision: int = 0) -> port.Watch:
-        return self._replica.open_watch(prefix, from_revision)
+    def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> port.Watch:
+        return self._replica.open_watch(prefix, from_revision, exact=exact)
 
     async def open_session(self) -> int:
         return await self._execute_for_int(commands.SessionOpen())
