@@ -8,6 +8,7 @@ from tests.soak import rounds
 SUITES: Final = {
     "chain": "tests.soak.chain:SUITE",
     "ageing": "tests.soak.ageing:SUITE",
+    "ceilings": "tests.soak.ceilings:SUITE",
     "store": "tests.soak.store:SUITE",
     "store-power": "tests.soak.store:CUT_SUITE",
     "store-crash": "tests.soak.storecrash:SUITE",
