@@ -34,8 +34,12 @@ INLINE_BYTES = 64 * 1024  # a body up to this size is sent within the offer
 ASK_PART_BYTES = 256 * 1024
 ASK_BYTES = DOCUMENT_BYTES + ASK_PART_BYTES  # the largest request is an upload
 REQUESTS_IN_FLIGHT = 64  # concurrent requests per connection and direction
-ASKS_WAITING = 512  # extra long polls per web role: 48 KiB each there, and 11 KiB at the coordinator
-ASK_WAITING_BYTES = 16 * 1024  # per long poll, so that one connection holds at most 8 MiB for them
+ASKS_WAITING = 512  # extra long polls per web role at a coordinator before 0.7.0
+LONG_POLLS = 32_000  # per web role, so that two accounts with the most watches leave room for others
+WAITING_REQUESTS = (
+    1_000  # long polls per account, other than watches; each change of the state wakes many of them
+)
+ASK_WAITING_BYTES = 16 * 1024  # per long poll
 FRAMES_PER_S = (
     1_000  # on connections without user requests; a relay with 1,000 busy servers sends 20 roll-ups a second
 )
@@ -130,9 +134,11 @@ KV_KEYS = 500_000  # each key costs about 500 bytes of memory on every member, p
 KV_TXN_BYTES = STORE_VALUE_BYTES + 4096  # the largest value, with its key and a condition
 KV_TXN_OPERATIONS = 128  # the same as etcd's default
 KV_PAGE_KEYS = 1000
+KV_EVENTS_PER_TURN = 500  # of a large change, before the event loop serves others; about a millisecond
 KV_DELETE_KEYS = 10_000  # per prefix deletion, which blocks other writes for about 50 ms
 KV_PAGE_BYTES = 4 * 1024 * 1024  # per response; other frames are sent between its chunks
-KV_LEASES = 10_000
+KV_LEASES = 12_000  # per account: 10,000 programs stay below the level at which a problem opens
+KV_WATCHES = 12_000  # per account and coordinator, over all protocols; the same margin as for leases
 KV_LEASE_MIN_S = 2.0  # a shorter lease would expire during an election
 KV_LEASE_MAX_S = 30 * 86400.0
 KV_WRITES_IN_FLIGHT = 32  # half of what a session remembers
@@ -207,15 +213,16 @@ KV_ETCD_ANSWER_BYTES = 16 * 1024 * 1024  # a page is cut to this size; a read wi
 KV_FORWARDED_BYTES = KV_TXN_BYTES + 128 * 1024  # a write through a site relay, and one part of its response
 KV_FORWARDED_S = 600.0  # the longest wait for such a write; the largest one needs this long at 24 kbit/s
 KV_ETCD_WATCHES = 1000  # over one stream
-KV_ETCD_STREAMS = 24_000  # concurrent requests and streams: a watch and a lease on each connection
-KV_ETCD_CONNECTION_STREAMS = KV_ETCD_STREAMS // 4  # on one connection, which may come from a proxy
+KV_ETCD_ACCOUNT_STREAMS = KV_WATCHES + KV_LEASES  # per account: a stream for each watch and each lease
+KV_ETCD_STREAMS = 48_000  # concurrent requests and streams: a watch and a lease on each connection
+KV_ETCD_CONNECTION_STREAMS = 6_000  # on one connection, which may come from a proxy
 KV_ETCD_REQUEST_BYTES = 64 * 1024 * 1024  # of the requests on one connection: about 40 of the largest values
 KV_ETCD_RESPONSE_BYTES = 2 * KV_ETCD_ANSWER_BYTES  # of the unsent responses on one connection
 KV_ETCD_PORT_BYTES = 256 * 1024 * 1024  # of all requests to a port, and again of all its unsent responses
 KV_ETCD_STALL_S = 30.0  # without progress; a line of 32 kbit/s makes progress about twice in that time
 KV_ETCD_WATCH_STALL_S = 300.0  # for a program that is busy with earlier events; half of the store's history
 KV_ETCD_CONTENDED_S = 10.0  # replaces both limits while other clients wait for the port's budget
-KV_ETCD_CONNECTIONS = 12_000  # 10,000 watchers and the writers; one descriptor each, or two at a standby
+KV_ETCD_CONNECTIONS = 32_000  # more than one account's streams; one descriptor each, or two at a standby
 KV_ETCD_IDLE_S = 600.0  # a connection without a request or a stream is closed; etcd clients reconnect
 
 LOCAL_WATCHERS = 2048  # programs that watch their server's own view; a descriptor and about 12 KiB each

@@ -35,6 +35,7 @@ def handler(route: routes.Route) -> Handler:
 def _verb(route: routes.Route) -> Verb:
     act = handler(route)
     is_kv = permissions.area(route.verb) == permissions.area(base.Verb.KV_GET)
+    may_wait = "wait_s" in route.request.__struct_fields__ and route.verb is not base.Verb.KV_WATCH
 
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
         try:
@@ -46,7 +47,11 @@ def _verb(route: routes.Route) -> Verb:
             raise errors.UsageError(
                 "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"
             )
-        response = await act(ctx, caller, request)
+        if may_wait and ctx.kv is not None and request.wait_s > 0:  # type: ignore[attr-defined]  # checked above
+            with ctx.kv.ceilings.waits.hold(caller.name):
+                response = await act(ctx, caller, request)
+        else:
+            response = await act(ctx, caller, request)
         return response if is_kv else program_output.visible_part(ctx, caller, response)
 
     return done

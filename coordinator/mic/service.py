@@ -210,6 +210,7 @@ class Mic:
             tasks.start_soon(self._settle)
             tasks.start_soon(self._work, tasks)
             tasks.start_soon(self._track_quota)
+            tasks.start_soon(self._count_leases)
             tasks.start_soon(self._step_down_after_move)
             for controller in self._controllers(tasks):
                 tasks.start_soon(controllers.run, self.ctx, controller)
@@ -269,6 +270,11 @@ class Mic:
                 errors.NoQuorumError
             ):  # the store has closed, so this coordinator is stepping down
                 await self.ctx.kv.usage.follow()
+
+    async def _count_leases(self) -> None:
+        if self.ctx.kv is not None:
+            with contextlib.suppress(errors.NoQuorumError):  # the store has closed
+                await self.ctx.kv.ceilings.leases.follow(self.ctx.store)
 
     async def _work(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:

@@ -11,7 +11,7 @@ import pytest
 import yarl
 
 from coordinator import errors, limits
-from coordinator.api.http import server
+from coordinator.api.http import connections, server
 from coordinator.api.responses import problems
 from coordinator.apitypes import base, routes, views
 from coordinator.host import clock, metrics
@@ -370,6 +370,27 @@ async def test_long_polls_never_occupy_the_whole_connection() -> None:
             await mic.until(mic.may_wait + 1)
             mic.go.set()
     assert statuses.count(200) == mic.may_wait + 1
+
+
+async def test_long_polls_have_their_own_connections_and_one_token_leaves_room_for_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "ASKS_WAITING", 4)
+    monkeypatch.setattr(connections, "CONNECTIONS", 3)
+    mic, statuses, path = Waiting(), [], "/api/admin/v1/kv/watch?key=a&wait=20s"
+    async with serving(mic) as client:
+        client._connector = aiohttp.TCPConnector(limit=0)
+        async with anyio.create_task_group() as tasks:
+            for count in range(1, 27):
+                tasks.start_soon(get_status, client, path, [])
+                await mic.until(count)
+            await get_status(client, path, statuses)
+            assert statuses == [507]
+            tasks.start_soon(
+                lambda: client.get(path, headers={"Authorization": BEARER["Authorization"] + "2"})
+            )
+            await mic.until(27)
+            tasks.cancel_scope.cancel()
 
 
 async def test_a_client_that_hangs_up_does_not_go_on_waiting() -> None:

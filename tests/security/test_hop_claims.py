@@ -219,27 +219,27 @@ def test_empty_request_parts_use_no_memory(made: cluster.Cluster) -> None:
 @pytest.mark.parametrize(
     ("size", "most"),
     [
-        (0, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING),
+        (0, limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS),
         (limits.ASK_WAITING_BYTES + 1, limits.REQUESTS_IN_FLIGHT),
     ],
 )
-def test_of_ten_thousand_requests_a_connection_has_only_a_few_in_flight(
+def test_a_connection_has_a_limited_number_of_requests_in_flight(
     made: cluster.Cluster, size: int, most: int
 ) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.WS, "ws2", "n1"))
     in_flight, busy = 0, 0
-    for number in range(10_000):
+    for number in range(40_000):
         outputs = cluster.hear(served, 1, messages.Ask(number, "cfg.status", "", True, bytes(size)))
         in_flight += sum(isinstance(one, requests.RequestReceived) for one in outputs)
         busy += sum(
             isinstance(f, messages.Answer) and f.code == requests.BUSY
             for f in cluster.sent_frames(outputs, messages.Answer)
         )
-    assert (in_flight, busy) == (most, 10_000 - most)
+    assert (in_flight, busy) == (most, 40_000 - most)
     answered = served.answer(names.LinkId(1), 0, "", b"", 1.0)
     assert cluster.sent_frames(answered, messages.Answer)
-    again = cluster.hear(served, 1, messages.Ask(10_001, "cfg.status", "", True, bytes(size)))
+    again = cluster.hear(served, 1, messages.Ask(40_001, "cfg.status", "", True, bytes(size)))
     assert any(isinstance(one, requests.RequestReceived) for one in again), (
         "an answer makes room for the next"
     )

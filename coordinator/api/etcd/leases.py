@@ -52,8 +52,7 @@ async def keep_alive(
 
 
 async def time_to_live(call: service.Call) -> Any:
-    listing = await leases.list_leases(call.ctx, call.caller, kv.Nothing())
-    lease = next((item for item in listing.leases if item.lease == call.request.ID), None)
+    lease = await leases.find(call.ctx, call.caller, call.request.ID)
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
     if lease is None:
         return rpc_pb2.LeaseTimeToLiveResponse(header=header, ID=call.request.ID, TTL=-1)

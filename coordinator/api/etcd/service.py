@@ -4,6 +4,7 @@ A method that is not in the table is reported as unimplemented. A handler starts
 authenticated and authorized.
 """
 
+import contextlib
 import functools
 import hashlib
 import math
@@ -172,10 +173,13 @@ class Service:
         async def answer(requests_of: Any, context: Any) -> None:
             try:
                 ctx, caller = await self._run_authorized(row, context, _return_caller)
-                async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._keep_authorizing, row, context)
-                    await act(ctx, caller, aiter(requests_of), context.write, context.reserve_response)
-                    tasks.cancel_scope.cancel()
+                with (
+                    contextlib.nullcontext() if ctx.kv is None else ctx.kv.ceilings.streams.hold(caller.name)
+                ):
+                    async with anyio.create_task_group() as tasks:
+                        tasks.start_soon(self._keep_authorizing, row, context)
+                        await act(ctx, caller, aiter(requests_of), context.write, context.reserve_response)
+                        tasks.cancel_scope.cancel()
             except errors.TiercastError as error:
                 await context.abort(*refusals.status_and_message(error))
             except BaseExceptionGroup as several:

@@ -7,11 +7,13 @@ revision.
   revision from which the client can resume.
 """
 
+import contextlib
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any, Final
 
 import anyio
 import anyio.abc
+import anyio.lowlevel
 import grpc
 import msgspec
 from aetcd.rpc import kv_pb2, rpc_pb2
@@ -91,6 +93,8 @@ class _Watches:
         self._access = operations.Access(ctx, caller)
         self._tasks = tasks
         self._open: dict[int, _Watch] = {}
+        self._counted = 0
+        """The number of this stream's watches that count towards the account's limit."""
         self._next = 0
         self._write, self._room = write, room
         self._turn = anyio.Lock()
@@ -165,6 +169,8 @@ class _Watches:
             number = self._assign_watch_id(request.watch_id)
             wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
             self._access.rights.check_read(wanted.common_prefix)
+            self._access.space.ceilings.watches.acquire(self._access.holder)
+            self._counted += 1
         except errors.TiercastError as error:
             await self._send_locked(
                 current_revision,
@@ -176,17 +182,33 @@ class _Watches:
             return
         start = request.start_revision if request.start_revision > 0 else current_revision + 1
         if start < (oldest := self._access.space.compactions.oldest(wanted.common_prefix)):
+            self._release()
             await self._send_locked(current_revision, watch_id=number, created=True)
             await self._send_locked(0, watch_id=number, canceled=True, compact_revision=oldest)
             return
         new_watch = self._open[number] = _Watch(number, request, wanted, start)
-        new_watch.following = self._ctx.store.watch(wanted.common_prefix, start)
+        new_watch.following = self._watch_store(wanted, start)
         try:
             await self._send_locked(current_revision, watch_id=number, created=True)
         except BaseException:
             new_watch.following.close()
             raise
         self._tasks.start_soon(self._follow, new_watch)
+
+    def _watch_store(self, span: spans.Span, start: int) -> port.Watch:
+        return self._ctx.store.watch(
+            span.common_prefix, start, exact=not span.end and span.common_prefix == span.start
+        )
+
+    def _release(self) -> None:
+        if self._counted:
+            self._counted -= 1
+            self._access.space.ceilings.watches.release(self._access.holder)
+
+    def close(self) -> None:
+        """Stop counting the stream's watches, including those whose tasks have not started."""
+        while self._counted:
+            self._release()
 
     def _assign_watch_id(self, request: int) -> int:
         """Return the ID for a new watch: the ID that the client requested, or a free ID if the client requested 0.
@@ -220,6 +242,7 @@ class _Watches:
                 cancel_reason=refusals.cancel_reason(error),
             )
         finally:
+            self._release()
             quiet.end(followed.range, followed)
             if followed.following is not None:
                 followed.following.close()
@@ -241,24 +264,32 @@ class _Watches:
         events = [event for event in batch.events if followed.span.has(event.item.key)]
         if events:
             followed.quiet_since = events[-1].item.mod_revision + 1
-        changes = [
-            await self._with_previous_value(followed, event)
-            for event in events
-            if excluding_filter(event) not in followed.request.filters
-        ]
+        changes: list[Change] = []
+        for count, event in enumerate(events, 1):
+            if excluding_filter(event) not in followed.request.filters:
+                changes.append(await self._with_previous_value(followed, event))
+            if not count % limits.KV_EVENTS_PER_TURN:
+                await anyio.lowlevel.checkpoint()
         for part in split_events(changes):
             last = part[-1].event.item.mod_revision
             revision = batch.revision if part[-1] is changes[-1] else last
             async with self._turn:
                 await self._room(sum(change.size_bytes for change in part))
-                await self._send(
-                    revision, watch_id=followed.number, events=[encode_event(event) for event in part]
-                )
+                await self._write(await self._events_response(revision, followed.number, part))
             followed.sent, followed.noticed, self._newest = last, True, max(self._newest, last)
         followed.sent, followed.sending = max(followed.sent, batch.revision), False
         if self._progress_requested:
             await self._progress()
         return True
+
+    async def _events_response(self, revision: int, number: int, changes: Sequence[Change]) -> Any:
+        response = rpc_pb2.WatchResponse(header=self._header, watch_id=number)
+        response.header.revision = revision
+        for start in range(0, len(changes), limits.KV_EVENTS_PER_TURN):
+            if start:
+                await anyio.lowlevel.checkpoint()
+            response.events.extend(map(encode_event, changes[start : start + limits.KV_EVENTS_PER_TURN]))
+        return response
 
     async def _with_previous_value(self, followed: _Watch, event: port.Event) -> Change:
         item = event.item
@@ -284,7 +315,7 @@ class _Watches:
         assert followed.following is not None, "it has just been read"
         followed.following.close()
         followed.sent = reached
-        followed.following = self._ctx.store.watch(followed.span.common_prefix, reached + 1)
+        followed.following = self._watch_store(followed.span, reached + 1)
         return True
 
     async def _unchanged_until(self, followed: _Watch, oldest: int) -> int:
@@ -325,7 +356,8 @@ async def watch(
     async with anyio.create_task_group() as tasks:
         stream = _Watches(ctx, caller, tasks, write, room)
         tasks.start_soon(stream.notify_progress)
-        await stream.handle_requests(requests)
+        with contextlib.closing(stream):
+            await stream.handle_requests(requests)
 
 
 def split_events(items: Sequence[Change]) -> Iterator[Sequence[Change]]:

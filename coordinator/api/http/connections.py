@@ -3,7 +3,8 @@
 aiohttp alone is not enough: it waits indefinitely for a first request, does not count connections during the TLS
 handshake, and lets idle connections lock out other clients.
 
-- At most `CONNECTIONS` connections are open, including those that are still in the TLS handshake.
+- At most `CONNECTIONS` connections are open, including those that are still in the TLS handshake. Connections
+  for long polls have a separate limit.
 - A connection counts as busy while its request is being handled, and as idle otherwise.
 - When the limit is reached, the listener finds the client address with the most connections, and closes that
   address's oldest idle connection.
@@ -113,10 +114,13 @@ class ClientConnection(asyncio.Protocol):
 class ClientConnections:
     """Tracks and limits the client connections of one HTTP server."""
 
-    def __init__(self, limit: int | None = None) -> None:
+    def __init__(self, limit: int | None = None, long_polls: int = 0) -> None:
+        """`long_polls` is the number of further connections that may be open for long polls."""
+        self._long_polls = long_polls
+        self._polling: set[web.RequestHandler] = set()
         self._limit = limit or CONNECTIONS
         self._all: dict[web.RequestHandler, ClientConnection] = {}
-        self._idle = connection_limit.PendingConnections(self._limit)
+        self._idle = connection_limit.PendingConnections(self._limit + long_polls)
         self._reported = False
 
     def __len__(self) -> int:
@@ -124,9 +128,10 @@ class ClientConnections:
 
     def enter(self, guest: ClientConnection) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
-        if len(self._all) >= self._limit and not self._idle.evict_one(guest.source):
-            self._log_limit_reached(guest.source)
-            return False
+        while len(self._all) - min(len(self._polling), self._long_polls) >= self._limit:
+            if not self._idle.evict_one(guest.source):
+                self._log_limit_reached(guest.source)
+                return False
         self._reported = self._reported and len(self._all) > self._limit // 2
         self._all[guest.inner] = guest
         guest.ticket = self._idle.register(guest.source, functools.partial(self._evict, guest))
@@ -134,7 +139,18 @@ class ClientConnections:
 
     def leave(self, guest: ClientConnection) -> None:
         self._idle.unregister(guest.ticket)
-        self._all.pop(guest.inner, None)
+        self._forget(guest)
+
+    def _forget(self, client: ClientConnection) -> None:
+        self._all.pop(client.inner, None)
+        self._polling.discard(client.inner)
+
+    def set_polling(self, protocol: web.RequestHandler, *, is_polling: bool) -> None:
+        """Record whether a connection's current or last request is a long poll that has not been rejected."""
+        if is_polling and protocol in self._all:
+            self._polling.add(protocol)
+        else:
+            self._polling.discard(protocol)
 
     @contextlib.contextmanager
     def mark_busy(self, protocol: web.RequestHandler) -> Iterator[None]:
@@ -169,7 +185,7 @@ class ClientConnections:
 
     def _evict(self, client: ClientConnection) -> None:
         self._log_limit_reached(client.source)
-        self._all.pop(client.inner, None)
+        self._forget(client)
         client.give_way()
 
     def _log_limit_reached(self, source: str) -> None:

@@ -4,13 +4,14 @@ The number of concurrent long polls is limited, so that the connection to the co
 other requests. Every request has a timeout. A response that comes from the cache is marked with its age.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
 
 import anyio
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects, errors, limits
 from coordinator.api.http import answer_cache
 from coordinator.api.requests import parameters
 from coordinator.api.responses import problems
@@ -25,6 +26,8 @@ ENDING = frozenset(
     )
 )  # fmt: skip
 """The API operations that can revoke a token or reduce its rights."""
+SHARE = 4  # a token may have this many times as many long polls as there is still room for
+WARNING_RATIO = 0.9
 UPSTREAM_S = requests.ASK_TIMEOUT_S + 5.0  # the link's own timeout is shorter
 
 
@@ -90,7 +93,16 @@ class Forwarder:
     coordinator is reachable.
     """
 
-    def __init__(self, upstream: Upstream, clock: effects.Clock, memory: answer_cache.ResponseCache) -> None:
+    def __init__(
+        self,
+        upstream: Upstream,
+        clock: effects.Clock,
+        memory: answer_cache.ResponseCache,
+        connections: int = limits.LONG_POLLS,
+    ) -> None:
+        """`connections` is the number of client connections that the process can keep open for long polls."""
+        self._connections = connections
+        self._by_token: Counter[str] = Counter()
         self.clock = clock
         self._upstream = upstream
         self._kept = memory
@@ -111,16 +123,41 @@ class Forwarder:
         if wait_s <= 0:
             return await self._forward_with_cache(route, asking, request)
         assert request is not None
-        if self.waiting >= self._upstream.may_wait:
-            raise errors.BusyError(
-                f"too many long-polling requests at this web role (limit {self._upstream.may_wait})",
-                hint="send the request without waiting, or use another web role",
-            )
+        self._check_room(route, asking.token)
         self.waiting += 1
+        self._by_token[asking.token] += 1
         try:
             return await self._long_poll(route, asking, request, wait_s)
         finally:
             self.waiting -= 1
+            self._by_token[asking.token] -= 1
+            if not self._by_token[asking.token]:
+                del self._by_token[asking.token]
+
+    @property
+    def capacity(self) -> int:
+        """The maximum number of concurrent long polls."""
+        return min(self._upstream.may_wait, self._connections)
+
+    def warning(self) -> str:
+        """Return a warning if a token's long polls will soon be refused, and an empty string otherwise."""
+        largest = max(self._by_token.values(), default=0)
+        if self.waiting + largest / SHARE <= WARNING_RATIO * self.capacity:
+            return ""
+        return f"its watches and other long polls are close to their limit of {self.capacity}"
+
+    def _check_room(self, route: routes.Route, token: str) -> None:
+        """Raise an error unless the token may start another long poll. The more long polls a token has, the more room it
+        must leave for others. A watch gets an error that clients do not retry, because its events would be late.
+        """
+        free, own = self.capacity - self.waiting, self._by_token[token]
+        if free > 0 and (own < SHARE * free or self.capacity <= limits.ASKS_WAITING):
+            return
+        kind = errors.NoSpaceError if route.verb is base.Verb.KV_WATCH else errors.BusyError
+        raise kind(
+            f"too many long-polling requests at this web role: {self.waiting}, of which {own} have this token (limit {self.capacity})",
+            hint="send the request without waiting, or use another web role",
+        )
 
     async def _long_poll(
         self, route: routes.Route, asking: RequestMetadata, request: msgspec.Struct, wait_s: float

@@ -31,7 +31,7 @@ from coordinator.api.requests import bodies, build, parameters, selectors
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import base, routes, sso, views
-from coordinator.host import compatibility, metrics
+from coordinator.host import compatibility, descriptors, metrics
 from coordinator.support import trace_context
 
 SHUTDOWN_S = 1.0  # waiting clients are disconnected and send their request again
@@ -44,6 +44,7 @@ The client can then update its CLI context.
 """
 LAST_EVENT = "Last-Event-ID"
 LAST_EVENT_CHARACTERS = 64
+FORWARDER = web.AppKey("forwarder", forwarding.Forwarder)
 
 _KEY = re.compile(r"[\x21-\x7e]{1,128}", re.ASCII)
 _ID = web.RequestKey("id", str)
@@ -83,11 +84,15 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     that this server has accepted. If `admin` is false, the application serves only the key-value API, the
     monitoring API and the paths that need no authentication.
     """
-    clients = connections.ClientConnections()
-    forwarder = forwarding.Forwarder(upstream, clock, answer_cache.ResponseCache(own))
+    allowed = descriptors.raise_limit(connections.CONNECTIONS + limits.LONG_POLLS)
+    long_polls = max(allowed - connections.CONNECTIONS, allowed // 2)
+    clients = connections.ClientConnections(long_polls=long_polls)
+    forwarder = forwarding.Forwarder(upstream, clock, answer_cache.ResponseCache(own), long_polls)
+    meters.gauge("http_long_polls", "Pending long polls").set_function(lambda: forwarder.waiting)
+    meters.gauge("http_long_polls_limit", "Limit of long polls").set_function(lambda: forwarder.capacity)
     front = _Handlers(forwarder, random, request_log.RequestRecorder(meters), clients)
     app = web.Application(middlewares=[front.guard], client_max_size=limits.HTTP_BODY_BYTES)
-    app[connections.CLIENT_CONNECTIONS] = clients
+    app[connections.CLIENT_CONNECTIONS], app[FORWARDER] = clients, forwarder
     app.on_cleanup.append(clients.finish_closing)
     app.on_response_prepare.append(_add_security_headers)
     for route in routes.ROUTES:
@@ -237,8 +242,7 @@ class _Handlers:
             await self._upward.verify_token(asking)
         with self._budget.reserve(size_bytes):
             arguments = build.request(route, await _read_request(route, request))
-            with self._clients.mark_busy(request.protocol):
-                answer = await self._upward.ask(route, asking, arguments)
+            answer = await self._forward(route, asking, arguments, request.protocol)
         if answer.code:
             problem = problems.from_response(answer.code, answer.data)
             return _problem(_refine_problem(problem, request, route), request[_ID])
@@ -247,6 +251,24 @@ class _Handlers:
         return web.Response(
             body=answer.data, status=meaning.status, headers=headers, content_type=parameters.JSON
         )
+
+    async def _forward(
+        self,
+        route: routes.Route,
+        asking: forwarding.RequestMetadata,
+        arguments: msgspec.Struct | None,
+        protocol: web.RequestHandler,
+    ) -> forwarding.Answer:
+        is_polling = getattr(arguments, "wait_s", 0.0) > 0
+        self._clients.set_polling(protocol, is_polling=is_polling)
+        answer = None
+        try:
+            with self._clients.mark_busy(protocol):
+                answer = await self._upward.ask(route, asking, arguments)
+        finally:
+            if answer is None or answer.code:
+                self._clients.set_polling(protocol, is_polling=False)
+        return answer
 
 
 async def _read_request(route: routes.Route, request: web.Request) -> parameters.RequestParts:

@@ -71,17 +71,17 @@ class Usage:
         watch = self._store.watch(state_keys.KV)
         try:
             while True:
-                self._apply_batch(await watch.next())
+                batch = await watch.next()
+                for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
+                    if start:
+                        await anyio.lowlevel.checkpoint()
+                    self._count(batch.events[start : start + limits.KV_EVENTS_PER_TURN])
+                self._finish_batch(batch)
         finally:
             watch.close()
 
-    def _apply_batch(self, batch: port.Batch) -> None:
-        if batch.reset is not None:
-            self._sizes = {item.key: _size(item.key, item.value) for item in batch.reset.items}
-            self.size_bytes = sum(self._sizes.values())
-            self.published = self.by_site(self.published.sites)
-            self.of_servers.recount(self._sizes)
-        for event in batch.events:
+    def _count(self, events: tuple[port.Event, ...]) -> None:
+        for event in events:
             key = event.item.key
             old, new = self._sizes.pop(key, 0), 0 if event.deleted else _size(key, event.item.value)
             if new:
@@ -90,6 +90,13 @@ class Usage:
             if new != old:
                 self.published.count(key, bool(new) - bool(old), new - old)
                 self.of_servers.count(key, old, new)
+
+    def _finish_batch(self, batch: port.Batch) -> None:
+        if batch.reset is not None:
+            self._sizes = {item.key: _size(item.key, item.value) for item in batch.reset.items}
+            self.size_bytes = sum(self._sizes.values())
+            self.published = self.by_site(self.published.sites)
+            self.of_servers.recount(self._sizes)
         self.revision = batch.revision
         if self._advanced is not None:
             self._advanced.set()

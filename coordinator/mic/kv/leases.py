@@ -9,6 +9,8 @@ Revoking a lease deletes its keys, so only these users may revoke a lease:
 - A user who may write all keys.
 """
 
+import anyio.lowlevel
+
 from coordinator import errors, limits
 from coordinator.apitypes import kv as kv_types
 from coordinator.mic.keyspace import key_access, transactions
@@ -22,22 +24,20 @@ async def grant(
     ctx: context.RequestContext, caller: context.Caller, request: kv_types.Grant
 ) -> kv_types.Lease:
     """Create a lease that expires `ttl_s` after its last renewal. Raises `UsageError` if the TTL is out of range,
-    `NoSpaceError` if there are too many leases, or the error of a failed commit.
+    `NoSpaceError` if the account has too many leases, or the error of a failed commit.
     """
     access = _writer(ctx, caller)
     if not limits.KV_LEASE_MIN_S <= request.ttl_s <= limits.KV_LEASE_MAX_S:
         raise errors.UsageError(
             f"invalid lease TTL: {request.ttl_s:.10g} s (must be between {limits.KV_LEASE_MIN_S:g} s and {limits.KV_LEASE_MAX_S / 86400:g} days)"
         )
-    existing = await access.space.store.scan(keys.KV_LEASES, limit=limits.KV_LEASES)
-    if len(existing.items) >= limits.KV_LEASES:
-        raise errors.NoSpaceError(
-            f"too many leases (limit {limits.KV_LEASES})", hint="revoke leases that you no longer need"
-        )
-    lease = await access.space.grant(request.ttl_s)
-    record = records.UserLease(request.ttl_s, caller.name, _scopes(caller))
-    entry = commands.put(keys.kv_lease(lease), records.encode(record), lease=lease)
-    await access.space.commit(transactions.Branches(success=(entry,)))
+    counted = access.space.ceilings.leases
+    with counted.hold(caller.name):
+        lease = await access.space.grant(request.ttl_s)
+        record = records.UserLease(request.ttl_s, caller.name, _scopes(caller))
+        entry = commands.put(keys.kv_lease(lease), records.encode(record), lease=lease)
+        await access.space.commit(transactions.Branches(success=(entry,)))
+    counted.add(lease, caller.name)
     access.space.renewed[lease] = ctx.clock.monotonic()
     return kv_types.Lease(lease=lease, ttl_s=request.ttl_s, left_s=request.ttl_s, holder=caller.name)
 
@@ -64,7 +64,7 @@ async def revoke(
     access = _writer(ctx, caller)
     _check_owner(ctx, caller, await _read_record(access.space.store, request.lease))
     await access.space.revoke(request.lease)
-    access.space.renewed.pop(request.lease, None)
+    access.space.ceilings.leases.remove(request.lease)
     return kv_types.Ended(lease=request.lease)
 
 
@@ -73,21 +73,37 @@ async def list_leases(
 ) -> kv_types.Leases:
     """List all leases, oldest first. Users outside the master domain see only their own leases."""
     space = operations.Access(ctx, caller).space
+    listed: list[kv_types.Lease] = []
+    after, more = b"", True
+    while more:
+        page = await space.store.scan(keys.KV_LEASES, limit=limits.KV_PAGE_KEYS, after=after)
+        leases = (_describe(ctx, space, item) for item in page.items)
+        listed += (lease for lease in leases if _is_visible(ctx, caller, lease))
+        if more := page.more:
+            after = page.items[-1].key
+            await anyio.lowlevel.checkpoint()
+    return kv_types.Leases(leases=tuple(listed))
+
+
+async def find(ctx: context.RequestContext, caller: context.Caller, lease: int) -> kv_types.Lease | None:
+    """Return one lease as `list_leases` would show it to the caller, or None if the list would not contain it."""
+    space = operations.Access(ctx, caller).space
+    item = await space.store.get(keys.kv_lease(lease)) if lease > 0 else None
+    described = None if item is None else _describe(ctx, space, item)
+    return described if described is not None and _is_visible(ctx, caller, described) else None
+
+
+def _describe(
+    ctx: context.RequestContext, space: transactions.Keyspace, item: port.KeyValue
+) -> kv_types.Lease:
+    lease, record = int(item.key[len(keys.KV_LEASES) :]), records.USER_LEASE.decode(item.value)
     now = ctx.clock.monotonic()
-    result = (await space.store.scan(keys.KV_LEASES)).items
-    known = {int(item.key[len(keys.KV_LEASES) :]): records.USER_LEASE.decode(item.value) for item in result}
-    for ended_lease in space.renewed.keys() - known.keys():
-        del space.renewed[ended_lease]
-    return kv_types.Leases(
-        leases=tuple(
-            kv_types.Lease(
-                lease=lease, ttl_s=user_lease.ttl_s, holder=user_lease.holder,
-                left_s=max(0.0, user_lease.ttl_s - (now - space.renewed.get(lease, now))),
-            )
-            for lease, user_lease in known.items()
-            if caller.person.domain in {ctx.master_domain, ""} or user_lease.holder == caller.name
-        )
-    )  # fmt: skip
+    left_s = max(0.0, record.ttl_s - (now - space.renewed.get(lease, now)))
+    return kv_types.Lease(lease=lease, ttl_s=record.ttl_s, holder=record.holder, left_s=left_s)
+
+
+def _is_visible(ctx: context.RequestContext, caller: context.Caller, lease: kv_types.Lease) -> bool:
+    return caller.person.domain in {ctx.master_domain, ""} or lease.holder == caller.name
 
 
 async def check_own(ctx: context.RequestContext, caller: context.Caller, lease: int) -> None:

@@ -4,10 +4,12 @@ The operations are linearizable. The keys have a quota, each token has a rate li
 take priority. The permissions for all keys of a request are checked before any part of the request is executed.
 """
 
+import contextlib
 from collections.abc import Sequence
 from typing import Final
 
 import anyio
+import anyio.lowlevel
 import msgspec
 
 from coordinator import errors, limits
@@ -137,53 +139,58 @@ async def watch(
     """Wait for a change of the watched key or prefix, and return its events. If nothing changes within `wait_s`
     seconds, return no events.
 
-    Raises `NotAllowedError` if the caller may not read the keys, or any error of the store.
+    Raises `NotAllowedError` if the caller may not read the keys, `NoSpaceError` if the account has too many
+    watches, or any error of the store.
     """
     access = Access(ctx, caller)
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
     prefix = exact or access.prefix(request.key, request.encoding, writes=False)
     key_watch: port.Watch
+    events: Sequence[port.Event] = ()
     if prefix.startswith(ack_keys.PREFIX):
         after = request.revision or (await acks.current(ctx)).revision + 1
         key_watch = acks.Watch(ctx, caller, prefix, after)
     else:
         after = request.revision or (await access.space.store.status()).revision + 1
-        key_watch = access.space.store.watch(prefix, after)
-    try:
+        key_watch = access.space.store.watch(prefix, after, exact=bool(exact))
+    with contextlib.closing(key_watch), access.space.ceilings.watches.hold(access.holder):
         with anyio.move_on_after(min(max(request.wait_s, 0.0), WAIT_S)):
             while True:
                 batch = await key_watch.next()
                 if batch.reset is not None:
                     return kv_types.Watched(revision=batch.revision, reset=True)
-                events = [event for event in batch.events if not exact or event.item.key == exact]
+                events = (
+                    [event for event in batch.events if event.item.key == exact] if exact else batch.events
+                )
                 if events:
-                    return _watch_response(events, batch.revision, request.encoding)
-        return kv_types.Watched(revision=max(key_watch.revision, after - 1))
-    finally:
-        key_watch.close()
+                    break
+        if not events:
+            return kv_types.Watched(revision=max(key_watch.revision, after - 1))
+        size_bytes = min(sum(len(event.item.value) for event in events[:EVENTS]), limits.KV_PAGE_BYTES)
+        if delay_s := access.space.ceilings.responses.reserve(
+            access.holder, size_bytes, anyio.current_time()
+        ):
+            await anyio.sleep(delay_s)
+        return await _watch_response(events, batch.revision, request.encoding)
 
 
-def _watch_response(
+async def _watch_response(
     events: Sequence[port.Event], revision: int, encoding: kv_types.Encoding
 ) -> kv_types.Watched:
     """Build the response to a watch request. If there are too many events for one response, the list is cut between
     two transactions, and the client fetches the remaining events with its next request.
     """
-    size = 0
+    size, last = 0, 0
+    items: list[kv_types.Event] = []
     for count, event in enumerate(events):
         size += len(event.item.key) + len(event.item.value)
-        starts_transaction = count and event.item.mod_revision != events[count - 1].item.mod_revision
-        if starts_transaction and (count >= EVENTS or size > limits.KV_PAGE_BYTES):
-            events, revision = events[:count], events[count - 1].item.mod_revision
-            break
-    items = tuple(
-        kv_types.Event(
-            type="delete" if item.deleted else "put",
-            item=key_access.to_api_item(item.item, encoding=encoding),
-        )
-        for item in events
-    )
-    return kv_types.Watched(revision=revision, events=items)
+        if count and event.item.mod_revision != last and (count >= EVENTS or size > limits.KV_PAGE_BYTES):
+            return kv_types.Watched(revision=last, events=tuple(items))
+        if count and not count % limits.KV_EVENTS_PER_TURN:
+            await anyio.lowlevel.checkpoint()
+        last, item = event.item.mod_revision, key_access.to_api_item(event.item, encoding=encoding)
+        items.append(kv_types.Event(type="delete" if event.deleted else "put", item=item))
+    return kv_types.Watched(revision=revision, events=tuple(items))
 
 
 async def usage(

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 
 import anyio
+import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
@@ -193,11 +194,25 @@ class Publisher:
                     if self.sites() is not sites:
                         return
                     self.origin = built
+                elif self.origin is not None and len(batch.events) > limits.KV_EVENTS_PER_TURN:
+                    self._watch = None  # its revision is ahead of the origin until the batch is applied
+                    batch = await _published_part(self.origin, batch)
+                    self._watch = watch
                 if self.origin is None:
                     return
                 affected = self.origin.apply(_changes(batch), batch.revision)
                 for site in affected if batch.reset is None else sites:
                     self.service.notify_paced(site)
+
+
+async def _published_part(source: origin.Origin, batch: port.Batch) -> port.Batch:
+    """Return a large batch without the keys that no site receives, and let the event loop serve others meanwhile."""
+    events: list[port.Event] = []
+    for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
+        part = batch.events[start : start + limits.KV_EVENTS_PER_TURN]
+        events += (event for event in part if source.is_published(event.item.key))
+        await anyio.lowlevel.checkpoint()
+    return port.Batch(batch.revision, tuple(events))
 
 
 def _entry(item: port.KeyValue) -> hash_tree.Entry:

@@ -318,5 +318,11 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[
         silent = max(one.silent_s or 0.0 for one in store.members)
         yield _value("store_silence_seconds", "Longest time since a member last responded", silent)
     if ctx.kv is not None:
+        yield _value("kv_keys", "Number of the users' keys", ctx.kv.usage.keys)
+        yield _value("kv_quota_keys", "Quota for the number of the users' keys", limits.KV_KEYS)
+        holders = {noun.replace(" ", "_"): counts for noun, _account, *counts in ctx.kv.largest_holders()}
+        used, allowed = ({name: counts[index] for name, counts in holders.items()} for index in (0, 1))
+        yield _values("account_usage", "The most that one account holds of a resource", "resource", used)
+        yield _values("account_limit", "How much of a resource each account may hold", "resource", allowed)
         yield _value("kv_size_bytes", "Size of the users' keys and values", ctx.kv.usage.size_bytes)
         yield _value("kv_quota_bytes", "Quota for the users' keys and values", limits.KV_QUOTA_BYTES)

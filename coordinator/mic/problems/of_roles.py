@@ -53,6 +53,8 @@ class Site:
         """Return the severity of a role's problem and the end of its summary, or None if the role has no problem."""
         if ack.code == role.CERTIFICATE_EXPIRES:
             return problems.WARNING, "needs a new certificate"
+        if ack.code == role.NEAR_LIMIT:
+            return problems.WARNING, "is close to a limit"
         if ack.code == role.UNSTABLE:
             return problems.WARNING, "keeps crashing"
         placed = self._ctx.state.expanded.roles.get(ack.role)

@@ -7,6 +7,7 @@ from coordinator import limits
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import reverts
+from coordinator.mic.keyspace import transactions
 from coordinator.mic.problems import deferrals, of_sites, outbox
 from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
@@ -109,6 +110,17 @@ def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:
     yield _Problem(problems.BACKUP, problems.BACKUP, severity, summary, cause, command, since=since)
 
 
+def _of_ceilings(space: transactions.Keyspace) -> Iterator[tuple[str, str, str, str, str]]:
+    if space.usage.keys > QUOTA_RATIO * limits.KV_KEYS:
+        cause = f"the number of keys is above {QUOTA_RATIO:.0%} of its limit of {limits.KV_KEYS}"
+        yield "keys", problems.WARNING, "the key-value store has too many keys", cause, "tiercast kv usage"
+    for noun, account, amount, limit in space.largest_holders():
+        if amount > QUOTA_RATIO * limit:
+            summary = f"an account is close to its limit of {noun}"
+            cause = f"{account} has more than {QUOTA_RATIO:.0%} of the {limit} that each account may have"
+            yield noun.replace(" ", "-"), problems.WARNING, summary, cause, "tiercast admin token list"
+
+
 def _of_store(
     ctx: context.RequestContext, store: port.StoreStatus | None
 ) -> Iterator[tuple[str, str, str, str, str]]:
@@ -127,6 +139,8 @@ def _of_store(
     if ctx.kv is not None and ctx.kv.usage.size_bytes > QUOTA_RATIO * limits.KV_QUOTA_BYTES:
         cause = f"the keys use more than {QUOTA_RATIO:.0%} of their quota"
         yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
+    if ctx.kv is not None:
+        yield from _of_ceilings(ctx.kv)
     if store is None:
         return
     if store.alarms:

@@ -22,6 +22,8 @@ from coordinator.trust import signing
 
 OLDEST: Final = 1
 """The oldest protocol that this version supports."""
+MANY_LONG_POLLS: Final = 8
+"""The first protocol in which a coordinator accepts `limits.LONG_POLLS` from a web role."""
 
 SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
     1: {
@@ -66,6 +68,8 @@ def requests_accepted(protocol: int) -> int:
     """Return how many concurrent requests a coordinator with this protocol accepts from a web role or a domain
     centre.
     """
+    if protocol >= MANY_LONG_POLLS:
+        return limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS
     return limits.REQUESTS_IN_FLIGHT + (limits.ASKS_WAITING if protocol > 1 else 0)
 
 

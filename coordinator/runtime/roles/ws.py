@@ -19,7 +19,7 @@ from coordinator import errors, role
 from coordinator.api.http import answer_cache, server
 from coordinator.config import core_params
 from coordinator.hop import former_addresses, mic_client
-from coordinator.host import compatibility, logs, metrics, settings
+from coordinator.host import compatibility, logs, metrics, settings, ticks
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
@@ -29,6 +29,7 @@ from coordinator.trust import tls
 
 AGAIN_S = 1.0  # without a certificate no client can connect
 EXPIRY_WARNING_S = 14 * 86400.0  # ACME clients renew a certificate 30 days before its end
+LONG_POLL_CHECK_S = 10.0
 RENEWAL_CHECK_S = 60.0  # interval of the check for renewal
 
 _LOG = logs.Log("ws")
@@ -55,6 +56,8 @@ class WsRole:
         )
         self._unusable = self._expiry = ""
         """Why the operator-supplied certificate cannot be used, or an empty string."""
+        self._crowded = ""
+        """Says that the long polls are close to their limit, or is empty."""
         self._renewal_trigger = anyio.Event()
         """An event that triggers an immediate check of whether the HTTPS certificate must be replaced."""
         self._waits = role.Report(role.Health.PROGRESSING, "starting")
@@ -79,6 +82,7 @@ class WsRole:
         if pair is not None:
             await self._listen(pair)
         context.background(self._watch)
+        context.background(self._check_long_polls)
         context.background(self._keep_certificate_current)
         layout = settings.Layout(context.server_directory)
         context.background(
@@ -144,6 +148,14 @@ class WsRole:
     async def _watch(self) -> None:
         assert self._link is not None
         raise await self._link.driver.failed
+
+    async def _check_long_polls(self) -> None:
+        while True:
+            await ticks.sleep(LONG_POLL_CHECK_S)
+            crowded = "" if self._runner is None else self._runner.app[server.FORWARDER].warning()
+            if crowded != self._crowded:
+                self._crowded = crowded
+                self._context.changed()
 
     async def _keep_certificate_current(self) -> None:
         """Obtain the role's HTTPS certificate and keep renewing it, until cancelled."""
@@ -228,6 +240,8 @@ class WsRole:
             return role.Report(role.Health.DEGRADED, "certificate", self._unusable)
         if self._expiry:
             return role.Report(role.Health.HEALTHY, role.CERTIFICATE_EXPIRES, self._expiry)
+        if self._crowded:
+            return role.Report(role.Health.HEALTHY, role.NEAR_LIMIT, self._crowded)
         if self._link is not None and not self._link.is_connected:
             return role.Report(role.Health.HEALTHY, "no_coordinator", "no coordinator is responding")
         return role.Report(role.Health.HEALTHY)

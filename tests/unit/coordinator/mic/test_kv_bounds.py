@@ -11,10 +11,11 @@ from coordinator import limits
 from coordinator.apitypes import base, digests, kv
 from coordinator.domains import accounts
 from coordinator.mic import service
-from coordinator.mic.keyspace import request_records
+from coordinator.mic.keyspace import ceilings, request_records
+from coordinator.mic.problems import of_system
 from coordinator.mic.state import keys
 from coordinator.store import commands
-from tests.support import builders, people_world
+from tests.support import builders, conditions, people_world
 
 pytestmark = pytest.mark.anyio
 V = base.Verb
@@ -156,6 +157,71 @@ def test_the_digest_of_a_transaction_contains_only_the_released_fields() -> None
         (commands.read(b"a"),),
     )
     assert digests.transaction(txn) == b"\x92\x01" + digests.request("", txn)[1:]
+
+
+async def test_an_account_at_its_limit_of_watches_gets_an_error_and_a_problem_and_others_are_served(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "KV_WATCHES", 3)
+    async with system() as (world, served):
+        await world.add(served, "ann", "operator")
+        ann = await world.narrowed(served, "ann", "kv:/kv/app/:rw")
+        counts, waiting = served.ctx.kv.ceilings.watches.by_account, K.Watch(key="app/a", wait_s=20.0)
+        async with anyio.create_task_group() as watches:
+            for _ in range(3):
+                watches.start_soon(world.good, served, V.KV_WATCH, waiting, ann)
+            await conditions.eventually(lambda: counts.total() == 3)
+            assert await world.refused(served, V.KV_WATCH, waiting, ann) == "no_space"
+            assert "store/watches" in {problem.id for problem in of_system.find_problems(served.ctx, None)}
+            await world.good(served, V.KV_WATCH, K.Watch(key="app/a"))
+            await world.good(served, V.KV_PUT, K.Put(key="app/a"))
+        assert not counts
+
+
+async def test_leases_are_limited_per_account_and_an_expired_lease_makes_room(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "KV_LEASES", 2)
+    async with system() as (world, served):
+        await world.add(served, "ann", "operator")
+        ann, grant = await world.narrowed(served, "ann", "kv:/kv/app/:rw"), K.Grant(ttl_s=60.0)
+        first, _second = [(await world.good(served, V.KV_GRANT, grant, ann))["lease"] for _ in range(2)]
+        assert await world.refused(served, V.KV_GRANT, grant, ann) == "no_space"
+        await world.good(served, V.KV_GRANT, grant)
+        await world.store.revoke(first)
+        await conditions.eventually(lambda: first not in served.ctx.kv.renewed)
+        await world.good(served, V.KV_GRANT, grant, ann)
+        successor = ceilings.Leases()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(successor.follow, world.store)
+            await conditions.eventually(lambda: sorted(successor.by_account.values()) == [1, 2])
+            tasks.cancel_scope.cancel()
+
+
+async def test_a_large_lease_ends_at_one_revision_for_watches_and_the_quota(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "KV_EVENTS_PER_TURN", 7)
+    async with system() as (world, served):
+        lease = (await world.good(served, V.KV_GRANT, K.Grant(ttl_s=60.0)))["lease"]
+        puts = tuple(commands.put(b"/kv/k%d" % n, b"v", lease=lease if n % 3 else 0) for n in range(900))
+        after = (await world.store.commit(commands.Txn(success=puts))).revision + 1
+        live = [world.store.watch(b"/kv/k1", after, exact=exact) for exact in (True, False)]
+        await world.store.revoke(lease)
+        assert [len((await watch.next()).events) for watch in live] == [1, 75]
+        watched = await world.good(
+            served, V.KV_WATCH, K.Watch(key="k", prefix=True, revision=after, wait_s=5.0)
+        )
+        assert [event["item"]["mod_revision"] for event in watched["events"]] == [after] * 600
+        await served.ctx.kv.usage.wait_for_revision(after)
+        assert served.ctx.kv.usage.keys == len((await world.store.scan(b"/kv/")).items) == 300
+
+
+def test_only_the_responses_of_a_busy_account_are_delayed() -> None:
+    pace = ceilings.ResponsePace()
+    delays = [pace.reserve("ann", 100, 0.0) for _ in range(10_000)]
+    assert delays[100] == 0 < delays[1000] < delays[-1]
+    assert pace.reserve("bea", 100, 0.0) == pace.reserve("ann", 100, 5.0) == 0
 
 
 async def test_many_keys_read_at_once_are_many_requests(monkeypatch: pytest.MonkeyPatch) -> None:

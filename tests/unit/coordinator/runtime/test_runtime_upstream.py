@@ -85,7 +85,13 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
 
 
 @pytest.mark.parametrize(
-    ("speaks", "most"), [(1, limits.REQUESTS_IN_FLIGHT), (2, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING)]
+    ("speaks", "most"),
+    [
+        (1, limits.REQUESTS_IN_FLIGHT),
+        (2, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING),
+        (7, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING),
+        (8, limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS),
+    ],
 )
 def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_version(
     speaks: int, most: int

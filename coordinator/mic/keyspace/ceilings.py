@@ -1,0 +1,130 @@
+"""Counts what each account holds at one coordinator: watches, other waiting requests, streams and leases.
+
+Invariant: whether an account may hold one more depends only on what that account already holds.
+"""
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterator
+
+from coordinator import errors, limits
+from coordinator.mic.state import keys, records
+from coordinator.store import port
+
+RESPONSES_PER_S = 5_000  # more than a web role can send
+RESPONSE_BYTES_PER_S = 32 * 1024 * 1024
+RESPONSE_BURST_S = 0.05
+
+
+class Ceiling:
+    """Limits the number of things of one kind that each account holds."""
+
+    def __init__(
+        self,
+        noun: str,
+        limit: int,
+        hint: str,
+        error: type[errors.TiercastError] = errors.NoSpaceError,
+    ) -> None:
+        """`noun` is a plural. Clients report a `NoSpaceError` at once, but retry a `BusyError` in silence."""
+        self.noun = noun
+        self.limit = limit
+        self.by_account: Counter[str] = Counter()
+        self._hint = hint
+        self._error = error
+
+    def acquire(self, account: str) -> None:
+        """Count one more for the account, until `release`. Raises the ceiling's error if the account is at its limit."""
+        if self.by_account[account] >= self.limit:
+            raise self._error(
+                f"too many {self.noun} for the account {account} (limit {self.limit})", hint=self._hint
+            )
+        self.by_account[account] += 1
+
+    def release(self, account: str) -> None:
+        self.by_account[account] -= 1
+        if not self.by_account[account]:
+            del self.by_account[account]
+
+    @contextlib.contextmanager
+    def hold(self, account: str) -> Iterator[None]:
+        """Acquire and release around a `with` block."""
+        self.acquire(account)
+        try:
+            yield
+        finally:
+            self.release(account)
+
+
+class Leases(Ceiling):
+    """Counts the users' leases, including those of earlier leaders, by watching the leases' records."""
+
+    def __init__(self) -> None:
+        super().__init__("leases", limits.KV_LEASES, "revoke leases that you no longer need")
+        self._holders: dict[int, str] = {}
+        self.renewed: dict[int, float] = {}
+        """The monotonic time of each lease's last renewal."""
+
+    def add(self, lease: int, account: str) -> None:
+        """Count an existing lease, unless it is already counted."""
+        if lease not in self._holders:
+            self._holders[lease] = account
+            self.by_account[account] += 1
+
+    def remove(self, lease: int) -> None:
+        self.renewed.pop(lease, None)
+        if (account := self._holders.pop(lease, None)) is not None:
+            self.release(account)
+
+    async def follow(self, store: port.Store) -> None:
+        """Keep the count current until cancelled. Raises `NoQuorumError` once the store has closed."""
+        with contextlib.closing(store.watch(keys.KV_LEASES)) as watch:
+            while True:
+                batch = await watch.next()
+                if batch.reset is not None:
+                    for lease in self._holders.keys() - set(map(_lease_id, batch.reset.items)):
+                        self.remove(lease)
+                for event in batch.events if batch.reset is None else map(port.Event, batch.reset.items):
+                    if event.deleted:
+                        self.remove(_lease_id(event.item))
+                    else:
+                        self.add(_lease_id(event.item), records.USER_LEASE.decode(event.item.value).holder)
+
+
+def _lease_id(record: port.KeyValue) -> int:
+    return int(record.key[len(keys.KV_LEASES) :])
+
+
+class ResponsePace:
+    """Spreads one account's responses to long polls over time. If a change wakes thousands of its watches, the
+    coordinator keeps serving others, and the responses do not overflow the connection to the web role.
+    """
+
+    def __init__(self) -> None:
+        self._busy_until: dict[str, float] = {}
+
+    def reserve(self, account: str, size_bytes: int, now: float) -> float:
+        """Return how many seconds a response of this size must wait."""
+        start = max(self._busy_until.get(account, now), now)
+        self._busy_until[account] = start + 1 / RESPONSES_PER_S + size_bytes / RESPONSE_BYTES_PER_S
+        return max(0.0, start - now - RESPONSE_BURST_S)
+
+
+class Ceilings:
+    """All ceilings of one coordinator."""
+
+    def __init__(self) -> None:
+        self.watches = Ceiling(
+            "watches", limits.KV_WATCHES, "watch a prefix instead of many keys, or use several accounts"
+        )
+        self.waits = Ceiling(
+            "waiting requests", limits.WAITING_REQUESTS, "send the request without waiting", errors.BusyError
+        )
+        self.streams = Ceiling(
+            "etcd streams", limits.KV_ETCD_ACCOUNT_STREAMS, "use several accounts", errors.BusyError
+        )
+        self.leases = Leases()
+        self.responses = ResponsePace()
+
+    def __iter__(self) -> Iterator[Ceiling]:
+        return iter((self.watches, self.waits, self.streams, self.leases))
