@@ -24,6 +24,7 @@ from tiercast.shared import (
     NotAllowedError,
     NotFoundError,
     RefusedError,
+    Service,
     TiercastError,
     TimedOutError,
     TooLargeError,
@@ -38,5 +39,5 @@ __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
-    "UsageError", "Entry", "LocalWrite",
+    "UsageError", "Entry", "LocalWrite", "Service",
 ]  # fmt: skip

@@ -21,6 +21,7 @@ from coordinator.apitypes import base, kv
 from coordinator.client import api_client, local_socket, taking
 from coordinator.client.portable import agent
 from coordinator.host import contexts
+from coordinator.support import service_messages
 from tiercast import client, entries, items, leases, local, operations, outcome, transactions, transport
 
 _P = ParamSpec("_P")
@@ -178,6 +179,7 @@ class Client:
     poll = _method(operations.poll)
     wait_published = _method(operations.wait_published)
     leader = _method(operations.leader)
+    services = _method(operations.services)
     status = _method(operations.status)
     apply = _method(operations.apply)
 
@@ -277,6 +279,19 @@ class Local:
 
     async def get(self, key: str) -> kv.Item | None:
         return next(iter((await self.read(key)).items), None)
+
+    async def services(self, template: str = "") -> service_messages.ServiceList:
+        with local_socket.converting_errors():
+            line = await agent.services(_ASYNCIO, self.blocking.path, template)
+        return msgspec.json.decode(line, type=service_messages.ServiceList)
+
+    async def watch_services(self, template: str = "") -> AsyncIterator[service_messages.ServiceList]:
+        with (
+            local_socket.converting_errors(),
+            contextlib.closing(agent.Watch.of_services(_ASYNCIO, self.blocking.path, template)) as lists,
+        ):
+            while True:
+                yield msgspec.json.decode(await lists.next(), type=service_messages.ServiceList)
 
     async def view(self, *, document: bool = False) -> dict[str, Any]:
         return await local.view(_ASYNCIO, self.blocking.path, document=document)

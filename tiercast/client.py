@@ -7,6 +7,7 @@ from coordinator.apitypes import base, kv
 from coordinator.client import selection
 from coordinator.client.portable import runtimes
 from coordinator.host import contexts
+from coordinator.support import service_messages
 from tiercast import entries, leases, operations, outcome, transactions, transport
 
 Changes = operations.Changes
@@ -149,6 +150,10 @@ class Client:
         return runtimes.run(operations.leader(self._api, election))
 
     # --- the configuration --------------------------------------------------------------------------------------------
+
+    def services(self, template: str = "", *, site: str = "") -> service_messages.ServiceList:
+        """Return the programs of all sites or of `site` with their states, or only those of one role template."""
+        return runtimes.run(operations.services(self._api, template, site=site))
 
     def status(self, *, application: str | None = None) -> base.StatusView:
         """Return the current state of the system. If no coordinator responds, this method raises an error, whereas

@@ -11,6 +11,7 @@ import msgspec
 from coordinator.apitypes import kv
 from coordinator.client import local_socket
 from coordinator.client.portable import agent, runtimes
+from coordinator.support import service_messages
 from tiercast import items, transactions
 
 
@@ -39,6 +40,16 @@ class Local:
         """
         transactions.check_key(key)
         return (items.name_batch_keys(batch) for batch in local_socket.watch(self.path, key, prefix=prefix))
+
+    def services(self, template: str = "") -> service_messages.ServiceList:
+        """Return the site's programs with their states, or only those of one role template."""
+        return local_socket.services(self.path, template)
+
+    def watch_services(self, template: str = "") -> Iterator[service_messages.ServiceList]:
+        """Yield the result of `services` at once and after each change. The watch continues after a restart of the
+        server agent.
+        """
+        return local_socket.watch_services(self.path, template)
 
     def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
         """Set a key that this server reports, and return when it is on the server's disk. With `wait`, also wait up to

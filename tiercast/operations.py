@@ -10,8 +10,8 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, kv
-from coordinator.client import api_client, key_requests
-from coordinator.support import decoding, wording
+from coordinator.client import api_client, key_requests, service_requests
+from coordinator.support import decoding, service_messages, wording
 from tiercast import items, transactions, transport
 
 _ALL_STEPS = -1
@@ -97,6 +97,12 @@ async def leader(api: transport.Transport, election: str) -> kv.Item | None:
     oldest = min(queue, key=lambda item: item.create_revision, default=None)
     # No candidate wins while an older ordinary key exists.
     return oldest if oldest is not None and key_requests.is_contender(election, oldest) else None
+
+
+async def services(
+    api: transport.Transport, template: str = "", *, site: str = ""
+) -> service_messages.ServiceList:
+    return await service_requests.fetch_pages(api.send, template, site)
 
 
 async def status(api: transport.Transport, *, application: str | None = None) -> base.StatusView:

@@ -15,9 +15,10 @@ from coordinator.errors import (
     UnreachableError,
     UsageError,
 )
+from coordinator.support.service_messages import Service
 
 __all__ = [
     "ConflictError", "Event", "Item", "LocalWrite", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TiercastError", "TimedOutError", "TooLargeError", "UnknownOutcomeError",
-    "UnreachableError", "UsageError",
+    "UnreachableError", "UsageError", "Service",
 ]  # fmt: skip

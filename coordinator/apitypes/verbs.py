@@ -66,6 +66,7 @@ class Verb(enum.StrEnum):
     EXPEL = "servers.expel"
     LOG = "programs.log"
     RESTART = "programs.restart"
+    SERVICES = "cfg.services"
     JOBS = "cfg.jobs"
     JOB_HISTORY = "cfg.runs"
     JOB_START = "programs.run"

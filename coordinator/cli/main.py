@@ -76,6 +76,9 @@ COMMANDS: dict[str, CommandSummary] = {
     "sites": CommandSummary("look", f"{_COMMANDS}.lists:sites", "List sites"),
     "servers": CommandSummary("look", f"{_COMMANDS}.lists:servers", "List servers"),
     "roles": CommandSummary("look", f"{_COMMANDS}.lists:roles", "List roles"),
+    "services": CommandSummary(
+        "look", f"{_COMMANDS}.services:services", "List programs and whether they are ready"
+    ),
     "nodes": CommandSummary("look", f"{_COMMANDS}.lists:nodes", "List worker processes"),
     "history": CommandSummary(
         "look", f"{_COMMANDS}.configuration.revisions:history", "List revisions, newest first"

@@ -12,6 +12,7 @@ from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.client.portable import agent, exceptions, runtimes
 from coordinator.host import settings
+from coordinator.support import service_messages
 
 VARIABLE = "TIERCAST_SOCKET"
 RESPONSE_S, RETRY_S = agent.RESPONSE_S, agent.RETRY_S
@@ -101,3 +102,19 @@ def watch(
     with converting_errors():
         for line in agent.watch(place, key, prefix=prefix, on_outage=on_outage):
             yield msgspec.json.decode(line, type=kv.LocalChanges)
+
+
+def services(place: str, template: str = "") -> service_messages.ServiceList:
+    """Return the site's services of a role template, or all services. Raises the same errors as `ask`."""
+    with converting_errors():
+        line = runtimes.run(agent.services(runtimes.BLOCKING, place, template))
+    return msgspec.json.decode(line, type=service_messages.ServiceList)
+
+
+def watch_services(
+    place: str, template: str = "", *, on_outage: Callable[[str], None] = lambda _reason: None
+) -> Iterator[service_messages.ServiceList]:
+    """Yield the result of `services` at once and after each change. The watch reconnects like `watch`."""
+    with converting_errors():
+        for line in agent.watch_services(place, template, on_outage=on_outage):
+            yield msgspec.json.decode(line, type=service_messages.ServiceList)

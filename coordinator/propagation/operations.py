@@ -32,6 +32,7 @@ from coordinator.support import (
     measurements,
     program_messages,
     redaction,
+    service_messages,
 )
 from coordinator.trust import signing
 
@@ -159,6 +160,7 @@ JOBS = Operation("jobs", job_messages.ReportRequest, job_messages.Report, _PAREN
 JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, 4, signed=orders.JOB_KIND, action="run jobs")
 JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT, 4)
 MACHINE = Operation("machine", _Empty, machine_facts.Facts, _PARENT, 5, binary=True)
+SERVICES = Operation("services", _Empty, service_messages.ServiceList, _PARENT, 8, binary=True)
 
 # From the coordinator to a server, for `tiercast exec`, `cp` and `port-forward`
 EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT, 5, action="run commands or send files")

@@ -29,7 +29,7 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.config import long_stops, secret_references
+from coordinator.config import long_stops, references, secret_references
 from coordinator.host import durations
 from coordinator.propagation.protocol import ack_bounds, messages
 from coordinator.support import backoff
@@ -314,7 +314,23 @@ class RoleMachine:
         pins = () if as_wanted else self._running_pins()
         is_healthy = self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
         serves, detail = is_healthy and not as_wanted, detail[: limits.DETAIL_CHARACTERS]
-        return messages.RoleAck(self.name, level, outcome, code, detail, health, artifacts, pins, serves)
+        program = self._healthy_program()
+        return messages.RoleAck(
+            self.name, level, outcome, code, detail, health, artifacts, pins, serves, program=program
+        )
+
+    def _healthy_program(self) -> messages.HealthyProgram | None:
+        """Describe the role's program if it is healthy at its configured address. A program keeps serving while new
+        parameters are checked.
+        """
+        running, desired, report = self.running, self.desired, self._report
+        if running is None or desired is None or running.type != references.PROCESS:
+            return None
+        is_healthy = self.phase in {Phase.UP, Phase.APPLYING} and report.health is role.Health.HEALTHY
+        if not is_healthy or running.address != desired.address:
+            return None
+        port = references.port(running.type, running.params)
+        return messages.HealthyProgram(port, report.code == role.STANDBY, report.code == role.DONE)
 
     def _running_pins(self) -> tuple[str, ...]:
         """Return the version and digest of each secret that the running role uses. Secrets that the wanted
@@ -324,8 +340,8 @@ class RoleMachine:
             secret_references.of_params({} if one is None else one.params)
             for one in (self.running, self.desired)
         )
-        references = (*sorted(running - wanted), *sorted(running & wanted))
-        return tuple(reference.pin for reference in references[: ack_bounds.PINS])
+        secrets = (*sorted(running - wanted), *sorted(running & wanted))
+        return tuple(reference.pin for reference in secrets[: ack_bounds.PINS])
 
     def _describe_running(self) -> str:
         if self.running is None:

@@ -121,6 +121,8 @@ class Shell:
         """The state of this server's version, which the caller keeps up to date. It is None after a pip installation."""
         self.retries = 0
         """How often an operator has asked this agent to retry what has failed."""
+        self.observers = 0
+        """How many of the caller's tasks are waiting for the output `StateChanged`."""
         self._joined = joined
         self._epoch = names.Epoch(boot, 0)
         self._refused: tuple[names.Version, names.Digest, object_verifier.Refusal] | None = None
@@ -208,6 +210,8 @@ class Shell:
         elif outputs or not (isinstance(event, hop.FrameReceived) and isinstance(event.frame, messages.Ack)):
             outputs += self._report_ack()  # accepted is reported before any process changes
         outputs += self._reconcile(now)
+        if self.observers:
+            outputs.append(events.StateChanged())
         return (*outputs, *self._report_ack())
 
     def set_boot(self, boot: int) -> tuple[Output, ...]:

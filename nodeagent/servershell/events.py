@@ -198,6 +198,10 @@ class ContentChanged(msgspec.Struct, frozen=True):
     """
 
 
+class StateChanged(msgspec.Struct, frozen=True):
+    """An output that is sent, only while the state machine has observers, when the state of a role may have changed."""
+
+
 class SpawnNode(msgspec.Struct, frozen=True):
     """An output that tells the caller to start a worker process. If `given_up` is not empty, the process must use
     its last good parameters, and `given_up` says why.
@@ -295,6 +299,7 @@ class AllStopped(msgspec.Struct, frozen=True):
 
 NodeOutput = (
     ContentChanged
+    | StateChanged
     | SpawnNode
     | AssessChange
     | SignalNode

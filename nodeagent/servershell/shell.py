@@ -61,6 +61,7 @@ from nodeagent.servershell.local import local_keys, local_view, local_writes, re
 from nodeagent.servershell.monitoring import machine_probe, own_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
+from nodeagent.servershell.services import on_demand
 from nodeagent.servershell.standbys import failover, promotion
 from nodeagent.servershell.upgrades import compatibility_mode, installation
 from nodeagent.servershell.workers import node_folder
@@ -152,9 +153,9 @@ class ServerShell:
 
     def __init__(self, place: AgentEnv, book: ledger.Ledger) -> None:
         """Set up the agent inside the running event loop."""
-        self._env = place
+        self._env, env = place, place.ground
         self._layout, self._cache = place.layout, book
-        self._clock = server_time.PersistentClock(place.layout.root, place.ground.clock)
+        self._clock = server_time.PersistentClock(place.layout.root, env.clock)
         content, bodies, floor = load(place, self._cache)
         self._probation = probation.Probation(place.layout.root, place.identity.server_id)
         boot = self._cache.next_boot()
@@ -162,46 +163,49 @@ class ServerShell:
         self._restore_running_revision()
         self._mode = compatibility_mode.CompatibilityMode(place.layout, content)
         self._timed = timed.Timed(self.machine)
-        self.driver = driver.Driver(self._timed, place.ground, self._perform, self._cache)
+        self.driver = driver.Driver(self._timed, env, self._perform, self._cache)
         needs = server_needs.Tracker(place.layout.nodes, self.machine)
-        self._releases = releases.Releases(place.layout, self.machine, needs, place.ground, self.driver.feed)
+        self._releases = releases.Releases(place.layout, self.machine, needs, env, self.driver.feed)
         self._upgrader = (
             None
             if place.versions is None
             else upgrader.Upgrader(
-                place.versions, self.machine, (needs, self._releases), place.ground.clock, self.driver.feed
+                place.versions, self.machine, (needs, self._releases), env.clock, self.driver.feed
             )
         )
         self._node_boots = boot * _BOOTS_PER_START
-        self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
-        self._writes = local_writes.LocalWrites(place.layout, self.machine, place.ground)
-        self._window = view_socket.LocalViewServer(self._local_view, self._keys, self._writes)
+        self._keys = local_keys.LocalKeys(place.layout, self.machine, env)
+        self._writes = local_writes.LocalWrites(place.layout, self.machine, env)
+        self._services = on_demand.Services(self.machine, env, lambda: self._tasks)
+        self._window = view_socket.LocalViewServer(
+            self._local_view, self._keys, self._writes, self._services.watch
+        )
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
         terms = exec_requests.ExecPolicyReader(self.machine)
         self._exec = exec_requests.ExecRequests(
-            place.layout, place.launcher, place.ground.random, terms, terms.running_role
+            place.layout, place.launcher, env.random, terms, terms.running_role
         )
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
         self._upward = parent_requests.PendingRequests(self._ask)
         self._renewing = certificate_renewal.Renewer(
-            place.layout, place.ground, self.machine, self.driver, self._upward.ask
+            place.layout, env, self.machine, self.driver, self._upward.ask
         )
         self._bundle = imported_bundle.ImportedBundle(
             place.layout.root,
             self.machine,
             self.driver,
-            place.ground.clock,
+            env.clock,
             self._keys.adopt,
             self._upward.ask,
         )
         self._secrets = secret_sync.SecretSync(
-            place.layout, place.ground, self.machine, needs, self._bundle.ask, self.driver.feed
+            place.layout, env, self.machine, needs, self._bundle.ask, self.driver.feed
         )
         self._site_revision = site_revision.SiteRevision(
-            place.ground, self.machine, book, self._upward.ask, self.driver.feed
+            env, self.machine, book, self._upward.ask, self.driver.feed
         )
-        self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
+        self._failover = failover.Failover(place.layout, self.machine, env, boot)
         self._set_up_streams()
         self._tasks: anyio.abc.TaskGroup
         self._stopped = anyio.Event()
@@ -216,7 +220,10 @@ class ServerShell:
         join_endpoint = enrollment.JoinEndpoint(self._presented_identity, join, place.ground.clock)
         self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
         replicas = peer_replicas.Listener(
-            place.ground.own, lambda: self.machine.subscriber.ack, own_report.OwnReport(self.machine)
+            place.ground.own,
+            lambda: self.machine.subscriber.ack,
+            own_report.OwnReport(self.machine),
+            self._services.serve_peer,
         )
         self._streams = streams.Router(
             {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}
@@ -423,6 +430,7 @@ class ServerShell:
                 _bind_handler(operations.PORTS, port_check.check),
                 _bind_handler(operations.METRICS, self._metrics),
                 _bind_handler(operations.MACHINE, self._machine_facts),
+                _bind_handler(operations.SERVICES, self._services.report),
                 _bind_handler(operations.COUNTS, self._counts),
                 _bind_handler(operations.LOG, self._programs.log),
                 _bind_handler(operations.EXITS, self._programs.exits),
@@ -525,6 +533,8 @@ class ServerShell:
 
     def _perform(self, output: object) -> None:
         match output:
+            case events.StateChanged():
+                self._services.notify()
             case events.SpawnNode():
                 self._tasks.start_soon(self._spawn, output, self.machine.content_of(output.name).version)
             case events.SignalNode(name, process, signal, group):
@@ -541,6 +551,7 @@ class ServerShell:
             case requests.Answered(number, code, data):
                 self._upward.on_response(number, code, data)
             case events.ContentChanged():
+                self._services.notify()
                 self._renewing.notify()
                 self._window.notify()
                 self._keys.notify()
@@ -552,10 +563,14 @@ class ServerShell:
                 self._site_revision.notify()
                 self._follow_mode()
                 node_folder.note_names(self._layout.state, self._planned())
-            case events.DecisionsReceived() | requests.RequestReceived():
-                self._tasks.start_soon(self._respond, output)
             case _:
-                self._perform_deferral_output(output)
+                self._perform_request_output(output)
+
+    def _perform_request_output(self, output: object) -> None:
+        if isinstance(output, events.DecisionsReceived | requests.RequestReceived):
+            self._tasks.start_soon(self._respond, output)
+        else:
+            self._perform_deferral_output(output)
 
     def _perform_deferral_output(self, output: object) -> None:
         """Carry out one of the state machine's outputs for pending restarts. `ReadClock` reads the wall clock,

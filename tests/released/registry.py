@@ -86,6 +86,7 @@ from coordinator.support import (
     machine_facts,
     measurements,
     program_messages,
+    service_messages,
 )
 from coordinator.trust import (
     authority,
@@ -102,6 +103,7 @@ from nodeagent.roles.jobs import job_role
 from nodeagent.roles.programs import data_watch
 from nodeagent.servershell.local import local_view, view_socket
 from nodeagent.servershell.restarts import peer_replicas
+from nodeagent.servershell.services import service_stream
 from nodeagent.servershell.standbys import failover, promotion, votes
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import node_folder
@@ -329,6 +331,9 @@ _JSON: dict[str, Any] = {
     "restart permit request": restart_permits.Request,
     "report of replicas": peer_replicas.Report,
     "request for the revision of a peer": peer_replicas.PackageRequest,
+    "request to follow the services of a peer": peer_replicas.WatchRequest,
+    "services of a peer": service_stream.Report,
+    "services of a server or a site": service_messages.ServiceList,
     "package of a revision": revision_package.Package,
     "piece of a revision's package": revision_package.Piece,
     "ports request": port_messages.PortCheck,

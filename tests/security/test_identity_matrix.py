@@ -78,6 +78,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.ROLE: Who(V, False, False),
     Verb.LOG: Who(O, True, False),
     Verb.RESTART: Who(O, True, True),
+    Verb.SERVICES: Who(V, False, False),
     Verb.JOBS: Who(V, False, False),
     Verb.JOB_HISTORY: Who(V, False, False),
     Verb.JOB_START: Who(O, True, True),

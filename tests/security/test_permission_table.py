@@ -47,6 +47,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/cfg/roles/{role}/logs"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/cfg/roles/{role}/restart"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/cfg/groups/{group}/switchover"): Permission.OPERATOR,
+    ("GET", "/api/admin/v1/cfg/services"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/jobs"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/roles/{role}/runs"): Permission.VIEWER,
     ("POST", "/api/admin/v1/cfg/jobs/runs"): Permission.OPERATOR,

@@ -3,7 +3,7 @@
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, bundles, jobs, programs
+from coordinator.apitypes import base, bundles, jobs, programs, services
 from coordinator.support import program_messages
 
 WALL = 1_700_000_000.0
@@ -36,6 +36,9 @@ GOOD: dict[str, Any] = {
     base.Verb.ROLE: DESCRIBED,
     base.Verb.LOG: programs.LogView("web1", "n1", LINES, "7.90", more=False, lost=False),
     base.Verb.RESTART: programs.Restarted("web1", "n1"),
+    base.Verb.SERVICES: services.ServicesView(
+        (services.Service("web1", "web", "n1", "10.1.1.11", 8000, services.READY, "north"),)
+    ),
     base.Verb.JOBS: jobs.JobsView((jobs.JobRow("backup", "n1", "north", "0 2 * * *", online=True),)),
     base.Verb.JOB_HISTORY: jobs.JobHistory(
         "backup",

@@ -27,7 +27,7 @@ from .exceptions import (
 )
 
 __all__ = [
-    "Local", "Item", "Event", "LocalWrite", "TiercastError", "NoSpaceError", "NotAllowedError", "TooLargeError",
+    "Local", "Item", "Event", "LocalWrite", "Service", "TiercastError", "NoSpaceError", "NotAllowedError", "TooLargeError",
     "ConflictError", "UnknownOutcomeError", "UnreachableError", "UsageError",
 ]  # fmt: skip
 
@@ -84,6 +84,33 @@ class LocalWrite(NamedTuple):
     repeated: bool = False
 
 
+class Service(NamedTuple):
+    """One program of the site. Its `state` is `ready`, `standby`, `down` or `unknown`."""
+
+    role: str
+    like: str
+    server: str
+    address: str
+    port: int | None
+    state: str
+    site: str
+
+
+class ServiceList(NamedTuple):
+    """Services, sorted by role and server."""
+
+    services: tuple[Service, ...]
+
+    @property
+    def ready(self) -> tuple[Service, ...]:
+        """The services that can take requests."""
+        return tuple(service for service in self.services if service.state == "ready")
+
+    def like(self, template: str) -> ServiceList:
+        """Return the services of one role template, or all services if `template` is empty."""
+        return ServiceList(tuple(service for service in self.services if template in {"", service.like}))
+
+
 class Local:
     """Reads published keys and the configuration from the server agent on this machine, and writes reported keys and
     outbox entries. The methods are those of the full client's `Local`.
@@ -105,6 +132,14 @@ class Local:
     def watch(self, key: str, *, prefix: bool = False) -> Iterator[LocalChanges]:
         """Yield all current keys, and then batches of changes. The watch survives a restart of the server agent."""
         return map(_changes, agent.watch(self.path, _key(key), prefix=prefix))
+
+    def services(self, template: str = "") -> ServiceList:
+        """Return the site's programs with their states, or only those of one role template."""
+        return _parse_services(runtimes.run(agent.services(runtimes.BLOCKING, self.path, template)))
+
+    def watch_services(self, template: str = "") -> Iterator[ServiceList]:
+        """Yield the result of `services` at once and after each change. The watch survives a restart of the server agent."""
+        return map(_parse_services, agent.watch_services(self.path, template))
 
     def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> LocalWrite:
         """Set a key that this server reports, and wait up to `wait` seconds for the coordinator to commit it."""
@@ -173,6 +208,11 @@ def _item(item: dict[str, Any]) -> Item:
     decode = base64.b64decode if item.get("encoding") else str.encode
     key = decode(item["key"]).decode("utf-8", "backslashreplace")
     return Item(key, decode(item.get("value", "")), *(item.get(name, 0) for name in Item._fields[2:]))
+
+
+def _parse_services(line: bytes) -> ServiceList:
+    rows = json.loads(line)["services"]
+    return ServiceList(tuple(Service(*(row[name] for name in Service._fields)) for row in rows))
 
 
 def _parse_write(line: bytes) -> LocalWrite:

@@ -24,6 +24,7 @@ RESTART_FILE = "restarting"
 _QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
 _REUSE_S = 1.0  # the agent closes an idle connection after 5 s
 _BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
+_TEMPLATE_CHARACTERS = 255
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
@@ -163,6 +164,34 @@ async def read(runtime: runtimes.Runtime, place: str, key: str, *, prefix: bool)
 async def view(runtime: runtimes.Runtime, place: str, *, document: bool) -> bytes:
     """Return the configuration that the server has accepted."""
     return await ask(runtime, place, {"get": "document" if document else "view"})
+
+
+async def services(runtime: runtimes.Runtime, place: str, template: str) -> bytes:
+    """Return the site's services of a role template, or all services."""
+    request = {"get": "services", "like": _check_template(template)}
+    with _explaining_old_agent():
+        return await ask(runtime, place, request)
+
+
+def _check_template(template: object) -> str:
+    if not (isinstance(template, str) and template.isprintable() and len(template) <= _TEMPLATE_CHARACTERS):
+        raise exceptions.UsageError(
+            f"the name of a template must be printable text of at most {_TEMPLATE_CHARACTERS} characters"
+        )
+    return template
+
+
+@contextlib.contextmanager
+def _explaining_old_agent() -> Iterator[None]:
+    try:
+        yield
+    except exceptions.UsageError as error:
+        if "'services'" not in error.message:  # the agent quotes the value that it does not know
+            raise
+        raise exceptions.UsageError(
+            "the server agent is too old to list services",
+            hint="upgrade this server to Tiercast 0.7.0 or later",
+        ) from error
 
 
 def write_request(kind: str, key: str, value: str | bytes, wait_s: float) -> dict[str, object]:
@@ -332,13 +361,20 @@ class Sending:
 
 
 class Watch:
-    """Follows published keys. Once the agent has responded, the watch reconnects whenever the agent restarts."""
+    """Follows published keys or services. Once the agent has responded, the watch reconnects whenever the agent restarts."""
 
     def __init__(self, runtime: runtimes.Runtime, place: str, key: str, *, prefix: bool) -> None:
         self._runtime, self._socket_path = runtime, place
-        self._request = {"watch": "keys", "key": key, "prefix": prefix}
+        self._request: dict[str, object] = {"watch": "keys", "key": key, "prefix": prefix}
         self._exchange: Exchange | None = None
         self._has_responded = False
+
+    @classmethod
+    def of_services(cls, runtime: runtimes.Runtime, place: str, template: str) -> Watch:
+        """Return a watch whose every response is the whole list of services."""
+        watch = cls(runtime, place, "", prefix=False)
+        watch._request = {"watch": "services", "like": _check_template(template)}
+        return watch
 
     async def next(self, on_outage: Callable[[str], None] = lambda _reason: None) -> bytes:
         """Return the next batch of changes. A forked process gets its own connection, and starts with all keys."""
@@ -349,7 +385,8 @@ class Watch:
                 if self._exchange is None:
                     self._exchange = Exchange(self._runtime, self._socket_path, None)
                     await self._exchange.send(self._request)
-                line = await self._exchange.line()
+                with _explaining_old_agent():
+                    line = await self._exchange.line()
             except exceptions.UnreachableError as error:
                 self.close()
                 if not self._has_responded:
@@ -370,6 +407,17 @@ def watch(
     place: str, key: str, *, prefix: bool, on_outage: Callable[[str], None] = lambda _reason: None
 ) -> Iterator[bytes]:
     """Yield the batches of a `Watch` in a blocking program."""
-    with contextlib.closing(Watch(runtimes.BLOCKING, place, key, prefix=prefix)) as changes:
+    return _follow(Watch(runtimes.BLOCKING, place, key, prefix=prefix), on_outage)
+
+
+def watch_services(
+    place: str, template: str, *, on_outage: Callable[[str], None] = lambda _reason: None
+) -> Iterator[bytes]:
+    """Yield the current list of services, and then the whole list after each change, in a blocking program."""
+    return _follow(Watch.of_services(runtimes.BLOCKING, place, template), on_outage)
+
+
+def _follow(changes: Watch, on_outage: Callable[[str], None]) -> Iterator[bytes]:
+    with contextlib.closing(changes):
         while True:
             yield runtimes.run(changes.next(on_outage))

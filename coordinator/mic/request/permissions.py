@@ -114,7 +114,16 @@ _V = base.Verb
 AT_SITES = frozenset(
     {
         *(_V.STATUS, _V.DESCRIBE, _V.ROLE, _V.SERVERS, _V.NODES, _V.ROLES, _V.LOG, _V.RESTART),
-        *(_V.JOBS, _V.JOB_START, _V.JOB_RESULTS, _V.WHOAMI, _V.LOGOUT, _V.PERSON_PASSWORD, _V.TOKEN_RENEW),
+        *(
+            _V.JOBS,
+            _V.SERVICES,
+            _V.JOB_START,
+            _V.JOB_RESULTS,
+            _V.WHOAMI,
+            _V.LOGOUT,
+            _V.PERSON_PASSWORD,
+            _V.TOKEN_RENEW,
+        ),
         *(_V.JOB_CANCEL, _V.JOB_HISTORY, _V.KV_GET, _V.KV_WATCH),
         *(_V.EXEC_TARGETS, _V.EXEC_START, _V.EXEC_OPEN, _V.EXEC_READ, _V.EXEC_INPUT),
         *(_V.EXEC_PUT, _V.EXEC_CONNECT, _V.EXEC_SEND),

@@ -181,6 +181,7 @@ def _truncate_role(role: messages.RoleAck) -> messages.RoleAck:
         _truncate_pins(role.secrets),
         role.serves,
         role.outage[:CODE_CHARACTERS],
+        role.program,
     )
 
 

@@ -138,6 +138,14 @@ documents.
 """
 
 
+class HealthyProgram(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Describes a healthy program as it actually runs, which may be with earlier parameters."""
+
+    port: int | None
+    is_standby: bool = False
+    is_done: bool = False
+
+
 class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The state of one role in an ack."""
 
@@ -158,6 +166,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether the role is healthy with earlier parameters, because the desired ones have failed or are incomplete."""
     outage: str = ""
     """Why the role has not served for several seconds, or an empty string. It is omitted before protocol 7."""
+    program: HealthyProgram | None = None
+    """Set for a healthy role of the type `process`, for the list of services. It is omitted before protocol 8."""
 
 
 class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):

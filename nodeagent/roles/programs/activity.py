@@ -161,17 +161,19 @@ class ModeController:
         if report.health is not role.Health.HEALTHY and not unanswered:
             return report
         if not has_check or self.is_synced:
-            return role.Report(role.Health.HEALTHY, "standby", f"{follows}, synced" if has_check else follows)
+            return role.Report(
+                role.Health.HEALTHY, role.STANDBY, f"{follows}, synced" if has_check else follows
+            )
         if self._exemption() == standby.NEW_SECRET:
             detail = f"{follows}, not synced until both instances have the new secret"
-            return role.Report(role.Health.HEALTHY, "standby", detail)
+            return role.Report(role.Health.HEALTHY, role.STANDBY, detail)
         lag_s, cause = self._replication.lag_s(active_state.now_s()), self._detail and f": {self._detail}"
         if not self._replication.synced_s:
             health = role.Health.DEGRADED if lag_s >= FIRST_SYNC_S else role.Health.PROGRESSING
             return role.Report(health, "not_synced", f"{follows}, but has never been synced{cause}")
         if lag_s >= OUT_OF_SYNC_S:
             return role.Report(role.Health.DEGRADED, "not_synced", f"{follows}, but is out of sync{cause}")
-        return role.Report(role.Health.HEALTHY, "standby", f"{follows}, not synced")
+        return role.Report(role.Health.HEALTHY, role.STANDBY, f"{follows}, not synced")
 
     def _exemption(self) -> str:
         return "" if self._tracker.grant is None else self._tracker.grant.excuse

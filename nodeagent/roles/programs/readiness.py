@@ -20,7 +20,7 @@ from nodeagent.roles import durations, process_params
 STARTING = role.Report(role.Health.PROGRESSING, "starting")
 HEALTHY = role.Report(role.Health.HEALTHY)
 NOT_NOTIFIED = "the program has not sent READY=1 yet"
-DONE = role.Report(role.Health.HEALTHY, "done", "exited with status 0")
+DONE = role.Report(role.Health.HEALTHY, role.DONE, "exited with status 0")
 STABLE_S = 600.0  # a program that has been ready for this long has made up for its earlier crashes
 
 

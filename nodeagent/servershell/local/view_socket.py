@@ -1,5 +1,5 @@
 """Serves the socket `run/view.sock`, through which local programs read their server's configuration and the
-published keys, and write reported keys and outbox entries.
+published keys, list the site's services, and write reported keys and outbox entries.
 
 A request is one line of JSON, such as `{"watch": "view"}`. The response is one line with the current state. For a
 watch, another line follows after each change. The socket works even if the server has no network connection.
@@ -8,7 +8,8 @@ Invariants:
 
 - Updates are never queued. A slow reader skips to the newest state.
 - Only root and the server agent's user may read the configuration.
-- Other users connect to `keys.sock`, and may use only the key prefixes that their roles list.
+- Other users connect to `keys.sock`, and may use only the key prefixes that their roles list. They may also list
+  the services.
 """
 
 import contextlib
@@ -18,7 +19,7 @@ import re
 import select
 import socket
 import struct
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Annotated, Literal
 
 import anyio
@@ -29,7 +30,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.config import published_keys
 from coordinator.host import logs, unix_socket
-from coordinator.support import redaction
+from coordinator.support import redaction, service_messages
 from nodeagent.servershell.local import local_keys, local_view, local_writes
 from nodeagent.servershell.outbox import log
 
@@ -53,12 +54,15 @@ ViewSource = Callable[[], tuple[local_view.LocalView, bytes]]
 if the server has none).
 """
 
+ServiceSource = Callable[[str], AsyncGenerator[service_messages.ServiceList, None]]
+"""A function that yields the site's current services of a template, and then the whole list after each change."""
+
 
 class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A local program's request on the socket. Exactly one of `get`, `watch` and `write` is set."""
 
-    get: Literal[What, "keys"] | None = None
-    watch: Literal[What, "keys"] | None = None
+    get: Literal[What, "keys", "services"] | None = None
+    watch: Literal[What, "keys", "services"] | None = None
     key: str = ""
     prefix: bool = False
     write: local_writes.Kind | None = None
@@ -78,6 +82,9 @@ class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     entries: dict[str, str] | None = None
     """Instead of `value` and `id`, the values of several outbox entries by their IDs. The response is a list."""
 
+    like: str = ""
+    """The role template whose services are requested. If it is empty, all services are listed."""
+
 
 class ErrorResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """The error response to a local program's invalid request. The server agent then closes the connection."""
@@ -95,7 +102,9 @@ class LocalViewServer:
         look: ViewSource,
         keys: local_keys.Keys | None = None,
         writes: local_writes.LocalWrites | None = None,
+        watch_services: ServiceSource | None = None,
     ) -> None:
+        self._watch_services = watch_services
         self._keys, self._writes = keys, writes
         self._get_view = look
         self._seen: local_view.LocalView | None = None
@@ -186,6 +195,11 @@ class LocalViewServer:
         if subject == "keys":
             await self._answer_keys(stream, request, None if is_owner else uid)
             return
+        if subject == "services":
+            await _while_connected(
+                stream, functools.partial(self._send_services, stream, request, None if is_owner else uid)
+            )
+            return
         if not is_owner:
             raise errors.NotAllowedError("only root and the server agent's user may read the configuration")
         self.notify()  # for all clients: those already connected must receive the change too
@@ -193,6 +207,19 @@ class LocalViewServer:
             await stream.send(self._line(subject))
         else:
             await _while_connected(stream, functools.partial(self._stream_changes, stream, subject))
+
+    async def _send_services(
+        self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
+    ) -> None:
+        if self._watch_services is None:
+            raise errors.UsageError("this socket does not list services")
+        async with contextlib.aclosing(self._watch_services(request.like)) as lists:
+            async for services in lists:
+                if uid is not None and not (self._keys and self._keys.granted_prefixes(uid)):
+                    raise errors.NotAllowedError(f"the roles of uid {uid} no longer have a `keys` parameter")
+                await _send(stream, services)
+                if request.watch is None:
+                    return
 
     async def _answer_keys(
         self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None

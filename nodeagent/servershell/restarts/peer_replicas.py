@@ -5,13 +5,14 @@ site with several relays is offline, a server therefore asks its peers itself an
 A server that cannot reach any relay decides from those responses alone.
 
 The same report tells the users of a rotated secret how far each of them is (`rotation`), and tells a new server which
-revision its site runs (`joining`). After the report, a new server can request that revision.
+revision its site runs (`joining`). After the report, a new server can request that revision, and any
+server can ask to follow the state of this server's programs (`services.service_stream`).
 """
 
 import contextlib
 import socket
-from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Literal, Protocol, TypeAlias, TypeVar
 
 import anyio
 import msgspec
@@ -28,7 +29,7 @@ from nodeagent.servershell.restarts import rotation
 RESPONSE_S = 3.0  # a server on the same network that takes longer counts as offline
 PIECE_BYTES = streams.REPLICAS.message_bytes // 2
 _Key = TypeVar("_Key")
-_PROBLEMS = (OSError, EOFError, errors.TiercastError, msgspec.DecodeError)
+PROBLEMS = (OSError, EOFError, errors.TiercastError, msgspec.DecodeError)
 
 
 class State(msgspec.Struct, frozen=True, array_like=True):
@@ -67,6 +68,8 @@ class PackageRequest(msgspec.Struct, frozen=True, array_like=True):
     application: str = ""
 
 
+WatchRequest: TypeAlias = dict[Literal["services"], bytes]
+"""A request to follow this server's services. The value is the sender's membership record."""
 _REPORT = msgspec.msgpack.Decoder(Report)
 
 
@@ -92,17 +95,25 @@ class Listener:
         own: link.LocalCredentials,
         ack: Callable[[], messages.AckState | None],
         agent: Agent | None = None,
+        serve_watch: Callable[[streams.Stream, bytes], Awaitable[None]] | None = None,
     ) -> None:
+        self._serve_watch = serve_watch
         self._own, self._ack, self._agent = own, ack, agent
 
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Serve one connection. The handshake must be complete by `until`, a time on the event loop's clock."""
-        with contextlib.suppress(*_PROBLEMS):
+        with contextlib.suppress(*PROBLEMS):
             stream = await streams.accept(connected, until, self._own, streams.REPLICAS)
             with contextlib.closing(stream):
                 await stream.send(msgspec.msgpack.encode(self._report()))
                 if self._agent is not None:
-                    request = msgspec.msgpack.decode(await stream.receive(), type=PackageRequest)
+                    request = msgspec.msgpack.decode(
+                        await stream.receive(), type=PackageRequest | WatchRequest
+                    )
+                    if not isinstance(request, PackageRequest):
+                        if self._serve_watch is not None:
+                            await self._serve_watch(stream, request.get("services", b""))
+                        return
                     package = await self._agent.package(stream.peer, request.admission, request.application)
                     for offset in range(
                         0, len(package) + PIECE_BYTES, PIECE_BYTES
@@ -140,7 +151,7 @@ async def fetch_reports(
     result: dict[_Key, State] = {}
 
     async def ask_one(key: _Key) -> None:
-        with contextlib.suppress(*_PROBLEMS), contextlib.closing(await _dial(env, addresses[key])) as stream:
+        with contextlib.suppress(*PROBLEMS), contextlib.closing(await dial(env, addresses[key])) as stream:
             result[key] = _REPORT.decode(await stream.receive()).state_for(application)
 
     with anyio.move_on_after(RESPONSE_S):
@@ -183,7 +194,7 @@ async def fetch_progress(
 
 async def fetch_package(env: driver.DriverEnv, address: str, request: PackageRequest) -> bytes | None:
     """Return the revision that a server runs as a `revision_package`, or None if the server does not supply it."""
-    with contextlib.suppress(*_PROBLEMS), contextlib.closing(await _dial(env, address)) as stream:
+    with contextlib.suppress(*PROBLEMS), contextlib.closing(await dial(env, address)) as stream:
         await stream.receive()
         await stream.send(msgspec.msgpack.encode(request))
         package = bytearray()
@@ -194,6 +205,6 @@ async def fetch_package(env: driver.DriverEnv, address: str, request: PackageReq
     return None
 
 
-async def _dial(env: driver.DriverEnv, address: str) -> streams.Stream:
+async def dial(env: driver.DriverEnv, address: str) -> streams.Stream:
     assert env.own is not None
     return await streams.dial(address, limits.PORT_SHELL, env.own, env.local_address, streams.REPLICAS)

@@ -1,0 +1,29 @@
+"""Lists the services that a document places on a server. The module is pure."""
+
+from coordinator import names
+from coordinator.config import expansion, model, references, topology
+from coordinator.support import service_messages
+
+
+def list_for_server(
+    expanded: expansion.Expanded, server: names.ServerName
+) -> tuple[service_messages.Service, ...]:
+    """Return a server's programs. A disabled program is `down`, and the state of any other is `unknown`."""
+    placement = topology.placement_of(expanded.document, server)
+    if placement is None:
+        return ()
+    # A program on an `auto` interface listens on all addresses, including that of the control interface.
+    control_address = "" if placement.control_address == model.AUTO else placement.control_address
+    return tuple(
+        service_messages.Service(
+            placed.name,
+            expanded.document.roles[placed.name].like or "",
+            server,
+            control_address if placed.address == expansion.ANY_ADDRESS else placed.address,
+            references.port(placed.type, placed.params),
+            service_messages.UNKNOWN if placed.enabled else service_messages.DOWN,
+            placement.site,
+        )
+        for placed in expanded.by_server.get(server, ())
+        if placed.type == references.PROCESS
+    )

@@ -1,0 +1,48 @@
+"""Defines the list of services: the programs of a site, each with its address and whether it is ready.
+
+Server agents, the coordinator and the clients all exchange these structs.
+"""
+
+from collections.abc import Iterable
+from typing import Annotated
+
+import msgspec
+
+from coordinator.support import decoding
+
+READY, STANDBY, DOWN, UNKNOWN = "ready", "standby", "down", "unknown"
+
+
+class Service(msgspec.Struct, frozen=True, gc=False):
+    """One instance of a role of the type `process`."""
+
+    role: str
+    like: str
+    """The role's template, or an empty string."""
+    server: str
+    address: str
+    """The address of the role's interface. It is empty if the document gives the server no fixed address."""
+    port: int | None
+    state: Annotated[str, decoding.open_enum(READY, STANDBY, DOWN, UNKNOWN)]
+    site: str = ""
+
+
+class ServiceList(msgspec.Struct, frozen=True):
+    """Services, sorted by site, role and server."""
+
+    services: tuple[Service, ...] = ()
+
+    @property
+    def ready(self) -> tuple[Service, ...]:
+        """The services that can take requests."""
+        return tuple(service for service in self.services if service.state == READY)
+
+    def like(self, template: str) -> "ServiceList":
+        """Return the services of one role template, or all services if `template` is empty."""
+        if not template:
+            return self
+        return ServiceList(tuple(service for service in self.services if service.like == template))
+
+
+def build_list(services: Iterable[Service]) -> ServiceList:
+    return ServiceList(tuple(sorted(services, key=lambda one: (one.site, one.role, one.server))))

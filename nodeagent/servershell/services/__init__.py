@@ -1,0 +1,1 @@
+"""Tells local programs which programs of the site are ready."""

@@ -1,0 +1,43 @@
+"""Loads the `directory` of services on first use, so that a server on which nobody lists services does not pay for it."""
+
+from collections.abc import AsyncGenerator, Callable
+from typing import TYPE_CHECKING
+
+import anyio.abc
+
+from coordinator.hop import driver, streams
+from coordinator.support import service_messages
+from nodeagent.servershell import core
+
+if TYPE_CHECKING:
+    from nodeagent.servershell.services import directory
+
+
+class Services:
+    """The server agent's entry points to `directory.Directory`."""
+
+    def __init__(
+        self, machine: core.Shell, env: driver.DriverEnv, get_tasks: Callable[[], anyio.abc.TaskGroup]
+    ) -> None:
+        self._machine, self._env, self._get_tasks = machine, env, get_tasks
+        self._directory: directory.Directory | None = None
+
+    def _load(self) -> "directory.Directory":
+        from nodeagent.servershell.services import directory  # noqa: PLC0415 the purpose of this module
+
+        self._directory = self._directory or directory.Directory(self._machine, self._env, self._get_tasks())
+        return self._directory
+
+    def notify(self) -> None:
+        if self._directory is not None:
+            self._directory.notify()
+
+    def watch(self, template: str) -> AsyncGenerator[service_messages.ServiceList, None]:
+        return self._load().watch(template)
+
+    async def serve_peer(self, stream: streams.Stream, admission: bytes) -> None:
+        await self._load().serve_peer(stream, admission)
+
+    async def report(self, _request: None) -> service_messages.ServiceList:
+        """Return this server's services, for the coordinator."""
+        return self._load().own_services()

@@ -1,0 +1,56 @@
+"""A program at a branch lists or watches the services of its site."""
+
+import json
+
+from tests.simulation.chain import naming, registry
+from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux.kernel import KERNEL
+
+SILENCE_S = 6.0
+WATCHERS = "watchers of services"
+
+
+@registry.action(weight=2, server=registry.server)
+def list_services(world, server):
+    """P4: a service is `ready` only if its program has just been serving, and is not a standby."""
+    began_at = KERNEL.now
+    result = world.servers[server].tiercast("services", "-o", "json")
+    if result.status == 0:
+        _check_ready(world, json.loads(result.output)["services"], began_at)
+
+
+@registry.action(weight=0, server=registry.server)
+def watch_services(world, server):
+    words = ("services", "--watch", "-o", "json", "--dir", world.servers[server].directory)
+    world.notes.setdefault(WATCHERS, {})[server] = world.start(words, world.servers[server].machine)
+
+
+@registry.action(weight=0, server=registry.server, like=("shop",), states=("ready",), lists=(0,))
+def expect_services(world, server, like, states, lists):
+    """Compare the watcher's last list, in the order of the servers. If `lists` is set, it has printed that many."""
+    printed = world.notes[WATCHERS][server].streams.output.splitlines()
+    services = json.loads(naming.translate(printed[-1], world.first_names))["services"]
+    _check_ready(world, services, KERNEL.now)
+    actual = [one["state"] for one in sorted(services, key=lambda one: one["server"]) if one["like"] == like]
+    if actual != states.split() or lists not in {0, len(printed)}:
+        raise BrokenPromiseError(
+            "story", f"list {len(printed)} on {server} shows {like} as {actual}: {services}"
+        )
+
+
+def _check_ready(world, services, since):
+    for service in services:
+        if service["state"] != "ready" or service["like"] not in {"shop", "db"}:
+            continue
+        if world.records.disturbed(since - SILENCE_S, server=service["server"], only={"pause"}):
+            world.records.excuse("P4: a process of Tiercast is paused")
+        elif not any(
+            (run.server, run.program) == (service["server"], service["like"])
+            and run.ready_at <= KERNEL.now
+            and run.ended_at >= since - SILENCE_S
+            and (run.program != "db" or run.activated_at <= KERNEL.now)
+            for run in world.records.runs
+        ):
+            raise BrokenPromiseError(
+                "P4", f"`tiercast services` shows {service}, but that program does not serve"
+            )

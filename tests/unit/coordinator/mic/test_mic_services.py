@@ -1,0 +1,73 @@
+"""The coordinator's list of services."""
+
+import msgspec
+import pytest
+
+from coordinator.apitypes import base, people, services
+from coordinator.config import model
+from coordinator.propagation import operations
+from coordinator.propagation.protocol import messages
+from tests.support import builders, people_world
+
+pytestmark = pytest.mark.anyio
+
+
+class System:
+    """Two sites, each with a program `shop-SERVER`. Only n1 is connected, and it claims to be another server."""
+
+    async def begin(self, speaks=messages.PROTOCOL):
+        self.world = people_world.World()
+        self.mic, tree = await self.world.open()
+        n1 = await self.world.enroll(self.mic, "n1")
+        document = msgspec.to_builtins(builders.document())
+        for site, server in (("central", "c1"), ("north", "n1")):
+            document["roles"][f"shop-{server}"] = {"type": "process", "params": {"command": ["shop"]}}
+            document["structure"][site][server] = [*document["structure"][site][server], f"shop-{server}"]
+        assert (await self.world.apply(self.mic, msgspec.convert(document, model.Document)))[0] == ""
+        shop = services.Service("shop-n1", "shop", "c1", "10.2.0.11", 8000, services.READY, "central")
+        tree.answers = {operations.SERVICES.name: ("", msgspec.msgpack.encode(services.ServiceList((shop,))))}
+        tree.connect(n1)
+        tree.ack(n1)
+        ack = self.mic.ctx.master.convergence.facts[n1].ack
+        epoch = msgspec.structs.replace(ack.epoch, boot=ack.epoch.boot + 1)
+        tree.say(n1, msgspec.structs.replace(ack, speaks=speaks, epoch=epoch))
+        return self
+
+    async def list(self, request=None, **how):
+        code, view = await self.world.ask(self.mic, base.Verb.SERVICES, request, **how)
+        assert code == ""
+        return [(one["site"], one["server"], one["role"], one["state"]) for one in view["services"]], view[
+            "next"
+        ]
+
+
+CENTRAL, NORTH = ("central", "c1", "shop-c1", "unknown"), ("north", "n1", "shop-n1", "ready")
+
+
+async def test_a_connected_server_reports_only_for_itself_and_an_offline_one_is_unknown():
+    system = await System().begin()
+    assert await system.list() == ([CENTRAL, NORTH], "")
+    assert await system.list(services.ListServices(site="central")) == ([CENTRAL], "")
+    assert await system.list(services.ListServices(like="shop")) == ([NORTH], "")
+
+
+async def test_an_older_server_is_unknown_although_its_ack_says_ready():
+    system = await System().begin(speaks=operations.SERVICES.since - 1)
+    rows, _next = await system.list(services.ListServices(site="north"))
+    assert rows == [("north", "n1", role, "unknown") for role in ("shop-n1", "web1")]
+
+
+async def test_the_pages_cover_every_server_once():
+    system, rows, after = await System().begin(), [], ""
+    while after or not rows:
+        page, after = await system.list(services.ListServices(limit=1, after=after))
+        rows += page
+    assert rows == [CENTRAL, NORTH]
+
+
+async def test_an_account_that_is_limited_to_a_site_sees_no_other_site():
+    system = await System().begin()
+    await system.world.add(system.mic, "local", "viewer", sites=people.SiteLimit(site="north"))
+    token = (await system.world.login(system.mic, "local"))[1]["token"]
+    assert await system.list(token=token) == ([NORTH], "")
+    assert await system.list(services.ListServices(site="central"), token=token) == ([], "")
