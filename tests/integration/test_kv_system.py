@@ -19,7 +19,7 @@ from coordinator import errors, limits
 from coordinator.client import api_client, https
 from coordinator.host import contexts
 from tests.integration import two_site_cluster as clusters
-from tests.support import files_in_use, loaded_commands
+from tests.support import both_stores, files_in_use, loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd]
 
@@ -94,12 +94,15 @@ class Pair:
         )
 
 
-@pytest.fixture(scope="module")
-def pair() -> Iterator[Pair]:
-    with loaded_commands.World({"c1": C1, "n1": N1}) as running:
+@pytest.fixture(scope="module", params=both_stores.STORES)
+def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
+    with (
+        both_stores.init_options(request.param) as store,
+        loaded_commands.World({"c1": C1, "n1": N1}) as running,
+    ):
         made = Pair(running)
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
-        made.good("server", "init", *words, "--dir", str(running.directory("c1")))
+        made.good("server", "init", *words, *store, "--dir", str(running.directory("c1")))
         running.start("c1")
         clusters.until(lambda: running.run("status").code == 0, "the API answers")
         identity = running.root / "n1.identity"

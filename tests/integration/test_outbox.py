@@ -17,7 +17,7 @@ from coordinator.client import local_socket
 from coordinator.client.portable import agent
 from coordinator.host import procfs
 from tests.integration import two_site_cluster
-from tests.support import loaded_commands
+from tests.support import both_stores, loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
 
@@ -81,9 +81,13 @@ def restart(world, server):
     )
 
 
-@pytest.fixture(scope="module")
-def world():
-    with loaded_commands.World(PLACES) as world, pytest.MonkeyPatch.context() as patch:
+@pytest.fixture(scope="module", params=both_stores.STORES)
+def world(request):
+    with (
+        both_stores.init_options(request.param) as store,
+        loaded_commands.World(PLACES) as world,
+        pytest.MonkeyPatch.context() as patch,
+    ):
         patch.setenv("TIERCAST_CONTEXT_FILE", str(world.context_file))
         at(
             world,
@@ -96,6 +100,7 @@ def world():
             PLACES["hq"].address,
             "--site",
             "central",
+            *store,
         )
         world.start("hq")
         tiercast.Client(retry=120).status()

@@ -21,7 +21,7 @@ from coordinator.client import portable
 from coordinator.host import settings
 from coordinator.runtime.store import inspect
 from tests.integration import two_site_cluster
-from tests.support import loaded_commands, manual
+from tests.support import both_stores, loaded_commands, manual
 from tiercast import aio, transport
 
 pytestmark = [
@@ -125,14 +125,18 @@ def document_for(system):
     return path
 
 
-@pytest.fixture(scope="module")
-def system():
-    with loaded_commands.World(PLACES) as world, pytest.MonkeyPatch.context() as patch:
+@pytest.fixture(scope="module", params=both_stores.STORES)
+def system(request):
+    with (
+        both_stores.init_options(request.param) as store,
+        loaded_commands.World(PLACES) as world,
+        pytest.MonkeyPatch.context() as patch,
+    ):
         patch.setenv("TIERCAST_CONTEXT_FILE", str(world.context_file))
         os.chmod(world.root, 0o711)  # noqa: PTH101 a role runs as another user
         system = System(world)
         words = ("--name", "c1", "--address", HEAD_OFFICE, "--site", "central", "--master-domain", "acme")
-        system.run("server", "init", *words, "--dir", str(world.directory("c1")))
+        system.run("server", "init", *words, *store, "--dir", str(world.directory("c1")))
         world.start("c1")
         system.client = client = tiercast.Client(retry=60)
         client.txn(
