@@ -131,6 +131,7 @@ STORE_WATCH_BYTES = 64 * 1024 * 1024
 # The users' own keys, below /kv/.
 KV_QUOTA_BYTES = 256 * 1024 * 1024  # keys and values; the configuration's own writes are not counted
 KV_KEYS = 500_000  # each key costs about 500 bytes of memory on every member, plus a count in the coordinator
+ETCD_QUOTA_BYTES = 2 * 1024**3  # etcd's default; a larger quota in etcd raises the two above in proportion
 KV_TXN_BYTES = STORE_VALUE_BYTES + 4096  # the largest value, with its key and a condition
 KV_TXN_OPERATIONS = 128  # the same as etcd's default
 KV_PAGE_KEYS = 1000

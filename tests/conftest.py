@@ -37,6 +37,7 @@ FREE = (
     "test_api_",
     "test_cli_",
     "test_etcd_api",
+    "test_etcd_capacity",
     "test_etcd_faults",
     "test_etcd_gateway",
     "test_etcd_nemesis",

@@ -21,7 +21,7 @@ from coordinator.apitypes import base
 from coordinator.config import document_pair
 from coordinator.host import logs
 from coordinator.mic import dispatch
-from coordinator.mic.backup import losses, memberships
+from coordinator.mic.backup import export, losses, memberships
 from coordinator.mic.config import drafts, returning, running_system
 from coordinator.mic.holds import verbs
 from coordinator.mic.jobs import collector
@@ -74,6 +74,8 @@ async def _renew_lease(ctx: context.RequestContext) -> float | None:
     try:
         with anyio.fail_after(ctx.leadership.left_s):
             await _renew_with_retries(ctx.leadership)
+        with anyio.fail_after(ctx.leadership.left_s):
+            await ctx.leadership.resize_lease()
     except TimeoutError:
         ctx.step_down(leadership.DeposedError("the leadership lease could not be renewed in time"))
     except errors.TiercastError as problem:
@@ -110,6 +112,7 @@ CONTROLLERS = (
     controllers.Controller("lost memberships", memberships.reconcile),
     controllers.Controller("losses", losses.find),
     controllers.Controller("lost artifacts", losses.fetch_artifacts),
+    controllers.Controller("backup records", export.store_postponed),
 )
 """The background controllers that need only the request context. `Mic._controllers` adds the controllers that
 keep their own state.

@@ -61,22 +61,23 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
     leader = await leadership.Leadership.acquire(
         store, leadership.LeadershipEnv(means.server_id, means.clock, means.random)
     )
-    if isinstance(verdict, high_water_mark.TakeSeed):
-        assert memory.seed is not None
-        assert first is not None
-        await _write_seed(leader, memory.seed, first, means.clock.wall())
-        _LOG.info("seed taken", version=str(first.version))
-    stored_state = await state.load(
-        store, means.cluster
-    )  # the previous leader may have written until just now
-    assert stored_state is not None
-    await _record_high_water_mark(memory.mark, stored_state.content, leader)
-    ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
-    _check_key(ctx)
-    await compatibility_mode.choose_mode(ctx)
-    await login_attempts.load(ctx)
-    await merging.adopt_older_changes(ctx)
-    await _serve_previous(ctx)
+    async with leader.renewing():
+        if isinstance(verdict, high_water_mark.TakeSeed):
+            assert memory.seed is not None
+            assert first is not None
+            await _write_seed(leader, memory.seed, first, means.clock.wall())
+            _LOG.info("seed taken", version=str(first.version))
+        stored_state = await state.load(
+            store, means.cluster
+        )  # the previous leader may have written until just now
+        assert stored_state is not None
+        await _record_high_water_mark(memory.mark, stored_state.content, leader)
+        ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
+        _check_key(ctx)
+        await compatibility_mode.choose_mode(ctx)
+        await login_attempts.load(ctx)
+        await merging.adopt_older_changes(ctx)
+        await _serve_previous(ctx)
     await _renew_lease(leader)
     _LOG.info("in office", term=leader.term, version=str(stored_state.version))
     return service.Mic(ctx)

@@ -204,6 +204,34 @@ class Replicated(Protocol):
         ...
 
 
+class Space(msgspec.Struct, frozen=True):
+    """The size of an external store's database. The store rejects all writes once the file reaches the quota."""
+
+    file_bytes: int
+    used_bytes: int
+    """The part of the file that holds keys and their old versions. The rest is reused for new writes."""
+    quota_bytes: int
+
+
+@runtime_checkable
+class External(Protocol):
+    """The additional interface of a store that runs outside Tiercast. It does no I/O."""
+
+    @property
+    def space(self) -> Space | None:
+        """Return the last known size of the database, or None if the store reports no quota."""
+        ...
+
+    @property
+    def slow_s(self) -> float:
+        """Return the store's longest recent response time, or 0 if the store is not slow."""
+        ...
+
+    def advance_watches(self) -> None:
+        """Make the leader's watches soon reach the store's current revision, which other applications raise too."""
+        ...
+
+
 class StoreStatus(msgspec.Struct, frozen=True):
     """The store's current status, which is available even without a quorum."""
 
@@ -232,6 +260,7 @@ class StoreStatus(msgspec.Struct, frozen=True):
     """The highest feature level that all members support. If that level is unknown, the field equals `level`."""
     hidden: str = ""
     """Why the backend does not report its size, log and leader, or an empty string if the backend reports them."""
+    space: Space | None = None
 
 
 class Store(Protocol):

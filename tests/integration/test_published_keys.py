@@ -16,6 +16,7 @@ import yaml
 
 import tiercast
 from bench.demo import addresses, cluster
+from coordinator import limits
 from coordinator.cli import exits
 from coordinator.client import portable
 from coordinator.host import settings
@@ -237,6 +238,19 @@ def test_the_client_runs_transactions_locks_and_elections(system):
     assert not client.txn([leadership.condition], [tiercast.Put("app/b", "2")]).succeeded
     with pytest.raises(tiercast.NotAllowedError):
         client.put("/config/x", "1")
+
+
+def test_a_transaction_may_have_the_documented_number_of_conditions(system):
+    client, names = system.client, [f"many/{number}" for number in range(limits.KV_TXN_OPERATIONS - 1)]
+    client.txn(success=[tiercast.Put(name, "1") for name in names])
+    unchanged = [tiercast.Compare(name, "value", "=", "1") for name in names]
+    assert client.txn(unchanged, [tiercast.Put("many/result", "all")]).succeeded
+    for name in (names[0], names[70], names[-1]):
+        client.delete(name)
+        assert not client.txn(unchanged, [tiercast.Put("many/result", name)]).succeeded
+        assert client.get("many/result").text == "all"
+        assert not client.txn(unchanged, failure=[tiercast.Put(name, "1")]).succeeded
+        assert client.get(name).text == "1"
 
 
 def test_the_examples_of_the_manual_run(system, monkeypatch):

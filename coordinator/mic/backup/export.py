@@ -9,6 +9,7 @@ Invariants:
 - Only the token that began a backup can read it.
 """
 
+import collections
 import functools
 import os
 import pathlib
@@ -23,6 +24,7 @@ from coordinator import effects, errors
 from coordinator.apitypes import artifacts, backups
 from coordinator.artifacts import store, worker
 from coordinator.hop.artifacts import artifact_cache
+from coordinator.host import logs
 from coordinator.mic.artifacts import catalogue, uploads
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
@@ -36,6 +38,10 @@ IN_PROGRESS = 4  # each has a snapshot on disk; a further backup replaces the on
 IDLE_S = 600.0  # a client stops retrying after a minute
 ID_BYTES = 8
 POLL_S = 0.1  # how often a request looks for an increment that is being written
+POSTPONED = 256  # audit entries that wait for space in the store; the log has all of them
+POSTPONED_RETRY_S = 5.0
+
+_LOG = logs.Log("mic")
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -69,6 +75,8 @@ class Backups:
         self.in_progress: dict[str, _Backup] = {}
         self.last: backups.LastBackup | None = None
         self.last_id = ""
+        self.postponed: collections.deque[tuple[context.Caller, str]] = collections.deque(maxlen=POSTPONED)
+        """The callers and details of the audit entries that a full store has rejected."""
         self.packing = anyio.Lock()
         """Backups are packed one at a time, which leaves a worker for uploads and for the sites."""
 
@@ -117,7 +125,7 @@ async def begin(
         raise errors.NoCoordinatorError("the coordinator is not ready for backups yet", hint="try again")
     path = source.directory / backup_id
     async with ctx.write_lock:
-        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=f"backup {backup_id} started"))
+        await _audit(ctx, caller, f"backup {backup_id} started", state.last)
         while len(state.in_progress) >= IN_PROGRESS:
             state.end(min(state.in_progress, key=lambda other: state.in_progress[other].used_at))
         try:
@@ -234,13 +242,47 @@ async def finish(
             return state.last
         record = _find(ctx, caller, request.id).record
         last = record if state.last is None or record.created >= state.last.created else state.last
-        put = commands.put(keys.LAST_BACKUP, msgspec.json.encode(last))
-        detail = f"backup {request.id} of revision {record.version.revision} completed"
-        await ctx.commit(context.Change((put,), ctx.state, caller=caller, detail=detail))
+        await _audit(
+            ctx, caller, f"backup {request.id} of revision {record.version.revision} completed", last
+        )
         state.last, state.last_id = last, request.id
         state.end(request.id)
     ctx.views_changed()
     return last
+
+
+async def _audit(
+    ctx: context.RequestContext, caller: context.Caller, detail: str, last: backups.LastBackup | None
+) -> None:
+    """Record a step of a backup. A full store needs its backup most, so the entry is then logged and stored later."""
+    try:
+        await _commit(ctx, caller, detail, last)
+    except errors.NoSpaceError:
+        _LOG.warning(
+            "the store is too full for an audit entry", who=caller.name, source=caller.source, detail=detail
+        )
+        ctx.component(Backups).postponed.append((caller, f"{detail} earlier, while the store was full"))
+        ctx.notifier.notify()
+
+
+async def _commit(
+    ctx: context.RequestContext, caller: context.Caller, detail: str, last: backups.LastBackup | None
+) -> None:
+    puts = () if last is None else (commands.put(keys.LAST_BACKUP, msgspec.json.encode(last)),)
+    await ctx.commit(context.Change(puts, ctx.state, caller=caller, detail=detail))
+
+
+async def store_postponed(ctx: context.RequestContext) -> float | None:
+    """Store the audit entries that a full store has rejected, and return the seconds until the next attempt."""
+    state = ctx.component(Backups)
+    while state.postponed:
+        async with ctx.write_lock:
+            try:
+                await _commit(ctx, *state.postponed[0], state.last)
+            except errors.NoSpaceError:
+                return POSTPONED_RETRY_S
+            state.postponed.popleft()
+    return None
 
 
 def _find(ctx: context.RequestContext, caller: context.Caller, backup_id: str) -> _Backup:

@@ -25,6 +25,7 @@ class Usage:
 
     def __init__(self, store: port.Store) -> None:
         self._store = store
+        self._external = store if isinstance(store, port.External) else None
         self._sizes: dict[bytes, int] = {}
         self._held: set[Reservation] = set()
         self._held_bytes = 0
@@ -39,6 +40,20 @@ class Usage:
     @property
     def keys(self) -> int:
         return len(self._sizes)
+
+    @property
+    def quota_bytes(self) -> int:
+        return int(limits.KV_QUOTA_BYTES * self._quota_factor)
+
+    @property
+    def quota_keys(self) -> int:
+        return int(limits.KV_KEYS * self._quota_factor)
+
+    @property
+    def _quota_factor(self) -> float:
+        """The quotas grow with the quota of an external store."""
+        space = None if self._external is None else self._external.space
+        return 1.0 if space is None else max(1.0, space.quota_bytes / limits.ETCD_QUOTA_BYTES)
 
     def by_site(self, sites: site_quota.Sites) -> site_quota.SiteQuota:
         """Count the existing keys that would be published to each site. `sites` maps each site to its published
@@ -147,14 +162,14 @@ class Usage:
         if self.published.sites:
             self.published.check(added, (other.growth for other in self._held))
         reserved_bytes = self._held_bytes
-        if growth and self.size_bytes + reserved_bytes + growth > limits.KV_QUOTA_BYTES:
+        if growth and self.size_bytes + reserved_bytes + growth > self.quota_bytes:
             raise errors.NoSpaceError(
-                f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and {self.size_bytes + reserved_bytes} of {limits.KV_QUOTA_BYTES} are in use",
+                f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and {self.size_bytes + reserved_bytes} of {self.quota_bytes} are in use",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
-        if new_keys and self.keys + new_keys > limits.KV_KEYS:
+        if new_keys and self.keys + new_keys > self.quota_keys:
             raise errors.NoSpaceError(
-                f"too many keys under /kv/: the request adds {new_keys} to the existing {self.keys} (limit {limits.KV_KEYS})",
+                f"too many keys under /kv/: the request adds {new_keys} to the existing {self.keys} (limit {self.quota_keys})",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
         reservation = Reservation(added, growth)

@@ -11,6 +11,7 @@ from coordinator.apitypes import kv
 from coordinator.mic.keyspace import key_access, transactions
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
+from coordinator.store import port
 from coordinator.support import backoff
 
 ASK_FIRST_S, ASK_LIMIT_S = 0.01, 0.5
@@ -31,6 +32,8 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
             hint="add its prefix to `keys.publish` in the document",
         )
     revision = request.revision or (await ctx.store.status()).revision
+    if isinstance(ctx.store, port.External) and revision > access.space.usage.revision:
+        ctx.store.advance_watches()
     deadline = ctx.clock.monotonic() + min(max(request.wait_s, SETTLE_S), operations.WAIT_S)
     delays_s = backoff.delays_s(ASK_FIRST_S, ASK_LIMIT_S)
     while True:

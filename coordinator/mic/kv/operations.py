@@ -203,8 +203,8 @@ async def usage(
         revision=counted.revision,
         keys=counted.keys,
         size_bytes=counted.size_bytes,
-        quota_keys=limits.KV_KEYS,
-        quota_bytes=limits.KV_QUOTA_BYTES,
+        quota_keys=counted.quota_keys,
+        quota_bytes=counted.quota_bytes,
         server_prefixes=space.server_keys.templates.both,
         former_outboxes=space.server_keys.former,
     )

@@ -7,7 +7,7 @@ the standby groups, the scheduled jobs, the disks that are nearly full and the o
 from collections import Counter
 from collections.abc import Iterator
 
-from coordinator import limits, names, program
+from coordinator import names, program
 from coordinator.apitypes import problems, views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
@@ -311,6 +311,14 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[
     if not store.hidden:
         yield _value("store_members", "Number of store members", len(store.members))
         yield _value("store_size_bytes", "Size of the keys and values in the store", store.size_bytes)
+    if store.space is not None:
+        yield _value("store_database_bytes", "Size of etcd's database file", store.space.file_bytes)
+        yield _value(
+            "store_database_quota_bytes", "Size at which etcd rejects all writes", store.space.quota_bytes
+        )
+    if isinstance(ctx.store, port.External):
+        text = "Longest recent response time of etcd, or 0 if etcd is not slow"
+        yield _value("store_slow_response_seconds", text, ctx.store.slow_s)
     matched = [one.matched for one in store.members if one.matched is not None]
     if matched:
         text = "Number of entries by which the slowest member lags behind"
@@ -319,10 +327,10 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[
         yield _value("store_silence_seconds", "Longest time since a member last responded", silent)
     if ctx.kv is not None:
         yield _value("kv_keys", "Number of the users' keys", ctx.kv.usage.keys)
-        yield _value("kv_quota_keys", "Quota for the number of the users' keys", limits.KV_KEYS)
+        yield _value("kv_quota_keys", "Quota for the number of the users' keys", ctx.kv.usage.quota_keys)
         holders = {noun.replace(" ", "_"): counts for noun, _account, *counts in ctx.kv.largest_holders()}
         used, allowed = ({name: counts[index] for name, counts in holders.items()} for index in (0, 1))
         yield _values("account_usage", "The most that one account holds of a resource", "resource", used)
         yield _values("account_limit", "How much of a resource each account may hold", "resource", allowed)
         yield _value("kv_size_bytes", "Size of the users' keys and values", ctx.kv.usage.size_bytes)
-        yield _value("kv_quota_bytes", "Quota for the users' keys and values", limits.KV_QUOTA_BYTES)
+        yield _value("kv_quota_bytes", "Quota for the users' keys and values", ctx.kv.usage.quota_bytes)

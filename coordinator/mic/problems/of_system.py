@@ -3,7 +3,6 @@
 import functools
 from collections.abc import Iterator
 
-from coordinator import limits
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import reverts
@@ -13,13 +12,14 @@ from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
 from coordinator.mic.state import rollout_record
 from coordinator.store import port
-from coordinator.support import wording
+from coordinator.support import units, wording
 from coordinator.trust import certificates
 
 FIRST_BACKUP_S = 86400.0  # the time to set up a system
 BACKUP_S = 2 * 86400.0  # a nightly backup may fail once
 MEMBER_SILENT_S, MEMBER_LAG = 30.0, 1000
 QUOTA_RATIO = 0.9
+DATABASE_RATIO = 0.8  # a full etcd stops configuration changes too, so the warning comes earlier
 
 _Problem = problems.OpenProblem
 _validity = functools.lru_cache(maxsize=2)(certificates.validity)
@@ -111,8 +111,8 @@ def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:
 
 
 def _of_ceilings(space: transactions.Keyspace) -> Iterator[tuple[str, str, str, str, str]]:
-    if space.usage.keys > QUOTA_RATIO * limits.KV_KEYS:
-        cause = f"the number of keys is above {QUOTA_RATIO:.0%} of its limit of {limits.KV_KEYS}"
+    if space.usage.keys > QUOTA_RATIO * space.usage.quota_keys:
+        cause = f"the number of keys is above {QUOTA_RATIO:.0%} of its limit of {space.usage.quota_keys}"
         yield "keys", problems.WARNING, "the key-value store has too many keys", cause, "tiercast kv usage"
     for noun, account, amount, limit in space.largest_holders():
         if amount > QUOTA_RATIO * limit:
@@ -136,13 +136,14 @@ def _of_store(
             cause,
             f"tiercast secret put {lost[0]}",
         )
-    if ctx.kv is not None and ctx.kv.usage.size_bytes > QUOTA_RATIO * limits.KV_QUOTA_BYTES:
+    if ctx.kv is not None and ctx.kv.usage.size_bytes > QUOTA_RATIO * ctx.kv.usage.quota_bytes:
         cause = f"the keys use more than {QUOTA_RATIO:.0%} of their quota"
         yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
     if ctx.kv is not None:
         yield from _of_ceilings(ctx.kv)
     if store is None:
         return
+    yield from _of_database(ctx, store)
     if store.alarms:
         yield "alarms", problems.CRITICAL, "the store reports an alarm", "; ".join(store.alarms), status
     behind = [
@@ -154,3 +155,23 @@ def _of_store(
     if behind:
         cause = f"members that lag or do not respond: {wording.listing(behind)}"
         yield "members", problems.WARNING, "the store may not survive another failure", cause, status
+
+
+def _of_database(
+    ctx: context.RequestContext, store: port.StoreStatus
+) -> Iterator[tuple[str, str, str, str, str]]:
+    """Yield a problem if the database of a store in etcd is nearly full, or if its size is unknown."""
+    if not isinstance(ctx.store, port.External):
+        return
+    space, status = ctx.store.space, "tiercast store status"
+    if space is None and store.members:
+        cause = "etcd has no quota or does not serve /metrics at its client address, so no warning precedes a full etcd"
+        yield "size", problems.INFO, "the free space of etcd is unknown", cause, status
+    elif space is not None and space.file_bytes > DATABASE_RATIO * space.quota_bytes:
+        is_fragmented = space.used_bytes <= DATABASE_RATIO * space.quota_bytes
+        remedy = "defragment etcd" if is_fragmented else "compact and defragment etcd"
+        cause = (
+            f"its database has more than {DATABASE_RATIO:.0%} of its quota of {units.format_size(space.quota_bytes)}; "
+            f"{remedy}, or raise its --quota-backend-bytes"
+        )
+        yield "database", problems.WARNING, "etcd is nearly full", cause, status

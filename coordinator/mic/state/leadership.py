@@ -6,7 +6,7 @@ Acquiring leadership increments the term in one transaction. Every later transac
 The lease keeps the other coordinators on standby. The leader renews the lease every second, and relies on it for
 only two thirds of its time to live, as measured by the local monotonic clock. The leader therefore stops before
 another coordinator can acquire the lease. If the store has a single member, no other process can open the store, so
-a late renewal is harmless.
+a late renewal is harmless. While an external store is slow, the leader holds a longer lease.
 
 A standby revokes the lease of a leader that has failed (see `takeover`). Only the term, and never the lease,
 guarantees that two coordinators cannot both write.
@@ -15,14 +15,16 @@ guarantees that two coordinators cannot both write.
 leader then stops writing, and the next leader reloads the store.
 """
 
+import contextlib
 import functools
 import math
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 
 import anyio
 import msgspec
 
 from coordinator import effects, errors, limits, names
+from coordinator.host import logs
 from coordinator.mic.state import keys, records
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands, port
@@ -32,7 +34,11 @@ TRIES = 20
 RETRY_S = 0.25  # together with the number of tries: longer than an election
 RENEW_S = 1.0
 ACTS_S = limits.LEASE_TTL_S * 2 / 3
+SLOW_RESPONSES = 8  # that fit into a lease, besides the pause between renewals and its margin
+LEASE_FACTORS = (1, 2, 4, 8)
 NONCE_BYTES = 8
+
+_LOG = logs.Log("mic")
 
 
 class DeposedError(errors.NoCoordinatorError):
@@ -76,6 +82,15 @@ async def name_of(store: port.Store, server: names.ServerId) -> str:
         return server  # the coordinator that becomes the leader reports the damage
 
 
+def lease_factor(store: port.Store) -> int:
+    """Return the power of two by which the leadership lease is lengthened for the store's current speed."""
+    slow_s = store.slow_s if isinstance(store, port.External) else 0.0
+    needed_s = 2 * RENEW_S + SLOW_RESPONSES * slow_s if slow_s else 0.0
+    return next(
+        (factor for factor in LEASE_FACTORS if factor * limits.LEASE_TTL_S >= needed_s), LEASE_FACTORS[-1]
+    )
+
+
 class LeadershipEnv(msgspec.Struct, frozen=True):
     """The dependencies of the leadership code: this server's id, a clock and a source of randomness."""
 
@@ -99,6 +114,8 @@ class Leadership:
         self._number = 0
         self._turn = anyio.Lock()
         self._lease = 0
+        self._factor = 1
+        """The `lease_factor` of the current lease."""
         self._until = 0.0
         self.is_alone = True
         """Whether the store has a single member, which no other process can open."""
@@ -120,19 +137,20 @@ class Leadership:
             term = 1 if item is None else records.TERM.decode(item.value).term + 1
             entry = records.Term(term, means.server, means.random.token(NONCE_BYTES))
             value, begun = records.encode(entry), means.clock.monotonic()
-            lease = await store.grant(limits.LEASE_TTL_S)
+            factor = lease_factor(store)
+            lease = await store.grant(factor * limits.LEASE_TTL_S)
             guards = (_compare_unchanged(keys.TERM, item), _compare_unchanged(keys.LEASE, leased))
             puts = (commands.put(keys.TERM, value), commands.put(keys.LEASE, value, lease=lease))
             if await _try_acquire(store, commands.Txn(guards, puts), value):
                 leader = cls(store, means.clock, entry, await store.open_session())
-                await leader._hold(lease, begun)
+                await leader._hold(lease, begun, factor)
                 return leader
         raise errors.ConflictError(
             "this coordinator could not become the leader, because other coordinators keep competing for the leadership"
         )
 
-    async def _hold(self, lease: int, begun: float) -> None:
-        self._lease, self._until = lease, begun + ACTS_S
+    async def _hold(self, lease: int, begun: float, factor: int = 1) -> None:
+        self._lease, self._factor, self._until = lease, factor, begun + factor * ACTS_S
         status = await self._store.status()
         self.is_alone = len(status.members) == 1 and not status.shared
 
@@ -169,7 +187,60 @@ class Leadership:
             await self._store.keep_alive(self._lease)
         except errors.NotFoundError:
             await self._reacquire_lease()
-        self._until = begun + ACTS_S
+        self._until = begun + self._factor * ACTS_S
+
+    async def resize_lease(self) -> None:
+        """Replace the lease if the store's speed calls for another time to live. Raises `DeposedError` if the
+        leadership was lost. The call waits as long as the outcome is unknown, and a caller that cancels it must step
+        down.
+        """
+        factor, begun = lease_factor(self._store), self._clock.monotonic()
+        if factor == self._factor:
+            return
+        try:
+            lease = await self._store.grant(factor * limits.LEASE_TTL_S)
+        except errors.TiercastError:
+            return  # the current lease stays, and the next renewal tries again
+        self._until = min(self._until, begun + factor * ACTS_S)
+        if await self._move_to_lease(lease):
+            self._lease, self._factor, self._until = lease, factor, begun + factor * ACTS_S
+            _LOG.info("resized the leadership lease for the store's speed", ttl_s=factor * limits.LEASE_TTL_S)
+
+    async def _move_to_lease(self, lease: int) -> bool:
+        """Attach the leader's key to another lease. Return False if a full store has kept the old one."""
+        is_unmoved = commands.Compare(keys.LEASE, commands.Target.LEASE, commands.Relation.EQUAL, self._lease)
+        txn = commands.Txn((self.guard, is_unmoved), (commands.put(keys.LEASE, self._value, lease=lease),))
+        while True:
+            with contextlib.suppress(errors.NoQuorumError, errors.UnknownOutcomeError):
+                with contextlib.suppress(errors.NoSpaceError):
+                    if (await self._store.commit(txn)).succeeded:
+                        return True
+                item = await self._store.get(keys.LEASE)  # an earlier attempt may have moved the key
+                if item is None or item.value != self._value:
+                    raise deposed_error()
+                return item.lease == lease
+            await anyio.sleep(RETRY_S)
+
+    @contextlib.asynccontextmanager
+    async def renewing(self) -> AsyncIterator[None]:
+        """Keep renewing the lease during a block, because loading the state from a slow external store can outlast it."""
+
+        async def renew_repeatedly() -> None:
+            while True:
+                with contextlib.suppress(errors.TiercastError):  # the next write or renewal reports it
+                    await self.renew()
+                await anyio.sleep(RENEW_S)
+
+        if not isinstance(self._store, port.External):
+            yield
+            return
+        try:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(renew_repeatedly)
+                yield
+                tasks.cancel_scope.cancel()
+        except BaseExceptionGroup as several:
+            raise several.exceptions[0] from None
 
     async def _reacquire_lease(self) -> None:
         """Reacquire a leadership lease that expired while this process was suspended.

@@ -158,6 +158,7 @@ async def open_store(
         held=await _lock_directory(layout.store),
     )
     store.copies = layout.store
+    store.start_serving()
     return store
 
 

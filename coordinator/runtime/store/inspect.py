@@ -210,6 +210,8 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
     """Yield the status lines of a running store."""
     yield f"revision  {status.revision} (compacted before {status.compacted})"
     yield f"size      {'' if status.hidden else f'{status.size_bytes} bytes in '}{status.keys} keys"
+    if (space := status.space) is not None:
+        yield f"database  {space.file_bytes} of {space.quota_bytes} bytes, of which {space.used_bytes} are in use"
     if status.level:
         yield f"level     {status.level}{_next_level(status)}"
     if status.hidden:

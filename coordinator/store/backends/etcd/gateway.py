@@ -8,11 +8,12 @@ Invariants:
 """
 
 import asyncio
+import contextlib
 import enum
 from typing import Final, TypeVar
 
 from coordinator import effects, errors
-from coordinator.store.backends.etcd import access, keys, members, messages, refusals
+from coordinator.store.backends.etcd import access, keys, latency, members, messages, refusals
 
 CALL_S: Final = 1.8  # deadline of the whole call: a missing quorum must be reported within two seconds
 TURN_S: Final = 0.8  # timeout for one member, if other members are available
@@ -20,6 +21,7 @@ TURN_S: Final = 0.8  # timeout for one member, if other members are available
 WRITE_S: Final = 0.4
 BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets extra time for a slow network and a slow disk
 PAUSE_S: Final = 0.05
+PROBE_S: Final = 10.0  # an etcd that takes longer is unavailable rather than slow
 _LEADER: Final = "Grpc-Metadata-hasleader"
 _NOT_SENT: Final = errors.NoQuorumError("no request could be sent to etcd")
 
@@ -59,6 +61,40 @@ class Gateway:
         """
         self.patience_s = 0.0
         """Extra seconds that are added to the timeout of every call, for callers that do not need to fail fast."""
+        self.latency: latency.Latency | None = None
+        """If set, etcd's response times are measured, and the timeouts grow while etcd is slow."""
+        self._probing: asyncio.Task[None] | None = None
+
+    @property
+    def slow_s(self) -> float:
+        """Return etcd's longest recent response time, or 0 if etcd is not slow."""
+        return 0.0 if self.latency is None else self.latency.slow_s(self.clock.monotonic())
+
+    def timeout_s(self, normal_s: float) -> float:
+        """Return a timeout for one request, which is longer than `normal_s` while etcd is slow."""
+        return normal_s + 2 * self.slow_s
+
+    def probe_latency(self) -> None:
+        """Find out in the background whether an etcd that has missed a deadline is slow or unavailable."""
+        if self.latency is not None and (self._probing is None or self._probing.done()):
+            self._probing = asyncio.ensure_future(self._probe_latency())
+
+    async def _probe_latency(self) -> None:
+        # A nested transaction passes through etcd's log, as a write does, although it changes nothing.
+        body = messages.encode({"success": [{"request_txn": {}}]})
+        headers = {_LEADER: "true"} | ({"Authorization": self._token} if self._token else {})
+        begun = self.clock.monotonic()
+        with contextlib.suppress(members.NotSentError, members.UnansweredError):
+            with contextlib.suppress(members.RefusedError):  # a refusal is a response too
+                await self.members.request(
+                    self.members.current, messages.TXN, body, messages.Txn, headers=headers, limit_s=PROBE_S
+                )
+            self._record_latency(begun, body)
+
+    def _record_latency(self, begun: float, body: bytes) -> None:
+        if self.latency is not None:
+            now = self.clock.monotonic()
+            self.latency.record(now - begun - len(body) / BYTES_A_SECOND, now)
 
     @property
     def revision(self) -> int:
@@ -110,11 +146,12 @@ class Gateway:
         if not member.known:
             await self._check(call, member)
         headers = await self.headers(call, member)
-        before, call.sent = self._newest, True
+        before, call.sent, begun = self._newest, True, self.clock.monotonic()
         value = await self.members.request(
             member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s
         )
         self.doubtful = False
+        self._record_latency(begun, body)
         header = getattr(value, "header", None)
         if path in {messages.RANGE, messages.TXN} and isinstance(header, messages.Header):
             self._check_age(before, header, member)
@@ -236,6 +273,10 @@ class Gateway:
         self._token = ""
 
     async def close(self) -> None:
+        self.latency = None
+        if self._probing is not None:
+            self._probing.cancel()
+            await asyncio.wait((self._probing,))
         await self.members.close()
 
 
@@ -246,7 +287,8 @@ class _Call:
         self._gateway = gateway
         self._sending = sending
         self._more_s = more_s
-        self._until = gateway.clock.monotonic() + CALL_S + more_s + gateway.patience_s
+        # After a failure, a call takes four requests: the version, the login, the cluster ID and the request itself.
+        self._until = gateway.clock.monotonic() + CALL_S + more_s + gateway.patience_s + 4 * gateway.slow_s
         self.last: errors.TiercastError = _NOT_SENT
         self.sent = False
         self.may_have_executed = False
@@ -257,7 +299,11 @@ class _Call:
     @property
     def attempt_timeout_s(self) -> float:
         left = max(WRITE_S if self.sent and self._is_unexecuted_write else 0.05, self.remaining_s)
-        return left if len(self._gateway.members) == 1 else min(left, TURN_S + self._more_s)
+        return (
+            left
+            if len(self._gateway.members) == 1
+            else min(left, self._gateway.timeout_s(TURN_S) + self._more_s)
+        )
 
     @property
     def _is_unexecuted_write(self) -> bool:
@@ -312,6 +358,7 @@ class _Call:
             raise self._final_error(self.last)
         if self.remaining_s <= PAUSE_S + (WRITE_S / 2 if self._is_unexecuted_write else 0.0):
             self._gateway.doubtful = True
+            self._gateway.probe_latency()
             raise self._final_error(self.last)
         await asyncio.sleep(PAUSE_S)
 

@@ -15,7 +15,7 @@ import io
 import os
 import socket
 import ssl
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import aiohttp
 import msgspec
@@ -258,6 +258,8 @@ def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
 
 
 def _decode(member: Member, path: str, status: int, data: bytearray, answer: type[A]) -> A:
+    if status == 200 and answer is bytes:
+        return cast("A", bytes(data))
     try:
         if status == 200:
             response = msgspec.json.decode(data, type=answer, strict=False)

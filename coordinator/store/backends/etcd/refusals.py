@@ -32,6 +32,10 @@ class ErrorOutcome(enum.Enum):
     """The request may have been executed, or may still be executed later."""
 
 
+class FutureRevisionError(errors.ConflictError):
+    """A request has named a revision that etcd has not reached."""
+
+
 class Classification(msgspec.Struct, frozen=True):
     fate: ErrorOutcome
     kind: type[errors.TiercastError]
@@ -86,7 +90,7 @@ _TEXTS: Final[Mapping[str, Classification]] = {
         _F.REFUSED, errors.ConflictError
     ),
     "etcdserver: mvcc: required revision is a future revision": Classification(
-        _F.REFUSED, errors.ConflictError
+        _F.REFUSED, FutureRevisionError
     ),
     "etcdserver: key not found": Classification(_F.REFUSED, errors.ConflictError),
 }

@@ -64,7 +64,7 @@ async def _member(through: gateway.Gateway) -> members.Member:
     for _ in range(len(through.members)):
         member = through.members.current
         try:
-            await through.members.probe(member, LOCAL_S)
+            await through.members.probe(member, through.timeout_s(LOCAL_S))
         except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
             last = error.error
             through.members.mark_failed(member)

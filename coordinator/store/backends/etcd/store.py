@@ -10,6 +10,7 @@ Invariants:
 """
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
@@ -26,9 +27,13 @@ from coordinator.store.backends.etcd import (
     history_marks,
     keys,
     large_values,
+    latency,
     leases,
     messages,
     reads,
+    refusals,
+    shared_watches,
+    space,
     status,
     transactions,
     watcher,
@@ -42,6 +47,7 @@ ID_BYTES: Final = 7  # random bytes of lease and session ids, which must fit etc
 LEASE_IDS: Final = 10**15
 STAGE_S: Final = 60  # TTL of chunks whose transaction has not committed yet; longer than any call
 TIDY_EVERY: Final = 16  # number of large transactions between two cleanups of unused chunks
+COMPARE_TRIES: Final = 32  # for a transaction with several groups of compares, whose keys keep changing
 _SEND: Final = {True: gateway.RetryMode.REPEATABLE, False: gateway.RetryMode.ONCE}
 
 
@@ -66,6 +72,7 @@ class EtcdStore:
     ) -> None:
         self.gateway = gateway.Gateway(access.check(used), clock)
         self._marks = history_marks.WriteTracker(self.gateway, random)
+        self._space = space.SpaceMonitor(self.gateway)
         self._lost = False
         self._access = used
         self._cluster = cluster
@@ -77,6 +84,7 @@ class EtcdStore:
         self._opened: administration.StoreHandle | None = None
         self._opening = asyncio.Lock()
         self._watches: set[watcher.EtcdWatch] = set()
+        self._shared: shared_watches.SharedWatches | None = None
         self._tidying: asyncio.Task[None] | None = None
         self._larges = 0
         self._compacted = 0
@@ -107,6 +115,14 @@ class EtcdStore:
                     create=self._create,
                 )
         return self._opened
+
+    def start_serving(self) -> None:
+        """Prepare the store for a coordinator, which runs for long and has many watches. From now on, the timeouts
+        adapt to etcd's speed, and the watches share one stream.
+        """
+        self.gateway.latency = self.gateway.latency or latency.Latency()
+        stream = watcher.EtcdWatch(self, b"", 0, is_shared=True)
+        self._shared = shared_watches.SharedWatches(stream, self._open_stream, self.gateway.clock)
 
     @property
     def member(self) -> str:
@@ -158,13 +174,13 @@ class EtcdStore:
             raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
         parted = large_values.split_txn(txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES)))
         opened = await self._open_for_write()
-        request = transactions.encode(parted, opened.ours)
-        repeatable = txn.request is not None or not _has_writes(txn)
+        if size_bytes := _put_bytes(txn):
+            await self._space.make_room(size_bytes)
         if not parted.pieces:
-            return await self._send_transaction(opened, txn, request, repeatable=repeatable)
+            return await self._send_transaction(opened, txn, parted)
         lease = await self._stage(opened, parted)
         try:
-            return await self._send_transaction(opened, txn, request, repeatable=repeatable)
+            return await self._send_transaction(opened, txn, parted)
         except errors.ConflictError as error:
             raise errors.NoQuorumError(
                 "the temporary chunks of a large value expired in etcd before the transaction was "
@@ -175,14 +191,19 @@ class EtcdStore:
             self._tidy_now_and_then(opened)
 
     async def _send_transaction(
-        self,
-        opened: administration.StoreHandle,
-        txn: commands.Txn,
-        request: messages.Message,
-        *,
-        repeatable: bool,
+        self, opened: administration.StoreHandle, txn: commands.Txn, parted: large_values.ChunkedTxn
     ) -> port.TxnResult:
-        answer = await self.gateway.call(messages.TXN, request, messages.Txn, _SEND[repeatable])
+        sending = _SEND[txn.request is not None or not _has_writes(txn)]
+        for attempt in range(COMPARE_TRIES):
+            request = transactions.encode(parted, opened.ours, attempt)
+            with contextlib.suppress(refusals.FutureRevisionError):  # a compare of another group is false
+                answer = await self.gateway.call(messages.TXN, request, messages.Txn, sending)
+                break
+        else:
+            raise errors.BusyError(
+                "the keys of this transaction are being changed too frequently by other clients",
+                hint="nothing was written; try again",
+            )
         outcome = transactions.decode_outcome(answer, txn, opened.ours)
         if isinstance(outcome, port.TxnResult):
             return outcome
@@ -207,6 +228,16 @@ class EtcdStore:
         return opened
 
     def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> port.Watch:  # noqa: ARG002 only a hint
+        if self._shared is not None and self._shared.error is not None and not self._closed:
+            self.start_serving()
+        if self._shared is None:
+            return self._open_stream(prefix, from_revision)
+        return self._shared.open(prefix, from_revision)
+
+    def advance_watches(self) -> None:
+        self._marks.due = True  # the next check for lost writes increments the counter, which the stream sees
+
+    def _open_stream(self, prefix: bytes, from_revision: int) -> port.Watch:
         new_watch = watcher.EtcdWatch(self, prefix, from_revision)
         self._watches.add(new_watch)
         if self._closed:
@@ -284,12 +315,18 @@ class EtcdStore:
         opened = await self.ensure_connected()
         await leases.check_guard(self, guard)
         request = {"ID": lease}
-        renewal = await self.gateway.call(messages.KEEP_ALIVE, request, messages.KeepAliveResponse)
+        # The two calls run together, because a slow etcd leaves a leader little time for its renewal.
+        renewal, result = await asyncio.gather(
+            self.gateway.call(messages.KEEP_ALIVE, request, messages.KeepAliveResponse),
+            self.gateway.call(messages.RANGE, {"key": keys.guard_key(opened.ours.prefix)}, messages.Range),
+            return_exceptions=True,
+        )
+        if isinstance(renewal, BaseException):
+            raise renewal
         if renewal.result.TTL <= 0:
             raise errors.NotFoundError("the lease does not exist or has expired")
-        result = await self.gateway.call(
-            messages.RANGE, {"key": keys.guard_key(opened.ours.prefix)}, messages.Range
-        )
+        if isinstance(result, BaseException):
+            raise result
         transactions.check_guard(result.kvs, opened.ours)
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
@@ -325,6 +362,8 @@ class EtcdStore:
         request = {"revision": (await self._open_for_write()).root.etcd_revision(revision)}
         await self._send_once(messages.COMPACT, request, errors.ConflictError)
         self._compacted = max(self._compacted, revision)
+        if self._shared is not None:
+            self._shared.compact(revision)
 
     async def _send_once(
         self, path: str, request: messages.Message, done: type[errors.TiercastError]
@@ -353,6 +392,14 @@ class EtcdStore:
         """
         return 0 if self._marks.point is None else self._marks.point.index
 
+    @property
+    def space(self) -> port.Space | None:
+        return self._space.space
+
+    @property
+    def slow_s(self) -> float:
+        return self.gateway.slow_s
+
     def point(self) -> port.CommitPoint | None:
         return self._marks.point
 
@@ -365,11 +412,12 @@ class EtcdStore:
         instead of being raised.
         """
         try:
-            store_status = await status.read(
-                self.gateway, (await self.ensure_connected()).ours, self._compacted
-            )
+            opened = await self.ensure_connected()
+            compacted = max(self._compacted, opened.root.store_revision(self._space.compacted))
+            store_status = await status.read(self.gateway, opened.ours, compacted)
+            await self._space.refresh()
             alarms = (*store_status.alarms, *((history_marks.LOST,) if self._lost else ()))
-            return msgspec.structs.replace(store_status, alarms=alarms)
+            return msgspec.structs.replace(store_status, alarms=alarms, space=self.space)
         except errors.TiercastError as error:
             return port.StoreStatus(
                 backend="etcd",
@@ -438,6 +486,8 @@ class EtcdStore:
         self._closed = True
         for watch in list(self._watches):
             watch.close()
+        if self._shared is not None:
+            await self._shared.close()
         if self._tidying is not None:
             self._tidying.cancel()
             await asyncio.wait((self._tidying,))
@@ -454,6 +504,12 @@ class EtcdStore:
 
 def _has_writes(txn: commands.Txn) -> bool:
     return any(not isinstance(one, commands.Range) for one in txn.success + txn.failure)
+
+
+def _put_bytes(txn: commands.Txn) -> int:
+    return sum(
+        len(one.key) + len(one.value) for one in txn.success + txn.failure if isinstance(one, commands.Put)
+    )
 
 
 async def _response(

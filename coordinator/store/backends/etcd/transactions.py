@@ -7,6 +7,10 @@ If any compare fails, a nested transaction repeats only the internal checks. If 
 branch runs. If they fail, then the guard key has changed, the session is unknown, or the request was already
 executed. For an already executed request, the recorded result is returned.
 
+etcd limits the compares along a path of nested transactions, so many compares are split into groups. One group
+selects the branch. The success branch asserts each other group in a nested transaction, which reads a future revision
+if the group is false. etcd then rejects the whole request, and the caller repeats it with the next group selecting.
+
 Invariants:
 
 - A request's effects and the record of its result are written in one revision.
@@ -25,8 +29,9 @@ from coordinator.store import commands, port
 from coordinator.store.backends.etcd import keys, large_values, messages
 
 MAX_OPERATIONS: Final = 128  # etcd's default for --max-txn-ops; per branch, minus our own operations
-COMPARES: Final = 96
 WIDTH: Final = 60  # of the outermost branch; the rest of etcd's limit is for nested operations
+GROUP: Final = WIDTH - 3  # the caller's compares that fit beside the internal ones
+COMPARES: Final = 8 * GROUP
 DONE, NOT_DONE = b"1", b"0"
 _INT64: Final = 2**63 - 1
 _RELATIONS: Final = {
@@ -77,8 +82,10 @@ class DataLocation(msgspec.Struct, frozen=True):
 # --- requests ------------------------------------------------------------------------------------------------------------
 
 
-def encode(parted: large_values.ChunkedTxn, ours: DataLocation) -> messages.Message:
-    """Encode a transaction as an etcd request. Raises `TooLargeError` if the transaction exceeds etcd's limits."""
+def encode(parted: large_values.ChunkedTxn, ours: DataLocation, attempt: int = 0) -> messages.Message:
+    """Encode a transaction as an etcd request. `attempt` chooses the group of compares that selects the branch.
+    Raises `TooLargeError` if the transaction exceeds etcd's limits.
+    """
     txn, root = parted.txn, ours.keys
     if len(txn.compare) > COMPARES:
         raise errors.TooLargeError(
@@ -107,15 +114,24 @@ def encode(parted: large_values.ChunkedTxn, ours: DataLocation) -> messages.Mess
         check_reads += [range_request(session), range_request(record)]
         before = [_delete_settled(root, request)]
         records = [[put_request(record, DONE)], [put_request(record, NOT_DONE)]]
-    compare = [*internal_compares, *(_compare(root, item) for item in txn.compare)]
-    nested_limit = MAX_OPERATIONS - max(len(compare), WIDTH + 2)
+    clauses = [_compare(root, item) for item in txn.compare]
+    groups = [clauses[position : position + GROUP] for position in range(0, len(clauses), GROUP)] or [[]]
+    compare = [*internal_compares, *groups.pop(attempt % len(groups))]
+    nested_limit = MAX_OPERATIONS - (WIDTH + 2)
     success = [*before, *fit_outermost(_branch(txn.success, parted, root, records[0]), nested_limit)]
     failure = [*before, *fit_nested(_branch(txn.failure, parted, root, records[1]), nested_limit - 2)]
     return {
         "compare": compare,
-        "success": success,
+        "success": [*success, _assert_groups(groups, guard)] if groups else success,
         "failure": [*check_reads, {"request_txn": {"compare": internal_compares, "success": failure}}],
     }
+
+
+def _assert_groups(groups: list[list[messages.Message]], key: bytes) -> messages.Message:
+    """Return an operation that makes etcd reject the whole request unless all compares in `groups` are true."""
+    abort = {"request_range": {"key": key, "revision": _INT64}}
+    assertions = [{"request_txn": {"compare": group, "failure": [abort]}} for group in groups]
+    return {"request_txn": {"success": assertions}}
 
 
 def fit_outermost(operations: list[messages.Message], room: int) -> list[messages.Message]:

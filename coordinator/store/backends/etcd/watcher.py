@@ -55,8 +55,10 @@ class Owner(Protocol):
 class EtcdWatch:
     """A watch on a key prefix in etcd. It implements `port.Watch`, and only one task may use it."""
 
-    def __init__(self, owner: Owner, prefix: bytes, from_revision: int) -> None:
+    def __init__(self, owner: Owner, prefix: bytes, from_revision: int, *, is_shared: bool = False) -> None:
+        """A stream that `is_shared` advances with the store's bookkeeping keys too, and its resets contain at most one key."""
         self._owner = owner
+        self._is_shared = is_shared
         self._prefix = prefix
         self._whole = from_revision == 0
         """Whether the next batch must be the whole content of the prefix."""
@@ -163,7 +165,7 @@ class EtcdWatch:
                 self._whole = True
 
     async def _snapshot(self, opened: administration.StoreHandle) -> port.Batch:
-        scan = await opened.reader.scan(opened.reader.prefix_query(self._prefix))
+        scan = await opened.reader.scan(opened.reader.prefix_query(self._prefix, limit=int(self._is_shared)))
         self._whole, self._seen = False, scan.revision
         oldest, self._oldest = self._oldest, 0
         return port.Batch(scan.revision, reset=scan, oldest=oldest)
@@ -181,8 +183,10 @@ class EtcdWatch:
             raise
 
     async def _batch(self, opened: administration.StoreHandle, changes: list[messages.Change]) -> port.Batch:
-        events = []
+        events, data = [], opened.root.data_key(b"")
         for change in changes:
+            if not change.kv.key.startswith(data):
+                continue
             if change.type == "DELETE":
                 deleted_at = opened.root.store_revision(change.kv.mod_revision)
                 tombstone = port.KeyValue(opened.root.store_key(change.kv.key), b"", 0, deleted_at, 0)
@@ -208,16 +212,18 @@ class EtcdWatch:
         headers = await through.stream_headers(member)
         request = {
             "key": root.data_key(self._prefix),
-            "range_end": root.range_end(commands.prefix_end(self._prefix)),
+            "range_end": commands.prefix_end(root.all)
+            if self._is_shared
+            else root.range_end(commands.prefix_end(self._prefix)),
             "start_revision": root.etcd_revision(self._seen + 1),
             "fragment": True,
             "progress_notify": True,
         }
         try:
-            async with asyncio.timeout(POLL_INTERVAL_S):
+            async with asyncio.timeout(limit_s := through.timeout_s(POLL_INTERVAL_S)):
                 body = messages.encode({"create_request": request})
                 response = await through.members.send(
-                    member, messages.WATCH, body, headers, connect_s=POLL_INTERVAL_S
+                    member, messages.WATCH, body, headers, connect_s=limit_s
                 )
         except (TimeoutError, aiohttp.ClientError):
             through.members.mark_failed(member)
@@ -302,7 +308,7 @@ class _Stream:
                     return await self._response.content.readany()
             except TimeoutError:
                 try:
-                    await self._gateway.members.probe(self._member, POLL_INTERVAL_S)
+                    await self._gateway.members.probe(self._member, self._gateway.timeout_s(POLL_INTERVAL_S))
                 except Exception:
                     self._gateway.members.mark_failed(self._member)
                     raise

@@ -124,13 +124,9 @@ def test_many_operations_are_nested_within_etcds_limits(
     compare = (commands.compare_absent(b"c"),) * compared
     success = tuple(commands.put(b"s%d" % at, b"") for at in range(done))
     failure = tuple(commands.put(b"f%d" % at, b"") for at in range(else_done))
-    try:
-        query = transactions.encode(
-            large_values.ChunkedTxn(commands.Txn(compare, success, failure, request)), OURS
-        )
-    except errors.TooLargeError:
-        assert compared > 40
-        return
+    query = transactions.encode(
+        large_values.ChunkedTxn(commands.Txn(compare, success, failure, request)), OURS
+    )
     assert allowed(query)
     root = keys.KeyLayout("/p", "root")
     assert puts_in(query["success"])[known:] == [root.data_key(put.key) for put in success]

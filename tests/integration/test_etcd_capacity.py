@@ -1,0 +1,235 @@
+"""A coordinator on a real etcd that is small, full, large or slow, and the watches that share one stream to it."""
+
+import asyncio
+import contextlib
+import os
+
+import anyio
+import pytest
+
+from coordinator import errors, limits, names
+from coordinator.apitypes import backups, base, kv
+from coordinator.mic.backup import export
+from coordinator.mic.problems import of_system
+from coordinator.mic.state import keys, leadership
+from coordinator.store import commands
+from coordinator.store.backends.etcd import access, latency, space
+from coordinator.store.backends.etcd import store as etcd
+from tests.support import conditions, etcd_cluster, mic_world
+
+pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
+PATIENT = pytest.mark.usefixtures("patient_store")
+MIB = 1024 * 1024
+WITHIN_S = 90
+
+
+def etcd_with_quota(directory, quota_bytes):
+    # etcd updates its size only when it commits a batch, which is usually every 100 ms.
+    flags = ("--quota-backend-bytes", str(quota_bytes), "--backend-batch-limit", "1")
+    return etcd_cluster.running(directory / "etcd", flags=flags)
+
+
+def put(key, value=b""):
+    return commands.Txn(success=(commands.put(key, value),))
+
+
+@contextlib.asynccontextmanager
+async def coordinator_on(cluster):
+    """Yield a world and its running coordinator, whose store is in the cluster."""
+    world = mic_world.World()
+    async with await cluster.store("/t") as world.store:
+        world.store.start_serving()
+        async with world.running() as (served, _tree):
+            yield world, served
+
+
+async def store_problems(ctx):
+    return [one.id for one in of_system.find_problems(ctx, await ctx.store.status()) if one.kind == "store"]
+
+
+@pytest.fixture(autouse=True)
+def fresh_measurements(monkeypatch):
+    monkeypatch.setattr(space, "FRESH_S", 0.0)
+    monkeypatch.setattr(space, "MEASURE_S", WITHIN_S)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with etcd_cluster.running(tmp_path_factory.mktemp("etcd") / "c") as running:
+        yield running
+
+
+@pytest.fixture
+async def store(cluster):
+    async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}") as opened:
+        opened.start_serving()
+        yield opened
+
+
+@PATIENT
+async def test_old_versions_do_not_fill_an_etcd_that_has_no_other_keys(tmp_path):
+    with etcd_with_quota(tmp_path, 16 * MIB) as cluster:
+        async with await cluster.store("/t") as store:
+            for _ in range(200):
+                last = await store.commit(put(b"/same", os.urandom(200_000)))
+            assert 0 < (await store.status()).compacted < last.revision
+            assert (await store.scan(b"/same", revision=last.revision - 1)).items
+
+
+@PATIENT
+async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_when_it_is_full(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(export, "POSTPONED_RETRY_S", 0.05)
+    with etcd_with_quota(tmp_path, 8 * MIB) as cluster:
+        first = cluster.ask("e0", "/v3/kv/put", key=b"/other", value=b"1")["header"]["revision"]
+        async with coordinator_on(cluster) as (world, served):
+            await export.attach(
+                served.ctx, export.Source(world.disk, tmp_path / "backups", world.store.snapshot)
+            )
+            seen = []
+            with contextlib.suppress(errors.NoSpaceError):
+                for _ in range(100):
+                    seen.append(await store_problems(served.ctx))
+                    await world.store.commit(put(b"/same", os.urandom(200_000)))
+            assert (seen[0], seen[-1]) == ([], ["store/database"])
+            assert cluster.ask("e0", "/v3/kv/range", key=b"/other", revision=first)["kvs"]
+            code, begun = await world.ask(served, base.Verb.BACKUP_BEGIN, backups.Begin())
+            assert (code, begun["snapshot_bytes"] > 200_000) == ("", True), begun
+            assert (await world.ask(served, base.Verb.BACKUP_FINISH, backups.Finish(begun["id"])))[0] == ""
+            entries = served.ctx.state.audit_next
+
+            await world.store.compact((await world.store.scan(b"/same")).revision)
+            await conditions.eventually(lambda: has_defragmented(cluster), within_s=WITHIN_S)
+            member = cluster.ask("e0", "/v3/maintenance/status")["header"]["member_id"]
+            cluster.ask("e0", "/v3/maintenance/alarm", action="DEACTIVATE", alarm="NOSPACE", memberID=member)
+            await conditions.eventually(lambda: served.ctx.state.audit_next == entries + 2, within_s=WITHIN_S)
+            assert await world.store.get(keys.LAST_BACKUP)
+            assert await store_problems(served.ctx) == []
+
+
+def has_defragmented(cluster):
+    cluster.ask("e0", "/v3/maintenance/defragment")
+    return int(cluster.ask("e0", "/v3/maintenance/status")["dbSize"]) < 2 * MIB
+
+
+@PATIENT
+async def test_the_quota_of_the_keys_grows_with_that_of_etcd(tmp_path):
+    with etcd_with_quota(tmp_path, 4 * limits.ETCD_QUOTA_BYTES) as cluster:
+        async with coordinator_on(cluster) as (world, served):
+            _, usage = await world.ask(served, base.Verb.KV_USAGE, kv.Nothing())
+    assert (usage["quota_bytes"], usage["quota_keys"]) == (4 * limits.KV_QUOTA_BYTES, 4 * limits.KV_KEYS)
+
+
+@contextlib.asynccontextmanager
+async def slow_line(cluster, delay_s):
+    """Yield the access to a proxy that delays each part of a response by `delay_s[0]` seconds."""
+    connections = set()
+
+    async def copy(reader, writer, delay_s):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(MIB):
+                await asyncio.sleep(delay_s[0])
+                writer.write(data)
+
+    async def attend(reader, writer):
+        connections.add(asyncio.current_task())
+        with contextlib.suppress(asyncio.CancelledError), contextlib.closing(writer):
+            responses, requests = await asyncio.open_connection(etcd_cluster.HOST, cluster.client_ports["e0"])
+            await asyncio.gather(copy(reader, requests, [0]), copy(responses, writer, delay_s))
+
+    async with await asyncio.start_server(attend, etcd_cluster.HOST, 0) as server:
+        try:
+            yield access.Access(
+                access.Address((f"{etcd_cluster.HOST}:{server.sockets[0].getsockname()[1]}",), "/slow")
+            )
+        finally:
+            for task in connections:
+                task.cancel()
+            await asyncio.wait(connections)
+
+
+async def test_the_timeouts_and_the_lease_grow_while_etcd_is_slow_and_shrink_afterwards(cluster, monkeypatch):
+    delay_s, clock, random = [0.0], etcd_cluster.CLOCK, etcd_cluster.RANDOM
+
+    async def until_answered(act):
+        with anyio.fail_after(WITHIN_S):
+            while True:
+                with contextlib.suppress(errors.NoQuorumError, errors.UnknownOutcomeError):
+                    return await act()
+
+    async def lease_ttl_s():
+        lease = (await store.get(keys.LEASE)).lease
+        return int(cluster.ask("e0", "/v3/lease/timetolive", ID=lease)["grantedTTL"])
+
+    async with (
+        slow_line(cluster, delay_s) as line,
+        etcd.EtcdStore(line, names.ClusterId("c"), clock, random, create=True) as store,
+    ):
+        await until_answered(store.ensure_connected)
+        store.gateway.latency = latency.Latency()
+        delay_s[0] = 2.0  # longer than a call may take
+        await until_answered(lambda: store.get(b"/k"))
+        delay_s[0] = 0.0
+        leader = await leadership.Leadership.acquire(
+            store, leadership.LeadershipEnv(names.ServerId("a"), clock, random)
+        )
+        assert await lease_ttl_s() >= 4 * limits.LEASE_TTL_S
+        delay_s[0] = 2.0
+        await leader.renew()
+        await leader.commit((commands.put(b"/k", b""),))
+        assert leader.left_s > leadership.ACTS_S
+
+        delay_s[0] = 0.0
+        monkeypatch.setattr(latency, "MEMORY_S", 0.0)
+        monkeypatch.setattr("coordinator.store.backends.etcd.gateway.CALL_S", WITHIN_S)
+        await leader.resize_lease()
+        assert leader.left_s <= leadership.ACTS_S
+        assert await lease_ttl_s() == limits.LEASE_TTL_S
+
+
+async def next_keys(watch, count):
+    found = []
+    with anyio.fail_after(WITHIN_S):
+        while len(found) < count:
+            batch = await watch.next()
+            assert batch.reset is None
+            found += [event.item.key for event in batch.events]
+    return found
+
+
+@PATIENT
+async def test_watches_share_one_stream_and_advance_with_every_write(cluster, store):
+    quiet = store.watch(b"/quiet/")
+    start = (await quiet.next()).revision + 1
+    watches = [store.watch(b"/w/%d/" % number, start) for number in range(300)]
+    written = await store.commit(
+        commands.Txn(success=tuple(commands.put(b"/w/%d/" % number, b"") for number in range(300)))
+    )
+    assert [await next_keys(watch, 1) for watch in watches] == [[b"/w/%d/" % number] for number in range(300)]
+    assert not store._watches
+    waiting = asyncio.ensure_future(quiet.next())
+    await conditions.eventually(lambda: quiet.revision >= written.revision, within_s=WITHIN_S)
+    foreign = int(cluster.ask("e0", "/v3/kv/put", key=b"/other")["header"]["revision"])
+    await store.lost()
+    await conditions.eventually(lambda: quiet.revision > foreign, within_s=WITHIN_S)
+    await store.close()
+    with pytest.raises(errors.NoQuorumError):
+        await waiting
+
+
+@PATIENT
+async def test_a_watch_that_falls_behind_the_history_misses_nothing(store, monkeypatch):
+    monkeypatch.setattr(limits, "STORE_HISTORY_BYTES", 4000)
+    behind, current = store.watch(b"/w/"), store.watch(b"/w/")
+    start = (await behind.next()).revision + 1
+    await current.next()
+    written = [b"/w/%d" % number for number in range(20)]
+    for key in written:
+        await store.commit(put(key))
+        assert await next_keys(current, 1) == [key]
+    for watch in (behind, store.watch(b"/w/", start)):
+        assert await next_keys(watch, len(written)) == written
+    await store.commit(put(b"/w/last"))
+    assert await next_keys(behind, 1) == [b"/w/last"]
+    assert not store._watches
