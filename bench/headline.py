@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from bench import markdown, measures, saved
 from bench.chain import table as chain_table
+from bench.kv import python_client
 from bench.propagation.report import results
 from coordinator import errors
 
@@ -188,6 +189,31 @@ def _kv(folder: Folder) -> str:
     return markdown.table(("Measurement", "Tiercast", "etcd"), rows)
 
 
+def _python_clients(folder: Folder) -> str:
+    values = {(one.case, one.figure): one.value for one in measures.medians(folder.figures("kv-python"))}
+
+    def cell(client: str, members: int, row: str) -> str:
+        median_ms = values.get((python_client.describe_case(client, members), f"{row}_p50_ms"))
+        against = python_client.describe_case(f"{python_client.OURS} against {client}", members)
+        ratio = values.get((against, f"{row}_ratio"))
+        return "-" if median_ms is None else f"{median_ms:,.2f} ms" + (f" ({ratio:.2f})" if ratio else "")
+
+    rows = [
+        (
+            row.title,
+            str(members),
+            *(
+                cell(client, members, name)
+                for client in (python_client.OURS, row.peers[0], python_client.FASTEST)
+            ),
+        )
+        for members in (1, 3)
+        for name, row in python_client.ROWS.items()
+    ]
+    head = ("Median time", "Members", "Tiercast", "`etcd3` or `aetcd`", f"`{python_client.FASTEST}`")
+    return markdown.table(head, rows)
+
+
 def _lines(folder: Folder) -> str:
     figures = measures.medians(folder.figures("lines"))
     lines = dict.fromkeys(one.case.partition("; ")[2] for one in figures if one.figure == "converged_ms")
@@ -208,6 +234,7 @@ BLOCKS: Mapping[str, Callable[[Folder], str]] = {
     "full": _full,
     "memory": _memory,
     "kv": _kv,
+    "kv-python": _python_clients,
     "lines": _lines,
 }
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 import click
 import msgspec
 
-from bench import machine, measures
+from bench import machine, measures, showing
 from bench.kv import fan_out, load, local, python_client, systems
 from bench.kv import published as published_keys
 from bench.propagation.report import results
@@ -85,15 +85,41 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     show_default=True,
     help="The number of sites for --published.",
 )
+@click.option(
+    "--python",
+    "compares_clients",
+    is_flag=True,
+    help="Compare the Python client with Python clients of etcd instead.",
+)
+@click.option(
+    "--members",
+    type=click.Choice(("1", "3")),
+    multiple=True,
+    default=("1", "3"),
+    show_default=True,
+    help="The number of members of each system for --python.",
+)
+@click.option(
+    "--row",
+    "rows",
+    type=click.Choice(tuple(python_client.ROWS)),
+    multiple=True,
+    default=tuple(python_client.ROWS),
+    help="Run only this measurement of --python.",
+)
 @click.option("--none", "local_only", is_flag=True, help="Measure only the local watchers.")
 @click.option(
     "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
 )
 def kv(  # noqa: PLR0913 one for each option
     *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
-    published: bool, servers: int, sites: int, failovers: int,
-) -> None:  # fmt: skip
+    published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,
+    members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS),
+) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
+    if compares_clients:
+        figures = python_client.measure([int(count) for count in members], rows, seconds)
+        return showing.run(showing.Showing(form, None), figures)
     event_loop.tune()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         if published:
@@ -105,8 +131,9 @@ def kv(  # noqa: PLR0913 one for each option
     if form == "json":
         where = msgspec.json.encode(machine.described(None)).decode()
         click.echo("\n".join([where, *(measures.line(item) for item in result)]))
-        return
-    click.echo("\n".join(printing.table(HEAD, [_cells(item) for item in result])))
+    else:
+        click.echo("\n".join(printing.table(HEAD, [_cells(item) for item in result])))
+    return 0
 
 
 def _cells(measure: measures.Measure) -> tuple[str, ...]:
@@ -152,8 +179,6 @@ async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[m
                 if name in wanted:
                     async with connected(running) as system:
                         result += await _measure_system(system, seconds, events)
-            if {"https", "etcd"} <= set(wanted) and python_client.is_available():
-                result += await python_client.measure(running, seconds)
     if "etcd" in wanted and shutil.which("etcd"):
         async with systems.etcd_member() as system:
             result += await _measure_system(system, seconds, events)

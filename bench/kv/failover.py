@@ -91,11 +91,11 @@ class Coordinators:
 async def coordinators() -> AsyncIterator[Cluster]:
     """Start a system with three coordinators. Raises `UnseenError` if the system does not start."""
     with cluster.World(PLACES) as world:
-        await asyncio.to_thread(_start_three, world)
+        await asyncio.to_thread(start_three_coordinators, world)
         yield Coordinators(world)
 
 
-def _start_three(world: cluster.World) -> None:
+def start_three_coordinators(world: cluster.World) -> None:
     systems.begin(world)
     for name in ("c2", "c3"):
         token = world.run("token", "create", "--server", name, "-o", "name").last

@@ -1,89 +1,202 @@
-"""Compares the latency of `tiercast.Client` with that of the package `etcd3` on a real etcd.
+"""Compares Tiercast's Python client with Python clients of a real etcd.
 
-Both clients run in one child process and take turns, so that they meet the same load. The generated code of `etcd3`
-works with a current protobuf only in its pure-Python mode, which slows `etcd3` down.
+Both systems run at the same time, and the clients take short turns, so that all meet the same conditions. Each figure is
+a median, and each ratio divides Tiercast's median by that of another client in the same run.
 """
 
 import asyncio
-import importlib
+import contextlib
 import importlib.util
-import json
-import os
+import itertools
 import pathlib
 import shutil
 import statistics
 import sys
 import tempfile
 import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
-import tiercast
-from bench import measures
-from bench.demo import cleanup, cluster, observe
-from bench.kv import load, systems
+from bench import measures, showing
+from bench.demo import cleanup, cluster
+from bench.kv import load, python_program, systems
+from bench.propagation import programs
 from bench.store import etcd
-from bench.store.ours import HOST
+from coordinator import errors
 from coordinator.host import contexts
+from coordinator.support import wording
 
-OURS, THEIRS = "tiercast.Client", "etcd3"
+OURS, FASTEST = "tiercast", "etcd-sdk-python"
+MODULES = {OURS: "tiercast", "etcd3": "etcd3", FASTEST: "pyetcd", "aetcd": "aetcd"}
+WRITERS = 8
+TURNS = 5
+
+Programs = Sequence[programs.Program]
+_event_numbers = itertools.count()
 
 
-def is_available() -> bool:
-    return bool(shutil.which("etcd") and importlib.util.find_spec(THEIRS))
+async def _call(program: programs.Program, name: str, *arguments: object) -> Any:  # noqa: ANN401 JSON
+    return (await program.ask({"name": name, "arguments": arguments}))["result"]
 
 
-async def measure(running: cluster.World, seconds: float) -> list[measures.Measure]:
-    """Return the median time of a put and of a get for each client."""
-    environment = {
-        **os.environ,
-        contexts.VARIABLE: str(running.context_file),
-        "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python",
-    }
-    with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as base:
-        member = etcd.Etcd(pathlib.Path(base), 1)
-        try:
-            await member.start()
-            used = load.Used([*cleanup.lasting_pids(running.directory("c1")), *member.pids])
-            command = (sys.executable, "-P", "-m", __name__, str(member.port), str(seconds))
-            child = await asyncio.create_subprocess_exec(
-                *command, env=environment, stdout=asyncio.subprocess.PIPE
-            )
-            output, _ = await child.communicate()
-            if child.returncode:
-                raise observe.UnseenError("the comparison of the Python clients has failed")
-            medians, child_cpu_s = json.loads(output)
-            foreign = used.foreign(child_cpu_s)
-        finally:
-            await member.close()
+def _repeat(request: str) -> Callable[[Programs, float], Awaitable[list[float]]]:
+    return lambda group, until: _call(group[0], request, until)
+
+
+async def _time_event(group: Programs, _until: float) -> list[float]:
+    value = str(next(_event_numbers)).rjust(len(python_program.VALUE))
+    arrival = asyncio.ensure_future(_call(group[1], "await_event", value))
+    began = await _call(group[0], "put_watched_key", value)
+    return [await arrival - began]
+
+
+async def _open_watch(group: Programs) -> None:
+    """Put until the watcher reports an event, because not every client says when its watch is open."""
+    arrival = asyncio.ensure_future(_call(group[1], "await_event", "open"))
+    while not arrival.done():
+        await _call(group[0], "put_watched_key", "open")
+    await arrival
+
+
+async def _time_hand_over(group: Programs, _until: float) -> list[float]:
+    await _call(group[0], "acquire_lock")
+    acquired, released = await asyncio.gather(
+        _call(group[1], "acquire_lock"), _call(group[0], "release_lock", 2)
+    )
+    await _call(group[1], "release_lock", 1)
+    return [acquired - released]
+
+
+async def _time_writers(group: Programs, until: float) -> list[float]:
+    """Return the elapsed time per put, which a writer that starves the others cannot improve."""
+    began = time.monotonic()
+    durations_s = await asyncio.gather(*(_call(writer, "time_puts", until) for writer in group))
+    return [(time.monotonic() - began) / sum(map(len, durations_s))]
+
+
+class Row(NamedTuple):
+    """One measurement. `sample` gets a client's programs and the end of their turn, and returns times in seconds."""
+
+    title: str
+    sample: Callable[[Programs, float], Awaitable[list[float]]]
+    peers: tuple[str, ...] = ("etcd3", FASTEST)
+    """The clients of etcd, beginning with the usual one."""
+    processes: int = 1
+
+
+ROWS = {
+    "put": Row("Put", _repeat("time_puts")),
+    "get": Row("Get", _repeat("time_gets")),
+    "watch": Row("From a put to a watcher", _time_event, processes=2),
+    "lock": Row("Hand-over of a lock", _time_hand_over, processes=2),
+    "writers": Row("Eight writers, per put", _time_writers, processes=WRITERS),
+    "concurrent": Row(
+        "64 concurrent puts of one asyncio client", _repeat("time_concurrent_puts"), ("aetcd",)
+    ),
+}
+
+
+def describe_case(client: str, members: int) -> str:
+    return f"Python client {client}, {wording.count(members, 'member')}"
+
+
+async def measure(
+    member_counts: Sequence[int], rows: Sequence[str], seconds: float
+) -> AsyncGenerator[showing.Item, None]:
+    """Yield the figures of each row, which takes `seconds` for each client. Raises `UsageError` without etcd."""
+    if shutil.which("etcd") is None:
+        raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
+    clients = [name for name, module in MODULES.items() if importlib.util.find_spec(module)]
+    for name in MODULES.keys() - clients:
+        showing.message(f"{name} is not installed, so it is not measured; install tiercast[bench]\n")
+    for members in member_counts:
+        async with contextlib.AsyncExitStack() as stack:
+            showing.progress(f"starting {wording.count(members, 'member')} of each system")
+            testbed = await _start_testbed(stack, members)
+            for row in rows:
+                showing.progress(f"{row}, {wording.count(members, 'member')}")
+                names = [name for name in clients if name in {OURS, *ROWS[row].peers}]
+                groups = {name: await testbed.start_programs(name, ROWS[row].processes) for name in names}
+                for group in groups.values() if row == "watch" else ():
+                    await _open_watch(group)
+                used = load.Used(testbed.list_pids())
+                medians_s = await _take_turns(ROWS[row], groups, seconds)
+                for figure in to_figures(row, members, medians_s, used.foreign()):
+                    yield figure
+
+
+async def _take_turns(row: Row, groups: Mapping[str, Programs], seconds: float) -> dict[str, float]:
+    samples: dict[str, list[float]] = {name: [] for name in groups}
+    for group in groups.values():
+        await row.sample(group, 0.0)  # opens the connections that this row needs
+    for _, (name, group) in itertools.product(range(TURNS), groups.items()):
+        until = time.monotonic() + seconds / TURNS
+        samples[name] += await row.sample(group, until)
+        while time.monotonic() < until:
+            samples[name] += await row.sample(group, until)
+    return {name: statistics.median(times_s) for name, times_s in samples.items()}
+
+
+def to_figures(
+    row: str, members: int, medians_s: Mapping[str, float], foreign: float
+) -> list[measures.Measure]:
+    """Return each client's median, and Tiercast's median as a multiple of each other one."""
+    values = [(name, f"{row}_p50_ms", 1000 * median_s) for name, median_s in medians_s.items()]
+    values += [
+        (f"{OURS} against {name}", f"{row}_ratio", medians_s[OURS] / median_s)
+        for name, median_s in medians_s.items()
+        if name != OURS
+    ]
     return [
         measures.Measure(
             bench="kv",
-            case=f"{name}, 1 client",
-            figure=f"{kind}_p50_ms",
+            case=describe_case(name, members),
+            figure=figure,
             value=round(value, 4),
             foreign=foreign,
         )
-        for name, kind, value in medians
+        for name, figure, value in values
     ]
 
 
-def _main(etcd_port: int, seconds: float) -> None:
-    clients = {
-        OURS: tiercast.Client(),
-        THEIRS: importlib.import_module(THEIRS).client(HOST, etcd_port, timeout=30),
-    }
-    times: dict[tuple[str, str], list[float]] = {}
-    end, number = time.monotonic() + 2 * seconds, 0
-    while time.monotonic() < end:
-        number += 1
-        key = f"{systems.PREFIX}c{number % 10_000}"
-        for name, client in clients.items():
-            for kind, arguments in (("put", (key, load.VALUE)), ("get", (key,))):
-                began = time.perf_counter()
-                getattr(client, kind)(*arguments)
-                times.setdefault((name, kind), []).append(1000 * (time.perf_counter() - began))
-    medians = [(*case, statistics.median(values)) for case, values in times.items()]
-    json.dump([medians, time.process_time()], sys.stdout)
+class _Testbed:
+    """Both running systems, and the programs of each client."""
+
+    def __init__(
+        self, stack: contextlib.AsyncExitStack, world: cluster.World, etcd_pids: list[int], etcd_port: int
+    ) -> None:
+        self._stack, self._world, self._etcd_pids, self._etcd_port = stack, world, etcd_pids, etcd_port
+        self._programs: dict[str, list[programs.Program]] = {}
+
+    async def start_programs(self, client: str, count: int) -> Programs:
+        """Return this many connected programs of a client. Those of earlier rows are used again."""
+        group = self._programs.setdefault(client, [])
+        argv = (sys.executable, "-P", "-m", python_program.__name__, client, str(self._etcd_port))
+        environment, first_new = {contexts.VARIABLE: str(self._world.context_file)}, len(group)
+        while len(group) < count:
+            group.append(await programs.start(client, argv, self._world.root, environment))
+            self._stack.push_async_callback(group[-1].end)
+        for program in group[first_new:]:
+            await program.hear()
+        return group[:count]
+
+    def list_pids(self) -> list[int]:
+        folders = map(self._world.directory, self._world.shells)
+        servers = [pid for folder in folders for pid in cleanup.lasting_pids(folder)]
+        return [*servers, *self._etcd_pids, *(one.pid for group in self._programs.values() for one in group)]
 
 
-if __name__ == "__main__":
-    _main(int(sys.argv[1]), float(sys.argv[2]))
+async def _start_testbed(stack: contextlib.AsyncExitStack, members: int) -> _Testbed:
+    if members == 1:
+        world = await stack.enter_async_context(systems.ours())
+    else:
+        systems.check_extra()
+        from bench.kv import failover  # noqa: PLC0415 it needs an extra
+
+        world = stack.enter_context(cluster.World(failover.PLACES))
+        await asyncio.to_thread(failover.start_three_coordinators, world)
+    folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
+    peer = etcd.Etcd(folder, members)
+    stack.push_async_callback(peer.close)
+    await peer.start()
+    return _Testbed(stack, world, peer.pids, await asyncio.to_thread(peer.find_leader_port))

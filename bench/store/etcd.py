@@ -42,6 +42,9 @@ class Client(http2.Connection):
         self._waiting[stream] = done
         return await done
 
+    def close(self) -> None:
+        self._transport.abort()
+
     def message(self, stream: int, payload: bytes) -> None:
         done = self._waiting.pop(stream, None)
         if done is not None and not done.done():
@@ -110,6 +113,11 @@ class Etcd:
         """Return the process ids of the members."""
         return [process.pid for process in self._processes]
 
+    def find_leader_port(self) -> int:
+        """Return the client port of the leader, which responds fastest. The call blocks."""
+        ports = [port for port, _peer in self._ports.values()]
+        return max(ports, key=lambda port: metric(port, "etcd_server_is_leader") or 0.0)
+
     async def start(self) -> None:
         for argv in self._argv:
             self._processes.append(
@@ -138,6 +146,8 @@ class Etcd:
         return await asyncio.to_thread(metric, port, "etcd_disk_wal_fsync_duration_seconds_count") or 0.0
 
     async def close(self) -> None:
+        for client in self._clients:
+            client.close()
         for process in self._processes:
             process.kill()
             await process.wait()

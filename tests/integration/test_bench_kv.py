@@ -2,12 +2,15 @@
 
 import asyncio
 import os
+import pathlib
+import subprocess
+import sys
 import time
 
 import pytest
 
 from bench import measures, saved
-from bench.kv import load, local, systems
+from bench.kv import load, local, python_client, systems
 
 pytestmark = pytest.mark.integration
 
@@ -64,3 +67,21 @@ def test_every_watcher_receives_every_put() -> None:
 def test_all_local_watchers_are_notified() -> None:
     result = figures(asyncio.run(local.measure(20, 2)))
     assert result["all_told_ms"] > 0
+
+
+@pytest.mark.etcd
+def test_the_python_clients_are_compared_in_one_run() -> None:
+    rows = [f"--row={row}" for row in ("get", "watch", "lock", "concurrent")]
+    command = [pathlib.Path(sys.executable).with_name("tiercast"), "bench", "kv", "--python", "--members=1"]
+    result = subprocess.run(
+        [*command, *rows, "--seconds=0.1", "-o", "json"], capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stderr
+    values = {(one.case, one.figure): one.value for one in saved.of(result.stdout.splitlines(), "kv").figures}
+    for row, peer in (("get", "etcd3"), ("watch", "etcd3"), ("lock", "etcd3"), ("concurrent", "aetcd")):
+        ours, theirs = (
+            values[python_client.describe_case(name, 1), f"{row}_p50_ms"] for name in ("tiercast", peer)
+        )
+        ratio = values[python_client.describe_case(f"tiercast against {peer}", 1), f"{row}_ratio"]
+        assert min(ours, theirs) > 0
+        assert ratio == pytest.approx(ours / theirs, rel=0.01)
