@@ -223,6 +223,7 @@ KV_ETCD_PORT_BYTES = 256 * 1024 * 1024  # of all requests to a port, and again o
 KV_ETCD_STALL_S = 30.0  # without progress; a line of 32 kbit/s makes progress about twice in that time
 KV_ETCD_WATCH_STALL_S = 300.0  # for a program that is busy with earlier events; half of the store's history
 KV_ETCD_CONTENDED_S = 10.0  # replaces both limits while other clients wait for the port's budget
+KV_DIRECT_CONNECTIONS = 16_000  # of clients at one coordinator; further clients use HTTPS
 KV_ETCD_CONNECTIONS = 32_000  # more than one account's streams; one descriptor each, or two at a standby
 KV_ETCD_IDLE_S = 600.0  # a connection without a request or a stream is closed; etcd clients reconnect
 

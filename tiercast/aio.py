@@ -1,6 +1,6 @@
 """The clients for asyncio programs. They have the same methods as the blocking clients, and run the same code.
 
-Cancelling a call closes its connection and releases its lease, lock or outbox entry. If you cancel a call that makes a
+Cancelling a call ends its wait at the coordinator and releases its lease, lock or outbox entry. If you cancel a call that makes a
 change, the coordinator may still make the change.
 """
 
@@ -22,7 +22,18 @@ from coordinator.client import api_client, local_socket, taking
 from coordinator.client.portable import agent
 from coordinator.host import contexts
 from coordinator.support import service_messages
-from tiercast import client, entries, items, leases, local, operations, outcome, transactions, transport
+from tiercast import (
+    client,
+    entries,
+    items,
+    leases,
+    local,
+    operations,
+    outcome,
+    transactions,
+    transport,
+    watches,
+)
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -235,12 +246,9 @@ class Client:
         self, key: str, *, prefix: bool = False, revision: int = 0
     ) -> AsyncIterator[client.Changes]:
         """Yield the current keys and then their changes. This is the asyncio form of `tiercast.Client.watch`."""
-        while True:
-            changes = await self.poll(key, prefix=prefix, revision=revision)
-            if changes is not None:
-                revision = changes.revision + 1
-                if changes.events or changes.reset:
-                    yield changes
+        with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
+            while True:
+                yield await watch.next(self._api)
 
     @contextlib.asynccontextmanager
     async def lease(self, ttl: float = 30.0) -> AsyncIterator[leases.Lease]:

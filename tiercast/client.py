@@ -1,5 +1,6 @@
 """The blocking client for the coordinator's API. One client may be shared by several threads."""
 
+import contextlib
 import os
 from collections.abc import Callable, Iterator, Sequence
 
@@ -8,7 +9,7 @@ from coordinator.client import selection
 from coordinator.client.portable import runtimes
 from coordinator.host import contexts
 from coordinator.support import service_messages
-from tiercast import entries, leases, operations, outcome, transactions, transport
+from tiercast import entries, leases, operations, outcome, transactions, transport, watches
 
 Changes = operations.Changes
 
@@ -34,7 +35,7 @@ class Client:
         environment = {**os.environ, **{name: value for name, value in overrides.items() if value}}
         addresses = servers if isinstance(servers, str) else ",".join(servers)
         self._system, self._retry_s = selection.select_context(environment, context, addresses), retry
-        self._api = transport.Transport(transport.connect(self._system), retry)
+        self._api = transport.create(self._system, retry)
 
     def close(self) -> None:
         """Close the idle connections, as the garbage collector also does. A later call opens a new connection."""
@@ -80,15 +81,12 @@ class Client:
         The watch resumes after any outage. If the changes that it missed are no longer stored, the watch again
         yields all current keys with `reset` set.
         """
-        while True:
-            changes = self.poll(key, prefix=prefix, revision=revision)
-            if changes is not None:
-                revision = changes.revision + 1
-                if changes.events or changes.reset:
-                    yield changes
+        with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
+            while True:
+                yield runtimes.run(watch.next(self._api))
 
     def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
-        """Wait for one batch of changes with a single long poll. `watch` calls this method in a loop.
+        """Wait for one batch of changes with a single long poll.
 
         Without `revision`, return the current keys immediately. If no coordinator responds, pause briefly and
         return None.
@@ -205,4 +203,4 @@ class Client:
         system = self._system
         servers = (url, *(server for server in system.servers if server != url))
         self._system = contexts.Context(servers, system.ca, system.token)
-        self._api = transport.Transport(transport.connect(self._system), self._retry_s)
+        self._api = transport.create(self._system, self._retry_s)

@@ -16,11 +16,13 @@ import threading
 import time
 from typing import Self
 
+import msgspec
+
 from coordinator import errors
-from coordinator.apitypes import kv
-from coordinator.client import key_requests
+from coordinator.apitypes import frames, kv
+from coordinator.client import key_requests, polling
 from coordinator.client.portable import ownership, runtimes
-from tiercast import transactions, transport
+from tiercast import direct_requests, transactions, transport
 
 RENEWALS = 3  # per time to live, at least
 FAILOVER_S = (
@@ -251,7 +253,11 @@ class Lock:
             self._report_obstacle(key_requests.describe_obstacle(self._name, queued))
             if queued:
                 wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
-                await key_requests.wait_for_turn(api.send, queued, revision, wait_s)
+                is_first = await self._wait_at_coordinator(api, wait_s)
+                if is_first is None:
+                    await key_requests.wait_for_turn(api.send, queued, revision, wait_s)
+                elif is_first:
+                    return self._lease is not None and self._lease.alive
             elif await _exists(api, self.key, self.revision):
                 return self._lease is not None and self._lease.alive
             else:
@@ -267,6 +273,23 @@ class Lock:
         if obstacle and obstacle != self._obstacle:
             _LOG.warning("%s", obstacle)
         self._obstacle = obstacle
+
+    async def _wait_at_coordinator(self, api: transport.Transport, wait_s: float) -> bool | None:
+        """Let the coordinator wait in the queue, and return whether this client is now the first. Return None if there
+        is no direct connection.
+        """
+        queue = key_requests.lock_queue_prefix(self._name)
+        turn = kv.AwaitTurn(queue=queue, key=self.key, revision=self.revision, wait_s=wait_s)
+        request = direct_requests.Request(frames.TURN, msgspec.json.encode(turn))
+        try:
+            answer = await api.call_directly(request, wait_s + polling.SLACK_S)
+        except (
+            errors.UnknownOutcomeError
+        ):  # the key is still in the queue, and the caller reads the queue again
+            return False
+        except errors.TiercastError as error:
+            raise transport.to_typed_error(error) from None
+        return None if answer is None else answer.as_(kv.Turn).first
 
     async def _join(self, api: transport.Transport) -> None:
         await self.leave(api.runtime)

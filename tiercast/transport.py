@@ -1,6 +1,7 @@
 """Adds retries and specific error classes to the HTTPS client that the command line uses, for either runtime.
 
-Every attempt to send a change carries the same idempotency key, so the coordinator makes the change at most once.
+A request for keys or leases goes over a direct connection to the coordinator if there is one, and otherwise over HTTPS.
+Every attempt to send a change carries the same idempotency key on both paths, so the coordinator makes the change at most once.
 """
 
 import time
@@ -9,11 +10,11 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import base
-from coordinator.client import api_client, https
+from coordinator.apitypes import base, frames
+from coordinator.client import api_client, connections, https
 from coordinator.client.portable import runtimes
 from coordinator.host import contexts
-from tiercast import sessions
+from tiercast import direct, direct_requests, sessions
 
 PAUSE_S = 0.25
 SILENT_S = 5  # a server's machine counts as down after this much silence; a brief packet loss ends sooner
@@ -36,6 +37,18 @@ class InvalidDocumentError(errors.TiercastError):
 def connect(system: contexts.Context) -> api_client.Client:
     """Return an HTTPS client that gives up on a silent server early, because the caller repeats its requests."""
     return https.HttpsClient(system, silent_s=SILENT_S, idle_s=IDLE_S)
+
+
+def create(system: contexts.Context, retry_s: float) -> "Transport":
+    """Return the transport of a new client."""
+    client = connect(system)
+    channel = direct.Channel(system, client) if isinstance(client, https.HttpsClient) else None
+    return Transport(client, retry_s, channel=channel)
+
+
+def to_answer(response: frames.Response) -> api_client.Answer:
+    """Convert a response of a direct connection. Raises `ProblemError` if it is an error."""
+    return api_client.answered(400 if response.code else 200, response.body)
 
 
 def is_temporary(error: errors.TiercastError) -> bool:
@@ -75,7 +88,9 @@ class Transport:
         response_s: float = api_client.ANSWER_S,
         skip: int = 0,
         runtime: runtimes.Runtime = runtimes.BLOCKING,
+        channel: direct.Channel | None = None,
     ) -> None:
+        self.channel = channel
         self.runtime = runtime
         self._skip = skip
         self._client = client
@@ -90,14 +105,16 @@ class Transport:
         """Return a transport that makes a single attempt and waits `response_s` seconds for its response.
         The attempt tries the first `skip` addresses last.
         """
-        return Transport(self._client, 0.0, response_s, skip, self.runtime)
+        return Transport(self._client, 0.0, response_s, skip, self.runtime, self.channel)
 
     def on(self, runtime: runtimes.Runtime) -> "Transport":
         """Return a transport with the same connections whose coroutines wait through `runtime`."""
-        return Transport(self._client, self._retry_s, self._response_s, self._skip, runtime)
+        return Transport(self._client, self._retry_s, self._response_s, self._skip, runtime, self.channel)
 
     def close(self) -> None:
         """Close the idle connections."""
+        if self.channel is not None:
+            self.channel.close()
         if isinstance(self._client, https.HttpsClient):
             self._client.close()
 
@@ -110,6 +127,65 @@ class Transport:
         if isinstance(self._client, https.HttpsClient):
             return await self._client.send(self.runtime, ask)
         return self._client.call(ask)
+
+    async def call_directly(
+        self, request: direct_requests.Request, timeout_s: float
+    ) -> api_client.Answer | None:
+        """Send a request over the direct connection. Return None if there is no such connection or the coordinator is no
+        longer active, so that the request has had no effect.
+
+        Raises `ProblemError` if the request is rejected, and `UnknownOutcomeError` if its response is lost.
+        """
+        if self.channel is None:
+            return None
+        with self.channel.using(self.runtime) as is_allowed:
+            connection = (
+                await self.channel.connection(self.runtime, direct.CALL_WAIT_S) if is_allowed else None
+            )
+            if connection is None:
+                return None
+            exchange = connection.start(request)
+            try:
+                response = await connection.receive(exchange, timeout_s)
+            except OSError as error:
+                raise errors.UnknownOutcomeError(
+                    f"{connection.url} received the request but did not respond "
+                    f"({connections.failure_reason(error)}); the change may or may not have been made",
+                    hint="read the keys before you repeat the call",
+                ) from error
+            finally:
+                connection.finish(exchange)
+        if response.code == errors.NoCoordinatorError.code:
+            connection.retire()
+            return None
+        return to_answer(response)
+
+    async def _attempt_either_path(
+        self, ask: api_client.Ask, call: sessions.Call | None
+    ) -> api_client.Answer:
+        """Send a request over the direct connection if possible. Otherwise, or if that connection fails, use HTTPS."""
+        # A concurrent attempt exists because the first one is slow, so it takes another path.
+        request = None if self.channel is None or ask.skip else direct_requests.translate(ask)
+        if request is None:
+            return await self.attempt(ask)
+        deadline = time.monotonic() + ask.timeout_s
+        try:
+            answer = await self.call_directly(request, ask.timeout_s)
+        except errors.UnknownOutcomeError as lost:
+            if call is not None:
+                call.mark_repeated()
+            try:
+                return await self._repeat_over_https(ask, deadline)
+            except errors.TiercastError as error:
+                if ask.method == "GET":
+                    raise
+                raise lost from error
+        return answer or await self.attempt(ask)
+
+    async def _repeat_over_https(self, ask: api_client.Ask, deadline: float) -> api_client.Answer:
+        if (left_s := deadline - time.monotonic()) <= 0:
+            raise errors.UnreachableError(f"no answer from {self.place}: timed out")
+        return await self.attempt(msgspec.structs.replace(ask, timeout_s=left_s))
 
     async def send(self, ask: api_client.Ask, call: sessions.Call | None = None) -> api_client.Answer:
         """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
@@ -126,7 +202,7 @@ class Transport:
         while True:
             sent = time.monotonic()
             try:
-                return _reject_cached(await self.attempt(ask))
+                return _reject_cached(await self._attempt_either_path(ask, call))
             except errors.TiercastError as cause:
                 error, is_unanswered = to_typed_error(cause), api_client.code_of(cause) in _UNANSWERED
             if is_unanswered and ask.method != "GET":

@@ -233,6 +233,38 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """The outbox prefixes of earlier documents, under which only servers write entries."""
 
 
+class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
+    """An address at which a coordinator accepts direct connections."""
+
+    host: str
+    port: int
+    active: bool = True
+    """Whether the address belongs to the active coordinator."""
+
+
+class Endpoints(msgspec.Struct, frozen=True, kw_only=True):
+    """The addresses for direct connections, in the order in which a client should try them."""
+
+    endpoints: tuple[Endpoint, ...] = ()
+
+
+class AwaitTurn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Waits until `key`, which was created at `revision`, is the oldest key with the prefix `queue`. The response is sent
+    after at most `wait_s` seconds.
+    """
+
+    queue: str
+    key: str
+    revision: int
+    wait_s: float = 0.0
+
+
+class Turn(msgspec.Struct, frozen=True, kw_only=True):
+    """Reports whether the caller's key exists and is the oldest in a lock's queue."""
+
+    first: bool
+
+
 class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Asks which servers have stored a change to a published key. `revision` identifies the change. The response is
     sent as soon as every reachable server has stored the change, or after `wait_s` seconds.

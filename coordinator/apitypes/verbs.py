@@ -52,6 +52,7 @@ class Verb(enum.StrEnum):
     KV_TXN = "kv.txn"
     KV_WATCH = "kv.watch"
     KV_DELIVERY = "kv.delivery"
+    KV_ENDPOINTS = "kv.endpoints"
     KV_USAGE = "kv.usage"
     KV_GRANT = "kv.grant"
     KV_KEEPALIVE = "kv.keepalive"

@@ -68,6 +68,8 @@ class Ask(msgspec.Struct, frozen=True, kw_only=True):
     """Whether to retry a refused connection briefly. False if the caller retries and reports the failure itself."""
     skip: int = 0
     """The number of addresses to try last, so that concurrent attempts do not all wait for the same server."""
+    parameters: Mapping[str, object] = msgspec.field(default_factory=dict)
+    """The values from which the query in `path` was built, if a direct connection can carry the request."""
 
 
 def post(path: str, body: bytes, key: str) -> Ask:

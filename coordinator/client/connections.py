@@ -41,7 +41,11 @@ class Connection:
     connects directly. The coroutines raise `OSError` on failure.
     """
 
-    def __init__(self, server: Server, tls: ssl.SSLContext, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, server: Server, tls: ssl.SSLContext, environment: Mapping[str, str], preface: bytes = b""
+    ) -> None:
+        """`preface` is sent before the TLS handshake, and selects a service of the coordinator's port."""
+        self._preface = preface
         self.server = server
         self.target = http_proxy.target(*server)
         self.url = f"https://{self.target}"
@@ -51,6 +55,10 @@ class Connection:
         self._tls = tls
         self._proxy_failure = ""
         self._socket: ssl.SSLSocket
+
+    @property
+    def tls_socket(self) -> ssl.SSLSocket:
+        return self._socket
 
     async def open(self, runtime: runtimes.Runtime, timeout_s: float, silent_s: int = 0) -> None:
         """Connect. If `silent_s` is given, the connection fails once the peer has been silent for that many seconds."""
@@ -76,6 +84,7 @@ class Connection:
                 response = http_proxy.Response()
                 while not response.feed(await runtimes.receive(runtime, plain, timeout_s)):
                     pass
+            await runtimes.send_all(runtime, plain, self._preface, timeout_s)
             if silent_s:
                 _detect_silence(plain, silent_s)
             self._socket = ownership.register(

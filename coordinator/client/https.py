@@ -11,6 +11,7 @@
 """
 
 import contextlib
+import copy
 import os
 import socket
 import ssl
@@ -56,7 +57,7 @@ class HttpsClient:
         self._environment = environment
         self._servers = [parse_address(server) for server in context.servers]
         self._token = _validate_token(context.token)
-        self._tls = _pinned_context(context.ca)
+        self.tls = _pinned_context(context.ca)
         self.place = context.servers[0]
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
@@ -116,6 +117,12 @@ class HttpsClient:
         """Close the idle connections. A later request opens a new one."""
         self._pool.close()
 
+    def copy(self) -> "HttpsClient":
+        """Return a client that has the current addresses and its own connections."""
+        other = copy.copy(self)
+        other._pool = connections.Pool(IDLE_S)  # noqa: SLF001 of the same class
+        return other
+
     def _deprioritise(self, connection: connections.Connection) -> None:
         """Move a server that failed to the end of the list, so that later requests do not wait for it. The idle
         connections may have failed for the same reason, and are closed.
@@ -138,7 +145,7 @@ class HttpsClient:
         while server := attempts.next_server():
             connection = self._pool.acquire(server)
             if connection is None:
-                connection = connections.Connection(server, self._tls, self._environment)
+                connection = connections.Connection(server, self.tls, self._environment)
                 try:
                     await _open_connection(runtime, connection, min(CONNECT_S, ask.timeout_s), self._silent_s)
                 except OSError as error:

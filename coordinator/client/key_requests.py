@@ -33,7 +33,9 @@ def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) ->
     query = {
         name: str(value).lower() if isinstance(value, bool) else value for name, value in parameters.items()
     }
-    return api_client.Ask(path=f"{KV}/{path}?{urllib.parse.urlencode(query)}", patient=patient)
+    return api_client.Ask(
+        path=f"{KV}/{path}?{urllib.parse.urlencode(query)}", patient=patient, parameters=parameters
+    )
 
 
 def _long_poll(

@@ -1,5 +1,5 @@
 """Implements the streams that share their ports with the configuration traffic: joining, copies of the store,
-artifacts, published keys, outboxes, failover votes and the state of replicas.
+artifacts, published keys, outboxes, failover votes and the state of replicas. `api.direct` adds a service for clients.
 
 A stream starts with the fixed bytes (the preface) of its `Service` instead of a TLS handshake. The preface is
 followed by TLS, and then by length-prefixed messages in both directions.

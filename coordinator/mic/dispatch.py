@@ -3,6 +3,7 @@
 import importlib
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import TypeVar
 
 import msgspec
 
@@ -21,6 +22,7 @@ SEARCHED_BYTES = (
 )
 _LONG_NUMBER = re.compile(rb"[0-9]{19}")
 
+_Request = TypeVar("_Request", bound=msgspec.Struct)
 Verb = Callable[[context.RequestContext, context.Caller, bytes], Awaitable[msgspec.Struct]]
 """A handler that takes the request as JSON and returns the response, or raises `TiercastError`."""
 Handler = Callable[[context.RequestContext, context.Caller, msgspec.Struct], Awaitable[msgspec.Struct]]
@@ -38,15 +40,7 @@ def _verb(route: routes.Route) -> Verb:
     may_wait = "wait_s" in route.request.__struct_fields__ and route.verb is not base.Verb.KV_WATCH
 
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
-        try:
-            request = msgspec.json.decode(body, type=route.request)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
-        is_suspect = len(body) > SEARCHED_BYTES or _LONG_NUMBER.search(body)
-        if is_suspect and not all(-MOST <= number < MOST for number in _numbers(request)):
-            raise errors.UsageError(
-                "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"
-            )
+        request = decode(body, route.request)
         if may_wait and ctx.kv is not None and request.wait_s > 0:  # type: ignore[attr-defined]  # checked above
             with ctx.kv.ceilings.waits.hold(caller.name):
                 response = await act(ctx, caller, request)
@@ -55,6 +49,20 @@ def _verb(route: routes.Route) -> Verb:
         return response if is_kv else program_output.visible_part(ctx, caller, response)
 
     return done
+
+
+def decode(body: bytes, kind: type[_Request]) -> _Request:
+    """Decode the JSON of a request. Raises `UsageError` if it is invalid."""
+    try:
+        request = msgspec.json.decode(body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
+    is_suspect = len(body) > SEARCHED_BYTES or _LONG_NUMBER.search(body)
+    if is_suspect and not all(-MOST <= number < MOST for number in _numbers(request)):
+        raise errors.UsageError(
+            "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"
+        )
+    return request
 
 
 def _numbers(value: object) -> Iterator[int]:

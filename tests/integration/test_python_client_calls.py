@@ -34,6 +34,8 @@ class Server:
         self.error_pages = []
 
     async def respond(self, request):
+        if request.path.endswith("/endpoints"):  # the server offers no direct connection
+            return web.json_response({})
         if request.transport not in self.transports:
             self.transports.append(request.transport)
         body = await request.json() if request.can_read_body else {}

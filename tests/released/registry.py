@@ -15,6 +15,7 @@ from coordinator.api.http import forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers as api_answers
 from coordinator.apitypes import backups, base, kv, people, routes, sessions, stages, views
+from coordinator.apitypes import frames as direct_frames
 from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
 from coordinator.artifacts import release as artifact_release
@@ -131,6 +132,7 @@ class Format(NamedTuple):
 def formats() -> Iterator[Format]:
     """All of them."""
     yield from _tagged("frame", protocol_messages.AnyFrame)
+    yield from _tagged("direct frame", direct_frames.FromClient | direct_frames.FromServer)
     yield from _tagged("raft message", raft.Frame)
     yield from _tagged("store command", commands.Command)
     yield from _tagged("snapshot chunk", image._Chunk)

@@ -95,6 +95,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.KV_GET: Who(V, False, None),
     Verb.KV_WATCH: Who(V, False, None),
     Verb.KV_DELIVERY: Who(V, True, False),
+    Verb.KV_ENDPOINTS: Who(V, False, None),
     Verb.KV_USAGE: Who(V, False, False),
     Verb.KV_LEASES: Who(V, False, False),
     Verb.KV_PUT: Who(O, False, True),

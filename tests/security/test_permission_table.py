@@ -88,6 +88,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/kv/keys"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/watch"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/delivery"): Permission.VIEWER,
+    ("GET", "/api/admin/v1/kv/endpoints"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/usage"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/leases"): Permission.VIEWER,
     ("POST", "/api/admin/v1/kv/put"): Permission.OPERATOR,

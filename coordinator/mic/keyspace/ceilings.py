@@ -103,10 +103,10 @@ class ResponsePace:
     def __init__(self) -> None:
         self._busy_until: dict[str, float] = {}
 
-    def reserve(self, account: str, size_bytes: int, now: float) -> float:
-        """Return how many seconds a response of this size must wait."""
+    def reserve(self, account: str, size_bytes: int, now: float, cost: float = 1.0) -> float:
+        """Return how many seconds a response of this size must wait. `cost` is its work relative to a long poll's."""
         start = max(self._busy_until.get(account, now), now)
-        self._busy_until[account] = start + 1 / RESPONSES_PER_S + size_bytes / RESPONSE_BYTES_PER_S
+        self._busy_until[account] = start + cost * (1 / RESPONSES_PER_S + size_bytes / RESPONSE_BYTES_PER_S)
         return max(0.0, start - now - RESPONSE_BURST_S)
 
 

@@ -142,36 +142,68 @@ async def watch(
     Raises `NotAllowedError` if the caller may not read the keys, `NoSpaceError` if the account has too many
     watches, or any error of the store.
     """
-    access = Access(ctx, caller)
-    exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
-    prefix = exact or access.prefix(request.key, request.encoding, writes=False)
-    key_watch: port.Watch
-    events: Sequence[port.Event] = ()
-    if prefix.startswith(ack_keys.PREFIX):
-        after = request.revision or (await acks.current(ctx)).revision + 1
-        key_watch = acks.Watch(ctx, caller, prefix, after)
-    else:
-        after = request.revision or (await access.space.store.status()).revision + 1
-        key_watch = access.space.store.watch(prefix, after, exact=bool(exact))
-    with contextlib.closing(key_watch), access.space.ceilings.watches.hold(access.holder):
-        with anyio.move_on_after(min(max(request.wait_s, 0.0), WAIT_S)):
-            while True:
+    with contextlib.closing(Feed(ctx, caller, request)) as feed:
+        return await feed.next(min(max(request.wait_s, 0.0), WAIT_S))
+
+
+class Feed:
+    """The changes of one watch, as a sequence of responses. It counts as one of the account's watches until `close`."""
+
+    def __init__(
+        self, ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch, cost: float = 1.0
+    ) -> None:
+        """`cost` is the work for each response, relative to that of a long poll. Raises the same errors as `watch`."""
+        access = Access(ctx, caller)
+        self._ctx, self._caller, self._encoding, self._cost = ctx, caller, request.encoding, cost
+        self._exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
+        self._prefix = self._exact or access.prefix(request.key, request.encoding, writes=False)
+        self._next_revision = request.revision
+        self._watch: port.Watch | None = None
+        self._space = access.space
+        self._space.ceilings.watches.acquire(caller.name)
+
+    async def next(self, wait_s: float = WAIT_S) -> kv_types.Watched:
+        """Return the next changes, or only the current revision if there are none within `wait_s` seconds."""
+        key_watch = self._watch = self._watch or await self._open()
+        events: Sequence[port.Event] = ()
+        revision = 0
+        with anyio.move_on_after(wait_s):
+            while not events:
                 batch = await key_watch.next()
                 if batch.reset is not None:
                     return kv_types.Watched(revision=batch.revision, reset=True)
-                events = (
-                    [event for event in batch.events if event.item.key == exact] if exact else batch.events
-                )
-                if events:
-                    break
+                events, revision = batch.events, batch.revision
+                if self._exact:
+                    events = [event for event in events if event.item.key == self._exact]
         if not events:
-            return kv_types.Watched(revision=max(key_watch.revision, after - 1))
+            self._next_revision = max(self._next_revision, key_watch.revision + 1)
+            return kv_types.Watched(revision=self._next_revision - 1)
         size_bytes = min(sum(len(event.item.value) for event in events[:EVENTS]), limits.KV_PAGE_BYTES)
-        if delay_s := access.space.ceilings.responses.reserve(
-            access.holder, size_bytes, anyio.current_time()
-        ):
+        pace = self._space.ceilings.responses
+        if delay_s := pace.reserve(self._caller.name, size_bytes, anyio.current_time(), self._cost):
             await anyio.sleep(delay_s)
-        return await _watch_response(events, batch.revision, request.encoding)
+        response = await _watch_response(events, revision, self._encoding)
+        self._next_revision = response.revision + 1
+        if response.revision < revision:
+            self.pause()
+        return response
+
+    async def _open(self) -> port.Watch:
+        if self._prefix.startswith(ack_keys.PREFIX):
+            self._next_revision = self._next_revision or (await acks.current(self._ctx)).revision + 1
+            return acks.Watch(self._ctx, self._caller, self._prefix, self._next_revision)
+        self._next_revision = self._next_revision or (await self._space.store.status()).revision + 1
+        return self._space.store.watch(self._prefix, self._next_revision, exact=bool(self._exact))
+
+    def pause(self) -> None:
+        """Stop collecting changes in memory. The next call of `next` reads them from the store's history."""
+        key_watch, self._watch = self._watch, None
+        if key_watch is not None:
+            key_watch.close()
+
+    def close(self) -> None:
+        self.pause()
+        self._space.ceilings.watches.release(self._caller.name)
 
 
 async def _watch_response(

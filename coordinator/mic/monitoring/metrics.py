@@ -12,6 +12,7 @@ from coordinator.apitypes import problems, views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
+from coordinator.mic.kv import streams
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
 from coordinator.mic.programs import role_lookup
@@ -74,6 +75,7 @@ async def metrics(
             *backlogs.metrics(ctx),
             *untaken.metrics(ctx),
             *_of_store(ctx, store),
+            *streams.metrics(ctx),
         )
     )
 

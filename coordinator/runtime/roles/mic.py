@@ -19,6 +19,7 @@ import anyio
 import msgspec
 
 from coordinator import errors, limits, names, role
+from coordinator.api.direct import server as direct_server
 from coordinator.apitypes import base
 from coordinator.config import core_params, topology
 from coordinator.hop import driver, enrollment, former_addresses, serve, site_lines, streams
@@ -38,7 +39,14 @@ from coordinator.mic.state import bootstrap, high_water_mark, leadership, takeov
 from coordinator.propagation.protocol import join_messages
 from coordinator.runtime import authority_keys, credentials, leader_seen, local_rollback, server_state
 from coordinator.runtime import former_addresses as runtime_former
-from coordinator.runtime.roles import artifact_services, etcd_listener, etcd_relay, mic_addresses, store_move
+from coordinator.runtime.roles import (
+    artifact_services,
+    direct_listener,
+    etcd_listener,
+    etcd_relay,
+    mic_addresses,
+    store_move,
+)
 from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
 from coordinator.store import port
 from coordinator.support import redaction
@@ -91,6 +99,7 @@ class MicRole:
         self._driver: driver.Driver | None = None
         self._former: former_addresses.FormerAddresses | None = None
         self._etcd: etcd_listener.Closable | None = None
+        self._direct: direct_server.Server | None = None
         self._waits = role.Report(role.Health.PROGRESSING, "starting", "not active yet")
         self._other = names.ServerId(""), ""
         """The id and name of the server that was the leader at the last check."""
@@ -424,6 +433,9 @@ class MicRole:
             _connections, served.ctx, leader_driver, key_publisher
         )
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
+        self._direct = of_leader[direct_server.SERVICE] = direct_listener.create(
+            served, context, self._params.port
+        )
         await self._listen(leader_driver, served.handle_request, of_leader)
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
         self._running = _LeaderServices(served, leader_driver, key_publisher, outboxes)
@@ -516,6 +528,9 @@ class MicRole:
         return self._running.mic.ctx
 
     async def _stop_listening(self, reason: str) -> None:
+        direct, self._direct = self._direct, None
+        if direct is not None:
+            await direct.close()
         etcd, self._etcd = self._etcd, None
         if etcd is not None:
             await etcd.close()

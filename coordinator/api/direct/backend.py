@@ -1,0 +1,54 @@
+"""Defines what a direct connection needs from the coordinator behind it, and shares the checks of one token."""
+
+import asyncio
+from typing import Protocol
+
+import msgspec
+
+from coordinator.apitypes import base, kv
+
+
+class Feed(Protocol):
+    """The changes of one watch. Only one task may use a feed."""
+
+    async def next(self) -> kv.Watched:
+        """Wait for the next changes. After a long time without any, return only the current revision."""
+
+    def pause(self) -> None:
+        """Stop collecting changes in memory. The next call of `next` reads them from the store's history."""
+
+    def close(self) -> None: ...
+
+
+class Backend(Protocol):
+    """Executes the requests of direct connections. Every method checks the token, and raises `TiercastError`."""
+
+    async def identify(self, call: base.Call) -> object:
+        """Return a value that stays equal for as long as the token has the same rights."""
+
+    async def respond(self, verb: str, call: base.Call) -> msgspec.Struct: ...
+
+    async def watch(self, call: base.Call) -> Feed: ...
+
+    def count(self, verb: str, code: str) -> None:
+        """Record a finished request in the metrics."""
+
+
+class TokenChecks:
+    """Checks one token for all its streams. A change that wakes thousands of streams then costs two reads of the store."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._lock = asyncio.Lock()
+        self._started = self._finished = 0
+        self._rights: object = None
+
+    async def current_rights(self, call: base.Call) -> object:
+        """Return the result of a `Backend.identify` that started after this call."""
+        earlier = self._started
+        async with self._lock:
+            if self._finished <= earlier:
+                self._started += 1
+                self._rights = await self._backend.identify(call)
+                self._finished = self._started
+            return self._rights

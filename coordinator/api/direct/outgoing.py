@@ -1,0 +1,69 @@
+"""Writes the frames of one direct connection, and gives the connection its share of the event loop."""
+
+import asyncio
+import collections
+from collections.abc import Callable
+
+from coordinator.apitypes import frames
+
+TURNS = 64  # requests and batches of one connection in one iteration of the event loop: a few milliseconds
+FLUSH_BYTES = 64 * 1024
+
+
+class Outgoing:
+    """Combines the frames of one iteration of the event loop into one write. Tasks wait for a turn before they produce
+    a response, so a client that does not read causes no further work and no growing buffer.
+    """
+
+    def __init__(self, transport: asyncio.Transport, on_iteration: Callable[[], None]) -> None:
+        """`on_iteration` is called after an iteration in which the connection was active."""
+        self._transport, self._on_iteration = transport, on_iteration
+        self._loop = asyncio.get_running_loop()
+        self._unsent = bytearray()
+        self._queue: collections.deque[asyncio.Future[None]] = collections.deque()
+        self._turns = TURNS
+        self._is_scheduled = False
+        self.blocked_since: float | None = None
+        """Since when the client has not been reading, or None if it reads."""
+
+    def send(self, frame: frames.FromServer) -> None:
+        self._unsent += frames.encode(frame)
+        if len(self._unsent) >= FLUSH_BYTES:
+            self.flush()
+        self.schedule()
+
+    def flush(self) -> None:
+        data, self._unsent = self._unsent, bytearray()
+        if data and not self._transport.is_closing():
+            self._transport.write(data)
+
+    async def take_turn(self) -> None:
+        """Wait until the connection may produce another response."""
+        if self._turns and not self._queue and self.blocked_since is None:
+            self._turns -= 1
+            return
+        while True:
+            self._queue.append(turn := self._loop.create_future())
+            self.schedule()
+            await turn
+            if self.blocked_since is None:
+                return
+
+    def schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._end_iteration)
+
+    def _end_iteration(self) -> None:
+        self._is_scheduled = False
+        self.flush()
+        self._turns = TURNS
+        if self.blocked_since is not None:
+            return
+        while self._queue and self._turns:
+            if not (turn := self._queue.popleft()).done():
+                turn.set_result(None)
+                self._turns -= 1
+        if self._queue:
+            self.schedule()
+        self._on_iteration()

@@ -1,0 +1,275 @@
+"""Serves one direct connection.
+
+Invariants:
+
+- Nothing but a small `Hello` is read before the token has been accepted.
+- No batch of a stream is sent unless the token has been checked after the batch's changes were made.
+- The requests in progress and the unsent responses are bounded. At a bound, the connection is no longer read.
+- A change is never cancelled, because the client may repeat it over another connection and needs its one result.
+- An invalid frame ends this connection with an error, and affects no other.
+"""
+
+import asyncio
+import contextlib
+import secrets
+import typing
+from collections.abc import Callable
+
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.api.direct import backend, outgoing
+from coordinator.apitypes import base, frames
+from coordinator.host import logs
+
+CALLS = 128  # in progress on one connection, without streams and waits
+CALL_BYTES = 4 * frames.REQUEST_BYTES  # of those calls
+WAITS = 2 * limits.KV_WATCHES  # on one connection, including those that the account's limit has yet to refuse
+WAIT_BYTES = 16 * 1024  # of the request for a stream or a wait, which names at most two keys
+CLOSE_S = 2.0  # for the client to read the reason
+RECEIPT_S = 1.0  # between the `Pong` frames that confirm the parts of a slowly arriving request
+_WAITING = frozenset({frames.STREAM, frames.TURN, base.Verb.KV_WATCH})
+
+_LOG = logs.Log("direct")
+
+
+class _Window:
+    """The bytes of a stream that the client's program has not read yet."""
+
+    __slots__ = ("reopened", "used_bytes")
+
+    def __init__(self) -> None:
+        self.used_bytes = 0
+        self.reopened: asyncio.Future[None] | None = None
+
+    def release(self, size_bytes: int) -> None:
+        self.used_bytes = max(0, self.used_bytes - size_bytes)
+        if self.used_bytes < frames.WINDOW_BYTES and self.reopened and not self.reopened.done():
+            self.reopened.set_result(None)
+
+
+class Session(asyncio.Protocol):
+    """The coordinator's end of a direct connection."""
+
+    def __init__(self, served: backend.Backend, source: str, on_closed: Callable[["Session"], None]) -> None:
+        self._backend, self._source, self._on_closed = served, source, on_closed
+        self._loop = asyncio.get_running_loop()
+        self._parser = frames.Parser(frames.CLIENT_FRAMES, frames.HELLO_BYTES)
+        self._transport: asyncio.Transport
+        self._outgoing: outgoing.Outgoing
+        self._checks: backend.TokenChecks | None = None
+        self._id = secrets.token_hex(6)
+        self.calls: dict[int, asyncio.Task[None]] = {}
+        self._call_bytes = 0
+        self.waits: dict[int, asyncio.Task[None]] = {}
+        self._windows: dict[int, _Window] = {}
+        self._is_reading = True
+        self.is_closed = False
+        self._lost = asyncio.Event()
+        self.token = ""
+        self.greeted: asyncio.Future[bool] = self._loop.create_future()
+        """Becomes true when `Hello` has arrived, and false if the connection ends first."""
+        self._active_at = self._receipt_at = self._loop.time()
+
+    def call(self, body: bytes = b"", request_id: str = "") -> base.Call:
+        return base.Call(self.token, self._source, request_id or self._id, body)
+
+    def admit(self, checks: backend.TokenChecks) -> None:
+        """Start serving requests, after the token has been accepted."""
+        self._checks, self._parser.limit_bytes = checks, frames.REQUEST_BYTES
+        self._outgoing.send(frames.Response(frames.CONNECTION))
+
+    def close(self, error: errors.TiercastError) -> None:
+        """Send the reason to the client, and close the connection."""
+        if not self.is_closed:
+            self._outgoing.send(_error_response(frames.CONNECTION, error))
+            self._outgoing.flush()
+            self._transport.close()
+            self._loop.call_later(CLOSE_S, self._transport.abort)
+            self._end()
+
+    async def wait_until_lost(self) -> None:
+        await self._lost.wait()
+
+    def close_if_unused(self, now: float) -> None:
+        """Close the connection if it has been idle for long, or if its client has stopped reading."""
+        blocked_since = self._outgoing.blocked_since
+        if blocked_since is not None and now - blocked_since > limits.KV_ETCD_WATCH_STALL_S:
+            self.close(errors.TimedOutError("the client has stopped reading its responses"))
+        elif not self.waits and not self.calls and now - self._active_at > limits.KV_ETCD_IDLE_S:
+            self.close(errors.TimedOutError("the connection has been idle for too long"))
+
+    def _end(self) -> None:
+        self.is_closed = True
+        if not self.greeted.done():
+            self.greeted.set_result(False)
+        for task in self.waits.values():
+            task.cancel()
+        self.resume_writing()  # the calls that wait for a turn notice the end
+        self._on_closed(self)
+
+    # --- called by the transport --------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = typing.cast("asyncio.Transport", transport)
+        self._outgoing = outgoing.Outgoing(self._transport, self._read_frames)
+
+    def connection_lost(self, _exc: Exception | None) -> None:
+        self._lost.set()
+        if not self.is_closed:
+            self._end()
+
+    def pause_writing(self) -> None:
+        self._outgoing.blocked_since = None if self.is_closed else self._loop.time()
+
+    def resume_writing(self) -> None:
+        self._outgoing.blocked_since = None
+        self._outgoing.schedule()
+
+    def data_received(self, data: bytes) -> None:
+        self._parser.feed(data)
+        self._read_frames()
+        if self._checks and self._is_reading and self._parser and self._loop.time() > self._receipt_at:
+            self._receipt_at = self._loop.time() + RECEIPT_S
+            self._outgoing.send(frames.Pong())
+
+    # --- frames -------------------------------------------------------------------------------------------------------
+
+    def _read_frames(self) -> None:
+        """Handle the received frames, as far as the connection's limits and its share of this iteration allow."""
+        try:
+            for _ in range(outgoing.TURNS):
+                if self.is_closed or self._is_full():
+                    break
+                if (frame := self._parser.take()) is None:
+                    self._set_reading(reading=True)
+                    return
+                self._handle(frame)
+            else:
+                self._outgoing.schedule()
+            self._set_reading(reading=False)
+        except errors.ProtocolError as error:
+            _LOG.info("closed a direct connection", source=self._source, reason=error.message)
+            self.close(error)
+
+    def _is_full(self) -> bool:
+        if self._checks is None:
+            return self.greeted.done()
+        is_blocked = self._outgoing.blocked_since is not None
+        return is_blocked or len(self.calls) >= CALLS or self._call_bytes >= CALL_BYTES
+
+    def _set_reading(self, *, reading: bool) -> None:
+        if reading != self._is_reading and not self._transport.is_closing():
+            self._is_reading = reading
+            (self._transport.resume_reading if reading else self._transport.pause_reading)()
+
+    def _handle(self, frame: frames.FromClient) -> None:
+        if isinstance(frame, frames.Hello) == self.greeted.done():
+            raise errors.ProtocolError("the first frame of a connection, and no other, must be Hello")
+        match frame:
+            case frames.Request():
+                self._start(frame)
+            case frames.Hello(token):
+                self.token = token
+                self.greeted.set_result(True)
+            case frames.Cancel(number):
+                if number in self.waits:
+                    self.waits[number].cancel()
+            case frames.Consumed(number, size_bytes):
+                if number in self._windows:
+                    self._windows[number].release(size_bytes)
+            case frames.Ping():
+                self._outgoing.send(frames.Pong())
+
+    def _start(self, request: frames.Request) -> None:
+        number = request.number
+        if number in self.calls or number in self.waits:
+            raise errors.ProtocolError(f"request {number} is still in progress, so its number cannot be used")
+        self._active_at = self._loop.time()
+        if request.verb not in _WAITING:
+            self._call_bytes += len(request.body)
+            self.calls[number] = self._loop.create_task(self._run_call(request))
+        elif len(request.body) > WAIT_BYTES:
+            text = f"the request is too large: {len(request.body)} bytes (limit {WAIT_BYTES})"
+            self._outgoing.send(_error_response(number, errors.TooLargeError(text)))
+        elif len(self.waits) >= WAITS:
+            text = f"too many watches on one connection (limit {WAITS})"
+            self._outgoing.send(_error_response(number, errors.RefusedError(text)))
+        else:
+            task = self.waits[number] = self._loop.create_task(self._respond(request))
+            task.add_done_callback(lambda _: self.waits.pop(number))
+
+    # --- requests -----------------------------------------------------------------------------------------------------
+
+    async def _run_call(self, request: frames.Request) -> None:
+        try:
+            await self._respond(request)
+        finally:
+            del self.calls[request.number]
+            self._call_bytes -= len(request.body)
+
+    async def _respond(self, request: frames.Request) -> None:
+        number, call = request.number, self.call(request.body, request.request_id)
+        await self._outgoing.take_turn()
+        if self.is_closed:
+            return
+        try:
+            if request.verb == frames.STREAM:
+                await self._stream(number, call)
+                response = frames.Response(number)
+            else:
+                result = await self._backend.respond(request.verb, call)
+                if request.verb in _WAITING:
+                    await self._outgoing.take_turn()
+                response = frames.Response(number, "", _encode(result))
+        except errors.TiercastError as error:
+            response = _error_response(number, error)
+        except Exception:  # noqa: BLE001 one bad request must not end the coordinator
+            _LOG.crashed("request failed", verb=request.verb)
+            text = "the coordinator had an internal error while handling this request"
+            response = _error_response(number, errors.TiercastError(text, hint="see the coordinator's log"))
+        self._backend.count(request.verb, response.code)
+        self._outgoing.send(response)
+
+    async def _stream(self, number: int, call: base.Call) -> None:
+        """Send the batches of a watch. Return after a reset, or if the token's rights have changed; the client then
+        starts a new stream.
+        """
+        assert self._checks is not None
+        rights = await self._checks.current_rights(call)
+        with contextlib.closing(await self._backend.watch(call)) as feed:
+            window = self._windows[number] = _Window()
+            try:
+                while await self._send_batch(number, feed, rights):
+                    if window.used_bytes >= frames.WINDOW_BYTES:
+                        feed.pause()
+                        window.reopened = self._loop.create_future()
+                        await window.reopened
+            finally:
+                del self._windows[number]
+
+    async def _send_batch(self, number: int, feed: backend.Feed, rights: object) -> bool:
+        """Send the next batch of a stream, and return whether the stream continues."""
+        assert self._checks is not None
+        batch = await feed.next()
+        if await self._checks.current_rights(self.call()) != rights:
+            return False
+        if self._outgoing.blocked_since is not None:
+            feed.pause()
+        await self._outgoing.take_turn()
+        body = _encode(batch)
+        self._windows[number].used_bytes += len(body)
+        self._outgoing.send(frames.Response(number, "", body, more=True))
+        return not batch.reset
+
+
+def _encode(result: msgspec.Struct) -> bytes:
+    body = msgspec.json.encode(result)
+    if len(body) > frames.RESULT_BYTES:
+        raise errors.ProtocolError(f"the system's response is too large (limit {frames.RESULT_BYTES} bytes)")
+    return body
+
+
+def _error_response(number: int, error: errors.TiercastError) -> frames.Response:
+    problem = base.Problem(error.code, error.message, error.hint)
+    return frames.Response(number, error.code, msgspec.json.encode(problem))

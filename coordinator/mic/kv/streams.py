@@ -1,0 +1,83 @@
+"""Handles the operations that exist for direct connections: finding the coordinator, following a watch without polling,
+and waiting in a lock's queue.
+"""
+
+import collections
+import contextlib
+from collections.abc import Callable, Iterator, Sized
+
+import anyio
+
+from coordinator.apitypes import kv as kv_types
+from coordinator.mic.kv import operations
+from coordinator.mic.request import context
+from coordinator.support import measurements
+
+BATCH_COST = 0.25  # of a streamed batch, relative to the response to a long poll
+
+
+class DirectService:
+    """What the coordinator knows about its direct connections. The listener keeps it current."""
+
+    def __init__(self) -> None:
+        self.list_endpoints: Callable[[], tuple[kv_types.Endpoint, ...]] = tuple
+        self.connections: Sized = ()
+        self.connection_limit = 0
+        self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
+        """The number of finished requests for each operation and error code."""
+
+
+async def endpoints(
+    ctx: context.RequestContext, _caller: context.Caller, _request: kv_types.Nothing
+) -> kv_types.Endpoints:
+    return kv_types.Endpoints(endpoints=ctx.component(DirectService).list_endpoints())
+
+
+def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
+    service = ctx.component(DirectService)
+    yield measurements.value("direct_connections", "Direct connections of clients", len(service.connections))
+    yield measurements.value(
+        "direct_connections_limit", "The limit for direct connections of clients", service.connection_limit
+    )
+    yield measurements.labelled_values(
+        "direct_requests_total",
+        "Requests answered on direct connections",
+        (
+            ({"operation": verb, "code": code or "ok"}, count)
+            for (verb, code), count in service.requests.items()
+        ),
+    )
+
+
+def open_feed(
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch
+) -> operations.Feed:
+    return operations.Feed(ctx, caller, request, BATCH_COST)
+
+
+async def wait_for_turn(
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.AwaitTurn
+) -> kv_types.Turn:
+    """Wait until no key in a lock's queue is older than the caller's. Only the key directly ahead is watched, so a
+    release wakes one waiter. Raises `NotAllowedError` if the caller may not read the queue, or any error of the store.
+    """
+    access = operations.Access(ctx, caller)
+    prefix, store = access.prefix(request.queue, "", writes=False), access.space.store
+    own_key = access.key(request.key, "", writes=False)
+    wait_s = min(max(request.wait_s, 0.0), operations.WAIT_S)
+    with access.space.ceilings.watches.hold(access.holder), anyio.move_on_after(wait_s):
+        while True:
+            queue = await store.scan(prefix)
+            access.charge(len(queue.items))
+            if not any(
+                item.key == own_key and item.create_revision == request.revision for item in queue.items
+            ):
+                break
+            ahead = [item for item in queue.items if item.create_revision < request.revision]
+            if not ahead:
+                return kv_types.Turn(first=True)
+            last = max(ahead, key=lambda item: item.create_revision).key
+            with contextlib.closing(store.watch(last, queue.revision + 1, exact=True)) as watch:
+                del queue, ahead  # a thousand waiters must not each keep a copy of the queue
+                await watch.next()
+    return kv_types.Turn(first=False)

@@ -1,0 +1,316 @@
+"""The Python clients on a direct connection: equal results on both paths, changes of the path, threads and forks."""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import itertools
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+
+import pytest
+
+import tiercast
+from coordinator import errors, limits
+from coordinator.apitypes import frames, kv
+from coordinator.mic.state import keys
+from tests.support import conditions, direct_world, store_history
+from tiercast import aio, direct, direct_connection
+
+pytestmark = pytest.mark.integration
+WITHIN_S = direct_world.WITHIN_S
+
+
+@pytest.fixture
+def system(tmp_path, monkeypatch):
+    monkeypatch.setattr(direct, "STABLE_S", 0.05)
+    monkeypatch.setattr(direct, "RETRY_MAX_S", 0.1)
+    with direct_world.running(tmp_path) as running:
+        yield running
+
+
+def until(condition):
+    conditions.until(condition, "the expected state", within_s=WITHIN_S)
+
+
+def waits(system):
+    return sum(len(session.waits) for session in list(system.direct.sessions))
+
+
+def drop_connections(system):
+    for session in list(system.direct.sessions):
+        session._transport.abort()
+
+
+def outcome(call, client):
+    try:
+        return call(client)
+    except errors.TiercastError as error:
+        return type(error), error.message, error.hint
+
+
+def test_keys_leases_watches_and_locks_need_no_https_request(system):
+    client = system.client()
+    watch = client.watch("a/", prefix=True)
+    assert next(watch).reset
+    with client.lease(30) as lease, client.lock("lock"):
+        revision = client.put("a/1", b"\xff", lease=lease.id)
+        assert client.get("a/1").data == b"\xff"
+        assert next(watch).events[0].item.mod_revision == revision
+    assert next(watch).events[0].type == "delete"
+    assert set(system.https_verbs) == {"kv.endpoints"}
+    assert len(system.direct.sessions) == 1
+    watch.close()
+    until(lambda: not waits(system))
+
+
+def test_results_and_errors_are_equal_on_both_paths(system):
+    calls = [
+        lambda client: client.get("a"),
+        lambda client: client.get("absent"),
+        lambda client: client.get_prefix(""),
+        lambda client: client.get(""),
+        lambda client: client.get("k" * 1024),
+        lambda client: client.get("/private/x"),
+        lambda client: client.put("/config/x", ""),
+        lambda client: client.put("a", "", lease=12345),
+        lambda client: client.put("a", "", lease=2**70),
+        lambda client: client.delete("a", prefix=1),
+        lambda client: client.txn(),
+        lambda client: client.txn(success=[tiercast.Put(name, bytes(2**20)) for name in "xy"]),
+        lambda client: client.txn(success=[tiercast.Put(name, bytes(2**20)) for name in "xyz"]),
+        lambda client: client.txn(success=[tiercast.Get("a"), tiercast.Get("b")]).responses,
+        lambda client: client.lease(0.1),
+        lambda client: client.poll("a", revision=-1),
+        lambda client: client.poll("a", revision=first).events,
+        lambda client: next(client.watch("a", revision=first)).events,
+        lambda client: next(client.watch("a", revision=-1)),
+        lambda client: next(client.watch("/private/", revision=1)),
+    ]
+    one, other = system.client(), system.client(path="https")
+    first = one.put("a", "text")
+    one.put("b", b"\xff\x00")
+    for number, call in enumerate(calls):
+        assert outcome(call, one) == outcome(call, other), number
+
+
+def test_the_largest_values_pass_in_both_directions_from_several_threads(system):
+    client = system.client()
+
+    def exchange(number):
+        value = bytes([128 + number]) * limits.STORE_VALUE_BYTES
+        client.put(f"large/{number}", value)
+        return client.get(f"large/{number}").data == value
+
+    with concurrent.futures.ThreadPoolExecutor(4) as threads:
+        assert all(threads.map(exchange, range(4)))
+    assert system.count("kv.txn") == 4
+
+
+def test_a_write_whose_response_is_lost_is_repeated_over_https_without_a_second_effect(system):
+    client = system.client(retry=0)
+    system.world.store.after = lambda txn: (
+        any(getattr(operation, "key", b"") == keys.KV + b"a" for operation in txn.success)
+        and drop_connections(system)
+    )
+    revision = client.put("a", "1")
+    item = client.get("a")
+    assert (item.version, item.mod_revision) == (1, revision)
+    assert "kv.txn" in system.https_verbs
+
+
+def test_a_client_and_its_watch_follow_the_coordinator_to_another_port(system):
+    client, writer = system.client(), system.client(path="https")
+    watch = client.watch("a", revision=client.put("a", "0"))
+    next(watch)
+    system.portal.call(system.stop_listening)
+    client.put("a", "1")
+    assert [event.item.value for event in next(watch).events] == ["1"]
+    system.portal.call(system.listen)
+    before = system.count("kv.get")
+    until(lambda: client.get("a") and system.count("kv.get") > before)
+    writer.put("a", "2")
+    assert [event.item.value for event in next(watch).events] == ["2"]
+    assert waits(system) == 1
+
+
+def test_an_older_system_is_not_asked_for_its_endpoints_on_every_call(system, monkeypatch):
+    monkeypatch.setattr(direct, "RETRY_S", 600)
+    monkeypatch.setattr(direct, "RETRY_MAX_S", 600)
+    system.is_older = True
+    client = system.client(path="any")
+    for number in range(20):
+        client.put("a", str(number))
+    with client.lock("lock"):
+        assert next(client.watch("a")).events[0].item.value == "19"
+    assert system.https_verbs.count("kv.endpoints") == 1
+    assert not system.service.requests
+
+
+def test_calls_complete_while_the_attempt_to_connect_hangs(system, monkeypatch):
+    monkeypatch.setattr(direct, "CONNECT_S", 600)
+    with socket.create_server((direct_world.HOST, 0)) as silent:
+        system.service.list_endpoints = lambda: (
+            kv.Endpoint(host=direct_world.HOST, port=silent.getsockname()[1]),
+        )
+        client = system.client(path="any")
+        for number in range(20):
+            client.put("a", str(number))
+        assert system.https_verbs.count("kv.txn") == 20
+    until(lambda: "tiercast connect" not in [thread.name for thread in threading.enumerate()])
+
+
+def test_a_client_with_a_proxy_opens_no_direct_connection(system, monkeypatch):
+    monkeypatch.setattr(direct.proxy, "choose", lambda environment, _host: environment.get("https_proxy"))
+    client = system.client(path="any")
+    client._api._client._environment = {}
+    monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
+    client.put("a", "1")
+    assert system.https_verbs == ["kv.txn"]
+
+
+def test_a_frozen_coordinator_is_noticed_and_the_call_moves_to_https(system, monkeypatch):
+    monkeypatch.setattr(direct_connection, "PING_S", 0.1)
+    monkeypatch.setattr(direct_connection, "CHECK_S", 0.05)
+    client = system.client(retry=0)
+    for session in system.direct.sessions:
+        session.data_received = lambda _data: None
+    client.put("a", "1")
+    assert "kv.txn" in system.https_verbs
+
+
+def test_a_slow_reader_gets_every_change_while_its_buffer_stays_bounded(system):
+    client, value = system.client(), "x" * 50_000
+    watch = client.watch("a", revision=client.put("a", ""))
+    next(watch)
+    revisions = [client.put("a", value) for _ in range(40)]
+    (exchange,) = client._api.channel._slots[None].connection._exchanges.values()
+    assert sum(len(response.body) for response in exchange.responses) < 2 * frames.WINDOW_BYTES
+    events = itertools.chain.from_iterable(changes.events for changes in watch)
+    assert [event.item.mod_revision for event in itertools.islice(events, 40)] == revisions
+
+
+def test_waiters_get_a_lock_in_order_on_either_path_and_keep_their_position_after_a_lost_connection(system):
+    holder, order = system.client(), []
+
+    def work(client, name):
+        with client.lock("lock", timeout=WITHIN_S):
+            order.append(name)
+
+    with concurrent.futures.ThreadPoolExecutor(3) as threads, holder.lock("lock"):
+        for count, path in enumerate(("direct", "https", "direct")):
+            threads.submit(work, system.client(path=path), count)
+            until(lambda count=count: len(holder.get_prefix("lock/")) == count + 2)
+        until(lambda: waits(system) == 2)
+        system.portal.call(drop_connections, system)
+    assert order == [0, 1, 2]
+    assert holder.get_prefix("lock/") == ()
+
+
+def test_a_cancelled_wait_for_a_lock_leaves_the_queue(system):
+    client = system.client()
+
+    async def wait_and_cancel():
+        task = asyncio.ensure_future(aio.Client(client).lock("lock").__aenter__())
+        await conditions.eventually(lambda: waits(system) == 1)
+        task.cancel()
+        await asyncio.wait([task])
+
+    with client.lock("lock"):
+        asyncio.run(wait_and_cancel())
+        until(lambda: not waits(system))
+        assert len(client.get_prefix("lock/")) == 1
+
+
+def test_the_tasks_of_successive_event_loops_share_one_connection(system, monkeypatch):
+    monkeypatch.setattr(direct, "CALL_WAIT_S", WITHIN_S)
+    client = aio.Client(system.client(path="any"))
+
+    async def work(key):
+        async with contextlib.aclosing(client.watch(key, prefix=True)) as watch:
+            await anext(watch)
+            revisions = await asyncio.gather(
+                *(client.put(f"{key}{number}", "x" * 20_000) for number in range(200))
+            )
+            seen = []
+            while len(seen) < len(revisions):
+                seen += [event.item.mod_revision for event in (await anext(watch)).events]
+        return seen == sorted(revisions)
+
+    assert asyncio.run(work("a"))
+    assert asyncio.run(work("b"))
+    assert system.https_verbs == ["kv.endpoints"]
+
+
+def test_a_signal_handler_can_use_the_client_that_it_has_interrupted(system):
+    client = system.client()
+    watch = client.watch("a")
+    next(watch)
+    previous = signal.signal(signal.SIGUSR1, lambda *_: client.put("a", "from the handler"))
+
+    def interrupt():
+        until(lambda: waits(system) == 1)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+
+    try:
+        threading.Thread(target=interrupt).start()
+        assert next(watch).events[0].item.value == "from the handler"
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+FORK = """
+import os, sys, tiercast
+from tiercast import direct
+direct.CALL_WAIT_S = 15
+client = tiercast.Client(servers=sys.argv[1], ca=sys.argv[2], token=os.environ["TOKEN"])
+watch = client.watch("a", revision=client.put("a", "parent"))
+next(watch)
+if not (child := os.fork()):
+    client.put("a", "child")
+    assert next(watch).events[0].item.value == "child"
+    watch.close()
+    client.close()
+    sys.exit()
+assert os.waitpid(child, 0)[1] == 0
+assert next(watch).events[0].item.value == "child"
+client.put("a", "parent")
+"""
+
+
+def test_a_forked_child_opens_its_own_connection_and_leaves_that_of_its_parent_intact(system):
+    command = [sys.executable, "-c", FORK, system.url, system.ca]
+    subprocess.run(command, env={"TOKEN": system.world.token.text}, check=True, timeout=60)
+    assert system.https_verbs == ["kv.endpoints", "kv.endpoints"]
+
+
+def test_histories_are_linearizable_across_both_paths_and_lost_connections(system):
+    shared, history, numbers = system.client(), [], itertools.count()
+    clients = [shared, shared, system.client(), system.client(path="https")]
+    kinds = store_history.Kind
+
+    def work(client):
+        seen = None
+        while (number := next(numbers)) < 600:
+            value, start = str(number).encode(), time.monotonic()
+            if number % 100 == 99:
+                system.portal.call(drop_connections, system)
+            if number % 3 == 0:
+                fields = {"kind": kinds.PUT, "value": value, "revision": client.put("a", value)}
+            elif number % 3 == 1 or seen is None:
+                item = client.get("a")
+                seen = item and item.data
+                fields = {"kind": kinds.GET, "value": seen, "revision": item.mod_revision if item else 0}
+            else:
+                done = client.txn([tiercast.Compare("a", "value", "=", seen)], [tiercast.Put("a", value)])
+                fields = {"kind": kinds.SWAP, "value": value, "expected": seen, "succeeded": done.succeeded}
+            history.append(store_history.Operation(key=b"a", start=start, end=time.monotonic(), **fields))
+
+    with concurrent.futures.ThreadPoolExecutor(len(clients)) as threads:
+        list(threads.map(work, clients))
+    assert store_history.unexplained(history) + store_history.contradictions(history) == []
+    assert shared.get("a").version == sum(one.kind is kinds.PUT or bool(one.succeeded) for one in history)
+    assert system.count("kv.txn") > 0

@@ -1,0 +1,207 @@
+"""Direct connections: the same rights as over HTTPS, streams that end with their token, and clients that misbehave."""
+
+import socket
+
+import msgspec
+import pytest
+
+from coordinator import errors, limits
+from coordinator.api.direct import leader, outgoing, server, session
+from coordinator.apitypes import base, frames, kv, people
+from tests.support import conditions, direct_world, people_world
+
+pytestmark = pytest.mark.integration
+V = base.Verb
+
+
+@pytest.fixture
+def system(tmp_path):
+    with direct_world.running(tmp_path) as running:
+        yield running
+
+
+def until(condition):
+    conditions.until(condition, "the expected state", within_s=direct_world.WITHIN_S)
+
+
+def request(number, verb, body):
+    return frames.Request(number, verb, msgspec.json.encode(body))
+
+
+def requests_for(key):
+    """Each operation of a direct connection, with the HTTPS request that needs the same rights."""
+    watch = kv.Watch(key=key, revision=1)
+    same = {
+        V.KV_GET: kv.Range(key=key),
+        V.KV_WATCH: watch,
+        V.KV_PUT: kv.Put(key=key),
+        V.KV_DELETE: kv.Delete(key=key),
+        V.KV_TXN: kv.Txn(success=(kv.Operation(op="put", key=key),)),
+        V.KV_GRANT: kv.Grant(ttl_s=60),
+        V.KV_KEEPALIVE: kv.LeaseAsked(lease=999_999),
+        V.KV_REVOKE: kv.LeaseAsked(lease=999_999),
+    }
+    assert same.keys() == leader.VERBS
+    yield from ((verb, body, verb, body) for verb, body in same.items())
+    yield frames.TURN, kv.AwaitTurn(queue=key, key=key, revision=1), V.KV_WATCH, watch
+    if not key.startswith("/"):
+        yield frames.STREAM, watch, V.KV_WATCH, watch
+
+
+@pytest.mark.parametrize(
+    ("role", "domain", "scopes"),
+    [
+        ("viewer", "", ()),
+        ("operator", "", ()),
+        ("administrator", "", ()),
+        ("administrator", people_world.BRANCH, ()),
+        ("operator", "", ("kv:/app/:rw",)),
+        ("operator", "", ("kv:/app/:r",)),
+        ("operator", "", ("cfg",)),
+    ],
+)
+def test_every_operation_needs_the_same_rights_as_over_https(system, role, domain, scopes):
+    token = system.new_token("eve", role, domain, scopes=scopes)
+    codes = set()
+    for key in ("app/x", "other/x", f"@{people_world.BRANCH}/x", "/config/x", "/private/x"):
+        if not key.startswith("/"):
+            system.request(V.KV_PUT, kv.Put(key=key))
+        peer = system.peer(token)
+        for number, (verb, body, https_verb, https_body) in enumerate(requests_for(key), 1):
+            peer.send(request(number, verb, body))
+            code = peer.receive().code
+            expected, _ = system.portal.call(
+                lambda verb=https_verb, body=https_body: system.world.ask(system.mic, verb, body, token=token)
+            )
+            assert code == expected, (key, verb)
+            codes.add(code)
+    assert "not_allowed" in codes
+
+
+def test_no_other_operation_is_offered_even_to_an_administrator(system):
+    peer = system.peer()
+    for verb in set(V) - leader.VERBS:
+        peer.send(request(1, verb, {}))
+        assert peer.receive().code == "not_found"
+
+
+def test_a_denial_is_audited_with_the_address_of_the_client(system):
+    peer = system.peer(system.new_token("eve", "viewer"))
+    peer.send(request(1, V.KV_PUT, kv.Put(key="a")))
+    assert peer.receive().code == "not_allowed"
+    entries = system.request(V.AUDIT)["entries"]
+    assert ("eve", V.KV_PUT, direct_world.HOST) in {
+        (one["who"], one["verb"], one["source"]) for one in entries
+    }
+
+
+def revoke(system, token):
+    system.request(V.TOKEN_REVOKE, people.RevokeToken(token.split("_")[1]))
+
+
+def expire(system, _token):
+    system.world.clock.ahead += 3601
+
+
+@pytest.mark.parametrize("end", [revoke, expire])
+def test_a_change_after_the_end_of_a_token_is_not_delivered(system, end):
+    token, writer = system.new_token("eve", ttl_s=3600.0), system.client()
+    client = system.client(token)
+    watch = client.watch("a", revision=writer.put("a", "before"))
+    next(watch)
+    end(system, token)
+    writer.put("a", "after")
+    with pytest.raises(errors.UnauthenticatedError):
+        next(watch)
+    with pytest.raises(errors.UnauthenticatedError):
+        client.get("a")
+
+
+@pytest.mark.parametrize("end", [revoke, expire])
+def test_a_stream_without_changes_ends_with_its_token(system, end, monkeypatch):
+    monkeypatch.setattr(server, "RECHECK_S", 0.05)
+    token = system.new_token("eve", ttl_s=3600.0)
+    revision = system.request(V.KV_PUT, kv.Put(key="a"))["revision"]
+    peer = system.peer(token)
+    peer.send(request(1, frames.STREAM, kv.Watch(key="a", revision=revision)))
+    assert peer.receive().more
+    end(system, token)
+    assert peer.receive().code == "unauthenticated"
+    assert peer.receive() is None
+
+
+@pytest.mark.parametrize(
+    ("is_authenticated", "data", "code"),
+    [
+        (False, frames.encode(frames.Hello("wrong")), "unauthenticated"),
+        (False, frames.encode(frames.Ping()), "protocol"),
+        (False, (frames.HELLO_BYTES + 1).to_bytes(4), "protocol"),
+        (True, (frames.REQUEST_BYTES + 1).to_bytes(4), "protocol"),
+        (True, b"\0\0\0\3abc", "protocol"),
+        (True, b"\0\0\0\0", "protocol"),
+        (True, frames.encode(frames.Hello("again")), "protocol"),
+        (True, frames.encode(frames.Pong()), "protocol"),
+        (True, 2 * frames.encode(request(1, frames.STREAM, kv.Watch(key="a"))), "protocol"),
+    ],
+)
+def test_an_invalid_frame_gets_an_error_and_closes_only_its_connection(system, is_authenticated, data, code):
+    other, peer = system.peer(), system.peer("" if is_authenticated else None)
+    peer.socket.sendall(data)
+    response = peer.receive()
+    assert (response.number, response.code) == (frames.CONNECTION, code)
+    assert msgspec.json.decode(response.body, type=base.Problem).detail
+    assert peer.receive() is None
+    other.send(request(1, V.KV_GET, kv.Range(key="a")))
+    assert other.receive().code == ""
+
+
+def test_only_connections_without_a_token_count_against_the_limit_of_the_port(system):
+    system.listener._unknown._room = 3
+    known = system.peer()
+    until(lambda: system.listener.connections == 0)
+    strangers = [system.peer(None) for _ in range(4)]
+    assert strangers[0].receive() is None
+    assert system.listener.unauthenticated_count <= 3
+    known.send(request(1, V.KV_GET, kv.Range(key="a")))
+    assert known.receive().code == ""
+
+
+def test_a_connection_that_sends_no_token_is_closed(system, monkeypatch):
+    monkeypatch.setattr(limits, "HELLO_S", 1.0)
+    assert system.peer(None).receive().code == "timed_out"
+
+
+def test_one_token_cannot_use_up_the_connections(system):
+    system.direct.limit = 5
+    for _ in range(4):
+        system.peer()
+    refused = system.peer(None)
+    refused.send(frames.Hello(system.world.token.text))
+    assert refused.receive().code == "busy"
+    system.peer(system.new_token("eve"))
+
+
+def test_a_client_that_does_not_read_causes_no_further_work_and_delays_nobody(system):
+    system.request(V.KV_PUT, kv.Put(key="large", value="x" * 2**20))
+    greedy = system.peer()
+    greedy.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+    (connection,) = system.direct.sessions
+    greedy.send(*(request(number, V.KV_GET, kv.Range(key="large")) for number in range(1, 501)))
+    until(lambda: connection._outgoing.blocked_since is not None)
+    assert system.client().get("absent") is None
+    assert system.count(V.KV_GET) < outgoing.TURNS
+    assert len(connection.calls) <= session.CALLS
+    assert connection._transport.get_write_buffer_size() < 2 * 2**20
+
+
+def test_a_burst_of_requests_on_one_connection_does_not_run_ahead_of_another_connection(system):
+    busy, other = system.peer(), system.peer()
+
+    def send_both():  # in the coordinator's thread, so that both have arrived when it reads again
+        busy.send(*(request(number, V.KV_PUT, kv.Put(key="a")) for number in range(1, 601)))
+        other.send(request(1, V.KV_GET, kv.Range(key="a")))
+
+    system.portal.call(send_both)
+    items = msgspec.json.decode(other.receive().body, type=kv.Ranged).items
+    assert sum(item.version for item in items) <= 2 * outgoing.TURNS
+    assert {busy.receive().code for _ in range(600)} == {""}

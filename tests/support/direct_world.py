@@ -1,0 +1,147 @@
+"""A coordinator with an in-memory store, its port for direct connections, and a web role, all in one background thread."""
+
+import contextlib
+import pathlib
+import socket
+import ssl
+import time
+import types
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import anyio.from_thread
+import msgspec
+
+import tiercast
+from coordinator.api.direct import server as direct_server
+from coordinator.api.http import server as http_server
+from coordinator.apitypes import frames
+from coordinator.client.portable import runtimes
+from coordinator.hop import serve
+from coordinator.host import clock, metrics
+from coordinator.mic.kv import streams
+from coordinator.propagation.protocol import messages
+from coordinator.runtime.roles import direct_listener
+from coordinator.trust import authority, certificates, tls
+from tests.support import builders, mic_world, people_world
+
+HOST = "127.0.0.1"
+WITHIN_S = 15.0
+
+
+class System:
+    """The methods without `async` are for the test's own thread."""
+
+    may_wait = 1000
+
+    def __init__(self, portal: anyio.from_thread.BlockingPortal, folder: pathlib.Path) -> None:
+        self.portal, self.ca = portal, folder / "ca.pem"
+        self.world = people_world.World(time.time() - 1_700_000_000.0)  # noqa: TID251 certificates must be valid now
+        self.ca.write_bytes(self.world.authority.ca_pem)
+        self.https_verbs: list[str] = []
+        self.is_older = False
+        self.cleanups = contextlib.ExitStack()
+
+    async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
+        """Forward a request of the web role."""
+        self.https_verbs.append(verb)
+        name = "kv.unknown" if self.is_older and verb == "kv.endpoints" else verb
+        return await self.mic.handle_request(name, messages.ChildKind.WS, data)
+
+    async def listen(self) -> None:
+        """Accept direct connections on a new port, as a new leader does."""
+        self.listener = await serve.serve(HOST, 0, None, None, strangers=self)
+        context = types.SimpleNamespace(address=HOST, server=mic_world.C1, clock=self.world.clock)
+        self.direct: direct_server.Server = direct_listener.create(self.mic, context, self.listener.port)
+
+    async def attend(self, connected: socket.socket, until: float) -> None:
+        await self.direct.attend(connected, until)
+
+    async def stop_listening(self) -> None:
+        await self.direct.close()
+        await self.listener.close("stopped")
+
+    @contextlib.asynccontextmanager
+    async def run(self) -> AsyncIterator[None]:
+        async with self.world.running() as (self.mic, _tree):
+            assert (await self.world.apply(self.mic, builders.document()))[0] == ""
+            self.service = self.mic.ctx.component(streams.DirectService)
+            key = certificates.new_key()
+            cert = authority.issue_https(
+                self.world.authority,
+                certificates.public_pem(key),
+                [HOST],
+                ["localhost"],
+                self.world.clock.wall(),
+            )
+            app = http_server.application(self, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
+            web = await http_server.serve(app, HOST, 0, tls.https_context(cert, key))
+            self.url = f"https://{HOST}:{web.addresses[0][1]}"
+            await self.listen()
+            try:
+                yield
+            finally:
+                await self.stop_listening()
+                await web.cleanup()
+
+    def request(self, verb: str, request: msgspec.Struct | None = None) -> Any:
+        code, answer = self.portal.call(self.world.ask, self.mic, verb, request)
+        assert code == "", answer
+        return answer
+
+    def new_token(self, name: str, role: str = "operator", domain: str = "", **more: Any) -> str:
+        self.portal.call(lambda: self.world.add(self.mic, name, role, domain=domain))
+        return self.portal.call(lambda: self.world.new_token(self.mic, name, domain, **more))
+
+    def client(self, token: str = "", *, path: str = "direct", retry: float = 15.0) -> tiercast.Client:
+        """Return a client. With the path `direct`, it already has its connection; with `https`, it never gets one."""
+        client = tiercast.Client(
+            servers=self.url, ca=self.ca, token=token or self.world.token.text, retry=retry
+        )
+        self.cleanups.callback(client.close)
+        if path == "https":
+            client._api.channel = None
+        elif path == "direct":
+            assert runtimes.run(client._api.channel.connection(runtimes.BLOCKING, WITHIN_S))
+        return client
+
+    def count(self, verb: str) -> int:
+        """Return how many requests for an operation have succeeded on direct connections."""
+        return self.service.requests[verb, ""]
+
+    def peer(self, token: str | None = "") -> "Peer":
+        """Open a connection that exchanges plain frames. With the token None, it sends no `Hello`."""
+        plain = socket.create_connection((HOST, self.listener.port), WITHIN_S)
+        plain.sendall(frames.PREFACE)
+        context = tls.pinned_client_context(self.ca.read_bytes())
+        peer = Peer(self.cleanups.enter_context(context.wrap_socket(plain, server_hostname=HOST)))
+        if token is not None:
+            peer.send(frames.Hello(token or self.world.token.text))
+            assert peer.receive() == frames.Response(frames.CONNECTION)
+        return peer
+
+
+class Peer:
+    def __init__(self, connected: ssl.SSLSocket) -> None:
+        self.socket = connected
+        self._parser = frames.Parser(frames.SERVER_FRAMES, frames.RESPONSE_BYTES)
+
+    def send(self, *sent: frames.FromClient) -> None:
+        self.socket.sendall(b"".join(map(frames.encode, sent)))
+
+    def receive(self) -> frames.Response | None:
+        """Return the next response, or None at the end of the connection."""
+        while not isinstance(frame := self._parser.take(), frames.Response):
+            if frame is None:
+                if not (data := self.socket.recv(65536)):
+                    return None
+                self._parser.feed(data)
+        return frame
+
+
+@contextlib.contextmanager
+def running(folder: pathlib.Path) -> Iterator[System]:
+    with anyio.from_thread.start_blocking_portal() as portal:
+        system = System(portal, folder)
+        with portal.wrap_async_context_manager(system.run()), system.cleanups:
+            yield system

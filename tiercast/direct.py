@@ -1,0 +1,211 @@
+"""Finds the active coordinator, and keeps the client's direct connections to it.
+
+The threads of a program share one connection, and each event loop has its own. A connection is opened in the
+background while requests use HTTPS, so an address that drops packets never costs a call its timeout.
+"""
+
+import contextlib
+import functools
+import os
+import select
+import ssl
+import threading
+import time
+import weakref
+from collections.abc import Callable, Hashable, Iterator
+from typing import Any
+
+from coordinator import errors
+from coordinator.apitypes import frames, kv
+from coordinator.client import api_client, connections, https, key_requests, proxy
+from coordinator.client.portable import ownership, runtimes
+from coordinator.host import contexts
+from coordinator.support import backoff
+from tiercast import direct_connection
+
+CONNECT_S = 2.0  # for each step of opening a connection
+DISCOVERY_S = 15.0
+CALL_WAIT_S = 0.25  # how long a call waits for a connection that is likely to succeed
+STREAM_WAIT_S = 2.0  # the same for a watch, which would otherwise spend a whole long poll on HTTPS
+RETRY_S, RETRY_MAX_S = 0.25, 30.0  # between attempts to connect
+STABLE_S = 1.0  # the shortest time between two connections
+
+_Kind = Callable[[ssl.SSLSocket, str], direct_connection.Connection]
+
+
+class _Slot:
+    """The connection of the threads or of one event loop, and the attempts to open it."""
+
+    def __init__(self, kind: _Kind) -> None:
+        self.kind = kind
+        self.connection: direct_connection.Connection | None = None
+        self.attempt_started_at: float | None = None
+        self.next_attempt_at = 0.0
+        self.failures = 0
+        self.is_outage = False
+        """Whether the last attempt failed because the system did not respond over HTTPS either."""
+        self.is_closed = False
+        self.lock = threading.Lock()
+
+    def close(self) -> None:
+        self.is_closed = True
+        if self.connection is not None:
+            self.connection.retire()
+
+
+class Channel:
+    """The direct connections of one client."""
+
+    def __init__(self, system: contexts.Context, client: https.HttpsClient) -> None:
+        self._client, self._token = client, system.token.strip()
+        self._hosts = [https.parse_address(server)[0] for server in system.servers]
+        self._endpoints: tuple[kv.Endpoint, ...] = ()
+        self._process = ownership.current_process()
+        self._slots: dict[Hashable, _Slot] = {}
+        self._busy_threads: set[int] = set()
+        weakref.finalize(self, _close_slots, self._slots)
+
+    def close(self) -> None:
+        """Close each connection once it is idle. A later call opens a new one."""
+        _close_slots(self._slots)
+
+    @contextlib.contextmanager
+    def using(self, runtime: runtimes.Runtime) -> Iterator[bool]:
+        """Mark the calling thread as busy, and yield whether it may use a direct connection. A signal handler or a
+        finalizer that interrupts a blocking call may not, because it would wait for the call that it has interrupted.
+        """
+        thread = threading.get_ident()
+        if runtime is not runtimes.BLOCKING or thread in self._busy_threads:
+            yield runtime is not runtimes.BLOCKING
+            return
+        try:
+            self._busy_threads.add(thread)
+            yield True
+        finally:
+            self._busy_threads.discard(thread)
+
+    async def connection(
+        self, runtime: runtimes.Runtime, wait_s: float
+    ) -> direct_connection.Connection | None:
+        """Return the caller's connection, or None if the caller must use HTTPS. Unless the last attempt to connect has
+        failed, wait until `wait_s` seconds after the start of the current attempt.
+        """
+        slot, pause_s = self._slot(runtime), 0.001
+        while (connection := slot.connection) is None or not connection.is_usable():
+            self._start_attempt(slot, connection)
+            started_at = slot.attempt_started_at
+            if started_at is None and slot.connection not in {None, connection}:
+                continue
+            if started_at is None or slot.failures or (left_s := started_at + wait_s - time.monotonic()) <= 0:
+                return None
+            await runtime.sleep(min(pause_s, left_s))
+            pause_s = min(1.5 * pause_s, 0.1)
+        return connection
+
+    def is_pending(self, runtime: runtimes.Runtime) -> bool:
+        """Return whether waiting for a connection is better than using HTTPS: either HTTPS does not work at present, or
+        the last connection has only just ended.
+        """
+        slot = self._slot(runtime)
+        return slot.is_outage or (not slot.failures and slot.attempt_started_at is None)
+
+    def _slot(self, runtime: runtimes.Runtime) -> _Slot:
+        if self._process != ownership.current_process():
+            self.close()
+            self._process, self._busy_threads = ownership.current_process(), set()
+        if runtime is runtimes.BLOCKING:
+            return self._slots.get(None) or self._slots.setdefault(
+                None, _Slot(direct_connection.ThreadConnection)
+            )
+        loop, kind = _running_loop()()
+        return self._slots.get(loop) or self._slots.setdefault(loop, self._take_orphan() or _Slot(kind))
+
+    def _take_orphan(self) -> _Slot | None:
+        """Return the slot of an event loop that has been closed, so that each `asyncio.run` needs no new connection."""
+        owner: Any
+        for owner in list(self._slots):
+            if owner is not None and owner.is_closed() and (slot := self._slots.pop(owner, None)):
+                if slot.connection is None or slot.connection.is_idle:
+                    return slot
+                slot.close()
+        return None
+
+    def _start_attempt(self, slot: _Slot, ended: direct_connection.Connection | None) -> None:
+        """Start opening a connection in a thread, unless an attempt is running or not due yet."""
+        with slot.lock:
+            now = time.monotonic()
+            if slot.connection is not ended or slot.attempt_started_at is not None or slot.is_closed:
+                return
+            if ended is not None:
+                slot.connection = None
+                slot.next_attempt_at = ended.opened_at + STABLE_S
+            if now < slot.next_attempt_at:
+                return
+            slot.attempt_started_at = now
+        try:
+            threading.Thread(target=self._attempt, args=(slot,), name="tiercast connect", daemon=True).start()
+        except RuntimeError:  # the interpreter is exiting, or the process may have no further thread
+            slot.attempt_started_at, slot.failures, slot.is_outage = None, slot.failures + 1, False
+
+    def _attempt(self, slot: _Slot) -> None:
+        connection, is_outage = None, False
+        try:
+            if not any(proxy.choose(os.environ, host) for host in self._hosts) and hasattr(select, "poll"):
+                is_outage = not self._discover()
+                connection = next(filter(None, (self._open(slot.kind, one) for one in self._endpoints)), None)
+        finally:
+            with slot.lock:
+                slot.connection, slot.is_outage = connection, is_outage and connection is None
+                delay_s = RETRY_S if is_outage else backoff.delay_s(slot.failures, RETRY_S, RETRY_MAX_S)
+                slot.next_attempt_at = time.monotonic() + delay_s
+                # After an outage, the next attempt is as likely to succeed as the first one.
+                slot.failures = 0 if connection is not None else 1 if is_outage else slot.failures + 1
+                slot.attempt_started_at = None
+            if slot.is_closed:
+                slot.close()
+
+    def _discover(self) -> bool:
+        """Update the coordinator's addresses, and return whether the system has responded."""
+        ask = api_client.Ask(path=f"{key_requests.KV}/endpoints", timeout_s=DISCOVERY_S, patient=False)
+        try:
+            with contextlib.closing(self._client.copy()) as client:
+                endpoints = client.call(ask).as_(kv.Endpoints).endpoints
+        except errors.TiercastError as error:
+            if api_client.code_of(error) in errors.OUTAGE:
+                return False
+            endpoints = ()  # an older system, or an error that the caller's own request will report
+        self._endpoints = tuple(
+            one for one in endpoints if one.active and not proxy.choose(os.environ, one.host)
+        )
+        return True
+
+    def _open(self, kind: _Kind, endpoint: kv.Endpoint) -> direct_connection.Connection | None:
+        link = connections.Connection((endpoint.host, endpoint.port), self._client.tls, {}, frames.PREFACE)
+        with contextlib.suppress(OSError, errors.ProtocolError), contextlib.ExitStack() as on_failure:
+            runtimes.run(link.open(runtimes.BLOCKING, CONNECT_S))
+            on_failure.callback(link.close)
+            runtimes.run(link.send(runtimes.BLOCKING, frames.encode(frames.Hello(self._token)), CONNECT_S))
+            parser = frames.Parser(frames.SERVER_FRAMES, frames.HELLO_BYTES)
+            while (response := parser.take()) is None:
+                if not (data := runtimes.run(link.receive(runtimes.BLOCKING, CONNECT_S))):
+                    return None
+                parser.feed(data)
+            if response == frames.Response(frames.CONNECTION):
+                connection = kind(link.tls_socket, link.target)
+                on_failure.pop_all()
+                return connection
+        return None
+
+
+@functools.cache
+def _running_loop() -> Callable[[], tuple[Hashable, _Kind]]:
+    """Return a function that gives the running loop and its kind of connection. A blocking program never imports asyncio."""
+    from tiercast import direct_loop  # noqa: PLC0415 as above
+
+    return direct_loop.identify_loop
+
+
+def _close_slots(slots: dict[Hashable, _Slot]) -> None:
+    with contextlib.suppress(KeyError):
+        while True:
+            slots.popitem()[1].close()

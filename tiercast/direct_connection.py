@@ -1,0 +1,323 @@
+"""The client's end of a direct connection, which carries many requests at the same time.
+
+A connection has no thread of its own. One of the callers that are waiting reads the socket for all of them, so a lone
+caller gets its response without a switch of threads.
+
+Invariants:
+
+- Once a connection has failed, every unfinished request on it raises `OSError`.
+- A forked child touches neither the socket nor the lock of its parent's connection.
+"""
+
+import collections
+import contextlib
+import math
+import select
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+from coordinator import errors
+from coordinator.apitypes import frames
+from coordinator.client import connections
+from coordinator.client.portable import ownership
+from tiercast import direct_requests
+
+CHECK_S = 1.0  # how often a waiting caller checks that the coordinator still responds
+PING_S = 2.5  # of silence before a ping, and again before the coordinator counts as frozen
+_RECORDS = 64  # read at a time, so that an event loop can run its other tasks
+_RECORD_BYTES = 16 * 1024
+
+
+class Exchange:
+    """One request with the responses that its caller has not read yet."""
+
+    __slots__ = ("consumed_bytes", "is_finished", "number", "responses", "wake")
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.responses: collections.deque[frames.Response] = collections.deque()
+        self.wake: Callable[[], object] | None = None
+        self.consumed_bytes = 0
+        self.is_finished = False
+
+
+class Connection:
+    """The part of a connection that does not depend on how its callers wait."""
+
+    def __init__(self, connected: ssl.SSLSocket, url: str) -> None:
+        self.url = url
+        self.opened_at = self._received_at = time.monotonic()
+        self.failure: str = ""
+        self._socket = connected
+        self._process = ownership.current_process()
+        self._lock = threading.Lock()
+        self._parser = frames.Parser(frames.SERVER_FRAMES, frames.RESPONSE_BYTES)
+        self._unsent = bytearray()
+        self._exchanges: dict[int, Exchange] = {}
+        self._abandoned: collections.deque[Exchange] = collections.deque()
+        self._number = 0
+        self._pinged_at: float | None = None
+        self._is_retired = False
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._exchanges
+
+    def is_usable(self) -> bool:
+        """Return whether a new request may be sent. An idle connection is first checked for its end."""
+        if self.failure or self._is_retired:
+            return False
+        if ownership.is_foreign(self._socket):
+            self.failure = "the connection's file descriptor was closed"
+            self._close_sockets()
+        elif not self._exchanges:
+            with self._locked():
+                if not self._exchanges:
+                    self._transfer()
+        return not self.failure
+
+    def start(self, request: direct_requests.Request) -> Exchange:
+        """Send a request. The caller must pass the result to `finish`."""
+        with self._locked():
+            if not self._exchanges:
+                self._received_at, self._pinged_at = time.monotonic(), None
+            self._number += 1
+            exchange = self._exchanges[self._number] = Exchange(self._number)
+            self._send(frames.Request(exchange.number, *request))
+        return exchange
+
+    async def receive(self, exchange: Exchange, timeout_s: float = math.inf) -> frames.Response:
+        """Return the next response to a request. Raises `OSError` if the connection fails or the time is up."""
+        if self._process != ownership.current_process() or (
+            not exchange.responses and ownership.is_foreign(self._socket)
+        ):
+            raise ConnectionError(self.failure or "the connection belongs to another process")
+        if not exchange.responses and not self.failure:
+            await self._wait(exchange, timeout_s)
+        if not exchange.responses:
+            raise ConnectionError(self.failure) if self.failure else TimeoutError("timed out")
+        response = exchange.responses.popleft()
+        if response.more:
+            exchange.consumed_bytes += len(response.body)
+            if exchange.consumed_bytes >= frames.WINDOW_BYTES // 2:
+                with self._locked():
+                    self._send(frames.Consumed(exchange.number, exchange.consumed_bytes))
+                exchange.consumed_bytes = 0
+        return response
+
+    def finish(self, exchange: Exchange) -> None:
+        """Forget a request, and cancel it if it is unfinished. This never waits, so a finalizer may call it."""
+        if self._process == ownership.current_process():
+            self._abandoned.append(exchange)
+            self._clean_up()
+
+    def retire(self) -> None:
+        """Close the connection as soon as it has no unfinished request. This never waits either."""
+        self._is_retired = True
+        if self._process == ownership.current_process():
+            self._clean_up()
+        else:
+            self._close_sockets()
+
+    def _clean_up(self) -> None:
+        """Do the work of `finish` and `retire`. If the lock is taken, its holder does that work afterwards."""
+        while self._abandoned or (self._is_retired and not self._exchanges and not self.failure):
+            if not self._lock.acquire(blocking=False):
+                return
+            try:
+                while self._abandoned:
+                    exchange = self._abandoned.popleft()
+                    if self._exchanges.pop(exchange.number, None) and not exchange.is_finished:
+                        self._cancel(exchange)
+                if self._is_retired and not self._exchanges:
+                    self._fail("the client was closed")
+            finally:
+                self._lock.release()
+
+    def _cancel(self, exchange: Exchange) -> None:
+        if not self.failure and not ownership.is_foreign(self._socket):
+            self._unsent += frames.encode(frames.Cancel(exchange.number))
+            with contextlib.suppress(OSError):  # the next reader notices the failure
+                self._write()
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Hold the lock. An interruption, such as Ctrl-C, may lose a part of a frame, and so ends the connection."""
+        with self._lock:
+            try:
+                yield
+            except (OSError, errors.ProtocolError) as error:
+                self._fail(
+                    error.message
+                    if isinstance(error, errors.ProtocolError)
+                    else connections.failure_reason(error)
+                )
+            except BaseException:
+                self._fail("a call was interrupted")
+                raise
+        if self._abandoned or self._is_retired:
+            self._clean_up()
+
+    # --- with the lock held -------------------------------------------------------------------------------------------
+
+    def _send(self, frame: frames.FromClient) -> None:
+        if not self.failure:
+            self._unsent += frames.encode(frame)
+            self._flush()
+
+    def _write(self) -> None:
+        try:
+            while self._unsent:
+                del self._unsent[: self._socket.send(self._unsent[:_RECORD_BYTES])]
+        except (ssl.SSLWantWriteError, ssl.SSLWantReadError):
+            pass
+
+    def _transfer(self) -> None:
+        """Deliver the responses that have arrived, and send what the socket accepts."""
+        if self.failure:
+            return
+        for _ in range(_RECORDS):
+            try:
+                data = self._socket.recv(_RECORD_BYTES)
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                break
+            if not data:
+                raise ConnectionError("the server closed the connection")
+            self._received_at, self._pinged_at = time.monotonic(), None
+            self._parser.feed(data)
+            while (frame := self._parser.take()) is not None:
+                if isinstance(frame, frames.Response):
+                    self._deliver(frame)
+        self._write()
+
+    def _deliver(self, response: frames.Response) -> None:
+        if response.number == frames.CONNECTION:
+            raise ConnectionError(f"the server closed the connection with the error {response.code}")
+        if (exchange := self._exchanges.get(response.number)) is not None:
+            exchange.is_finished = not response.more
+            exchange.responses.append(response)
+            if exchange.wake is not None:
+                exchange.wake()
+
+    def _check_silence(self) -> None:
+        """Detect a frozen coordinator, whose kernel still acknowledges packets. Call `_transfer` first."""
+        now = time.monotonic()
+        if self._pinged_at is not None and now - self._pinged_at > PING_S:
+            raise TimeoutError("timed out")
+        if self._pinged_at is None and now - self._received_at > PING_S:
+            self._pinged_at = now
+            self._send(frames.Ping())
+
+    def _fail(self, reason: str) -> None:
+        if not self.failure:
+            self.failure = reason
+            self._unsent = bytearray()
+            for exchange in self._exchanges.values():
+                if exchange.wake is not None:
+                    exchange.wake()
+            self._release()
+
+    def _close_sockets(self) -> None:
+        ownership.close(self._socket)
+
+    # --- for each kind of caller --------------------------------------------------------------------------------------
+
+    async def _wait(self, exchange: Exchange, timeout_s: float) -> None:
+        """Wait until the request has a response, the connection has failed or the time is up."""
+        raise NotImplementedError
+
+    def _flush(self) -> None:
+        """Start sending the unsent frames."""
+        raise NotImplementedError
+
+    def _release(self) -> None:
+        """Close the sockets once nobody waits for them."""
+        raise NotImplementedError
+
+
+class ThreadConnection(Connection):
+    """A connection for blocking callers in any number of threads."""
+
+    def __init__(self, connected: ssl.SSLSocket, url: str) -> None:
+        super().__init__(connected, url)
+        self._alarm, self._trigger = map(ownership.register, socket.socketpair())
+        """A pair of sockets with which other threads interrupt the reader's wait."""
+        self._alarm.settimeout(0)
+        self._trigger.settimeout(0)
+        self._reader: Exchange | None = None
+        """The request whose caller waits for the socket."""
+        self._reading_thread = 0
+        self._sleepers: dict[Exchange, None] = {}
+
+    async def _wait(self, exchange: Exchange, timeout_s: float) -> None:
+        deadline = time.monotonic() + timeout_s
+        try:
+            while not (exchange.responses or self.failure) and (left_s := deadline - time.monotonic()) > 0:
+                self._wait_once(exchange, min(left_s, CHECK_S))
+        finally:
+            with self._locked():
+                exchange.wake = None
+                self._sleepers.pop(exchange, None)
+                if self._reader is exchange:
+                    self._reader = None
+                if self.failure:
+                    self._release()
+                elif self._reader is None and self._sleepers:
+                    successor = next(iter(self._sleepers))
+                    assert successor.wake is not None
+                    successor.wake()
+
+    def _wait_once(self, exchange: Exchange, timeout_s: float) -> None:
+        """Wait for the socket, or sleep while another thread does. A sleeper whose time is up reads the socket too,
+        because a signal handler may be keeping the reader busy.
+        """
+        woken = None
+        with self._lock:
+            if exchange.responses or self.failure:
+                return
+            if self._reader is None or self._reader is exchange:
+                self._reader, self._reading_thread = exchange, threading.get_ident()
+                self._sleepers.pop(exchange, None)
+                exchange.wake = self._interrupt_reader
+            else:
+                woken = threading.Event()
+                self._sleepers[exchange], exchange.wake = None, woken.set
+        if woken is None:
+            is_interrupted = self._poll(timeout_s)
+        elif woken.wait(timeout_s):
+            return
+        else:
+            is_interrupted = False
+        with self._locked():
+            if is_interrupted:
+                self._alarm.recv(4096)
+            self._transfer()
+            self._check_silence()
+
+    def _poll(self, timeout_s: float) -> bool:
+        """Wait for the socket, and return whether another thread has interrupted the wait."""
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
+        poller.register(self._alarm, select.POLLIN)
+        return any(descriptor == self._alarm.fileno() for descriptor, _ in poller.poll(1000 * timeout_s))
+
+    def _interrupt_reader(self) -> None:
+        if self._reader is not None and self._reading_thread != threading.get_ident():
+            with contextlib.suppress(BlockingIOError):
+                self._trigger.send(b"\0")
+
+    def _flush(self) -> None:
+        self._write()
+        if self._unsent:
+            self._interrupt_reader()
+
+    def _release(self) -> None:
+        if self._reader is None:
+            self._close_sockets()
+
+    def _close_sockets(self) -> None:
+        for connected in (self._socket, self._alarm, self._trigger):
+            ownership.close(connected)

@@ -1,0 +1,101 @@
+"""A direct connection for the tasks of one asyncio event loop.
+
+The loop knows the socket only while a task is waiting. An idle connection can therefore be closed from any thread, and
+can outlive its loop.
+"""
+
+import asyncio
+import functools
+import math
+import ssl
+
+from coordinator.client.portable import ownership
+from tiercast import direct_connection
+
+
+class LoopConnection(direct_connection.Connection):
+    """A connection whose callers all run in one event loop at a time."""
+
+    def __init__(self, connected: ssl.SSLSocket, url: str) -> None:
+        super().__init__(connected, url)
+        self._descriptor = connected.fileno()
+        self._waiters = 0
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The loop in which the socket is registered."""
+        self._check: asyncio.TimerHandle | None = None
+        self._is_flush_scheduled = self._waits_for_space = False
+
+    async def _wait(self, exchange: direct_connection.Exchange, timeout_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        woken: asyncio.Future[None] = loop.create_future()
+        exchange.wake = wake = functools.partial(_resolve, woken)
+        # The loop reports sockets before timers, so a response that arrived while the loop was busy still counts.
+        timer = None if timeout_s == math.inf else loop.call_later(timeout_s, wake)
+        self._waiters += 1
+        try:
+            if self._loop is None:
+                self._loop = loop
+                loop.add_reader(self._descriptor, self._on_ready)
+                self._check = loop.call_later(direct_connection.CHECK_S, self._on_check)
+                self._follow_unsent()
+            await woken
+        finally:
+            exchange.wake = None
+            self._waiters -= 1
+            if timer is not None:
+                timer.cancel()
+            if not self._waiters:
+                self._unregister()
+
+    def _on_ready(self) -> None:
+        self._is_flush_scheduled = False
+        if self._loop is not None:
+            with self._locked():
+                self._transfer()
+                self._follow_unsent()
+
+    def _on_check(self) -> None:
+        assert self._loop is not None
+        self._check = self._loop.call_later(direct_connection.CHECK_S, self._on_check)
+        with self._locked():
+            self._transfer()
+            self._check_silence()
+
+    def _flush(self) -> None:
+        """Send at once if no other task is waiting. Otherwise, combine the requests of this iteration of the loop."""
+        if self._loop is None:
+            self._write()
+        elif not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._loop.call_soon(self._on_ready)
+
+    def _follow_unsent(self) -> None:
+        if self._loop is not None and bool(self._unsent) != self._waits_for_space:
+            self._waits_for_space = bool(self._unsent)
+            if self._waits_for_space:
+                self._loop.add_writer(self._descriptor, self._on_ready)
+            else:
+                self._loop.remove_writer(self._descriptor)
+
+    def _unregister(self) -> None:
+        loop, self._loop = self._loop, None
+        if loop is not None and not loop.is_closed() and self._process == ownership.current_process():
+            assert self._check is not None
+            self._check.cancel()
+            loop.remove_reader(self._descriptor)
+            if self._waits_for_space:
+                loop.remove_writer(self._descriptor)
+        self._is_flush_scheduled = self._waits_for_space = False
+
+    def _release(self) -> None:
+        self._unregister()
+        self._close_sockets()
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+def identify_loop() -> tuple[asyncio.AbstractEventLoop, type[LoopConnection]]:
+    return asyncio.get_running_loop(), LoopConnection

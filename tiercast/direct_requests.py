@@ -1,0 +1,69 @@
+"""Translates the client's HTTP requests into the requests of a direct connection. This module does no I/O.
+
+A request that the web role would reject as malformed has no translation. It is sent over HTTPS, so that its error is
+the same with and without a direct connection.
+"""
+
+import re
+from typing import NamedTuple
+
+import msgspec
+
+from coordinator.apitypes import base, frames, kv
+from coordinator.client import api_client, key_requests
+
+_NUMBERS = range(10**15)  # that a query may contain
+_KEY_CHARACTERS = 1024  # a longer key is invalid, and may not fit into a URL
+_LEASE_PATH = re.compile(rf"{key_requests.KV}/leases/(\d{{1,19}})/(keepalive|revoke)", re.ASCII)
+_LEASE_VERBS = {"keepalive": base.Verb.KV_KEEPALIVE, "revoke": base.Verb.KV_REVOKE}
+_KEYS, _WATCH = f"{key_requests.KV}/keys?", f"{key_requests.KV}/watch?"
+_TXN, _GRANT = f"{key_requests.KV}/txn", f"{key_requests.KV}/leases"
+
+
+class Request(NamedTuple):
+    verb: str
+    body: bytes
+    request_id: str = ""
+
+
+def translate(ask: api_client.Ask) -> Request | None:
+    """Return the same request for a direct connection, or None if it must be sent over HTTPS."""
+    try:
+        return _translate_read(ask) if ask.method == "GET" else _translate_change(ask)
+    except msgspec.DecodeError:
+        return None
+
+
+def stream(key: str, revision: int, *, prefix: bool) -> Request | None:
+    """Return the request that streams a watch, or None if the watch must use long polls."""
+    poll = translate(key_requests.get("watch", {"key": key, "prefix": prefix, "revision": revision}))
+    return None if poll is None else Request(frames.STREAM, poll.body)
+
+
+def _translate_read(ask: api_client.Ask) -> Request | None:
+    if not ask.parameters or not ask.path.startswith((_KEYS, _WATCH)):
+        return None
+    fields = dict(ask.parameters)
+    request: kv.Range | kv.Watch
+    if ask.path.startswith(_KEYS):
+        verb, request = base.Verb.KV_GET, msgspec.convert(fields, kv.Range)
+    else:
+        fields["wait_s"] = float(str(fields.pop("wait", "0")).removesuffix("s"))
+        verb, request = base.Verb.KV_WATCH, msgspec.convert(fields, kv.Watch)
+    if request.revision not in _NUMBERS or len(request.key) > _KEY_CHARACTERS:
+        return None
+    return Request(verb, msgspec.json.encode(request))
+
+
+def _translate_change(ask: api_client.Ask) -> Request | None:
+    key = ask.headers.get("Idempotency-Key", "")
+    if ask.path == _TXN and len(ask.body) + len(key) + len(',"request":""') <= frames.BODY_BYTES:
+        txn = msgspec.structs.replace(msgspec.json.decode(ask.body, type=kv.Txn), request=key)
+        return Request(base.Verb.KV_TXN, msgspec.json.encode(txn), key)
+    if ask.path == _GRANT:
+        return Request(
+            base.Verb.KV_GRANT, msgspec.json.encode(msgspec.json.decode(ask.body, type=kv.Grant)), key
+        )
+    if match := _LEASE_PATH.fullmatch(ask.path):
+        return Request(_LEASE_VERBS[match[2]], msgspec.json.encode(kv.LeaseAsked(lease=int(match[1]))), key)
+    return None

@@ -1,0 +1,82 @@
+"""Follows a watch for both clients: as a stream on a direct connection, and otherwise with long polls."""
+
+from coordinator import errors
+from coordinator.apitypes import kv
+from coordinator.client import api_client
+from tiercast import direct, direct_connection, direct_requests, items, operations, transactions, transport
+
+
+class Watch:
+    """One watch. Each stream or poll starts after the last revision that the program has received, so no change is lost
+    or repeated when the path changes.
+    """
+
+    def __init__(self, key: str, revision: int, *, prefix: bool) -> None:
+        transactions.check_key(key)
+        self._key, self._prefix, self._revision = key, prefix, revision
+        self._stream: tuple[direct_connection.Connection, direct_connection.Exchange] | None = None
+
+    async def next(self, api: transport.Transport) -> operations.Changes:
+        """Wait for the next batch that has events or is a reset. Temporary errors are retried for ever."""
+        while True:
+            changes = await self._receive(api)
+            if changes is not None:
+                self._revision = changes.revision + 1
+                if changes.events or changes.reset:
+                    return changes
+
+    def close(self) -> None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            stream[0].finish(stream[1])
+
+    async def _receive(self, api: transport.Transport) -> operations.Changes | None:
+        if api.channel is not None:
+            with api.channel.using(api.runtime) as is_allowed:
+                if is_allowed and self._stream is None:
+                    await self._open_stream(api, api.channel)
+                if is_allowed and self._stream is not None:
+                    return await self._read_stream(api, *self._stream)
+        self.close()
+        return await operations.poll(api, self._key, prefix=self._prefix, revision=self._revision)
+
+    async def _open_stream(self, api: transport.Transport, channel: direct.Channel) -> None:
+        # During an outage, one thread probes the system instead of every watch.
+        while (connection := await channel.connection(api.runtime, direct.STREAM_WAIT_S)) is None:
+            if not channel.is_pending(api.runtime):
+                return
+            await api.pause()
+        if self._revision and (
+            request := direct_requests.stream(self._key, self._revision, prefix=self._prefix)
+        ):
+            self._stream = connection, connection.start(request)
+
+    async def _read_stream(
+        self,
+        api: transport.Transport,
+        connection: direct_connection.Connection,
+        exchange: direct_connection.Exchange,
+    ) -> operations.Changes | None:
+        try:
+            response = await connection.receive(exchange)
+            answer = transport.to_answer(response)
+        except OSError:
+            self.close()
+            return None
+        except errors.TiercastError as error:
+            self.close()
+            if not transport.is_temporary(error):
+                raise transport.to_typed_error(error) from None
+            if api_client.code_of(error) == errors.NoCoordinatorError.code:
+                connection.retire()
+            await api.pause()
+            return None
+        if not response.more:
+            self.close()
+            return None
+        batch = answer.as_(kv.Watched)
+        if batch.reset:
+            self.close()
+            self._revision = 0
+            return None
+        return operations.Changes(batch.revision, items.name_batch_keys(batch).events)
