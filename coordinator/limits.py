@@ -136,6 +136,9 @@ KV_TXN_BYTES = STORE_VALUE_BYTES + 4096  # the largest value, with its key and a
 KV_TXN_OPERATIONS = 128  # the same as etcd's default
 KV_PAGE_KEYS = 1000
 KV_EVENTS_PER_TURN = 500  # of a large change, before the event loop serves others; about a millisecond
+KV_TURN_PAUSE_S = (
+    0.001  # after such a part; without a real pause, the thread that syncs the log rarely gets the GIL
+)
 KV_DELETE_KEYS = 10_000  # per prefix deletion, which blocks other writes for about 50 ms
 KV_PAGE_BYTES = 4 * 1024 * 1024  # per response; other frames are sent between its chunks
 KV_LEASES = 12_000  # per account: 10,000 programs stay below the level at which a problem opens

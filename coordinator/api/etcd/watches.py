@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import anyio
 import anyio.abc
-import anyio.lowlevel
 import grpc
 import msgspec
 from aetcd.rpc import kv_pb2, rpc_pb2
@@ -269,7 +268,7 @@ class _Watches:
             if excluding_filter(event) not in followed.request.filters:
                 changes.append(await self._with_previous_value(followed, event))
             if not count % limits.KV_EVENTS_PER_TURN:
-                await anyio.lowlevel.checkpoint()
+                await anyio.sleep(limits.KV_TURN_PAUSE_S)
         for part in split_events(changes):
             last = part[-1].event.item.mod_revision
             revision = batch.revision if part[-1] is changes[-1] else last
@@ -287,7 +286,7 @@ class _Watches:
         response.header.revision = revision
         for start in range(0, len(changes), limits.KV_EVENTS_PER_TURN):
             if start:
-                await anyio.lowlevel.checkpoint()
+                await anyio.sleep(limits.KV_TURN_PAUSE_S)
             response.events.extend(map(encode_event, changes[start : start + limits.KV_EVENTS_PER_TURN]))
         return response
 

@@ -7,7 +7,6 @@ Stored and pending data together never exceed the quota. The configuration does 
 import operator
 
 import anyio
-import anyio.lowlevel
 
 from coordinator import errors, limits
 from coordinator.config import upward_keys
@@ -34,6 +33,8 @@ class Usage:
         self._advanced: anyio.Event | None = None
         self._counted = anyio.Event()
         self._is_counted = False
+        self._counting = 0
+        """The revision of the last change that was too large to count at once."""
         self.size_bytes = 0
         self.revision = 0
 
@@ -75,9 +76,12 @@ class Usage:
     async def wait_for_revision(self, revision: int) -> None:
         """Wait until the count includes a write of users' keys. Raises `TimeoutError` if that takes too long."""
         with anyio.fail_after(COUNTED_S):
-            while self.revision < revision:
-                self._advanced = self._advanced or anyio.Event()
-                await self._advanced.wait()
+            await self._wait_until(revision)
+
+    async def _wait_until(self, revision: int) -> None:
+        while self.revision < revision:
+            self._advanced = self._advanced or anyio.Event()
+            await self._advanced.wait()
 
     async def follow(self) -> None:
         """Watch the users' keys and keep their count and size current, until the task is cancelled. Raises
@@ -89,7 +93,8 @@ class Usage:
                 batch = await watch.next()
                 for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
                     if start:
-                        await anyio.lowlevel.checkpoint()
+                        self._counting = batch.revision
+                        await anyio.sleep(limits.KV_TURN_PAUSE_S)
                     self._count(batch.events[start : start + limits.KV_EVENTS_PER_TURN])
                 self._finish_batch(batch)
         finally:
@@ -127,11 +132,12 @@ class Usage:
             self._counted.set()
 
     async def wait_until_counted(self) -> None:
-        """Wait until the initial count of all keys is complete. Raises `NoCoordinatorError` if the count takes
+        """Wait until the initial count of all keys, and that of a large change, is complete. Raises `NoCoordinatorError` if the count takes
         too long.
         """
         with anyio.move_on_after(COUNTED_S):
             await self._counted.wait()
+            await self._wait_until(self._counting)
             return
         raise errors.NoCoordinatorError(
             "the coordinator is still counting the keys under /kv/", hint="try again shortly"
@@ -149,9 +155,7 @@ class Usage:
         try:
             return self._reserve(puts)
         except errors.NoSpaceError:
-            await (
-                anyio.lowlevel.checkpoint()
-            )  # the count may be about to include a write that has freed space
+            await self.wait_until_counted()  # the count may be about to include a write that has freed space
         return self._reserve(puts)
 
     def _reserve(self, puts: dict[bytes, int]) -> "Reservation":

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from typing import Final
 
 import anyio
-import anyio.lowlevel
 import msgspec
 
 from coordinator import errors, limits
@@ -219,7 +218,7 @@ async def _watch_response(
         if count and event.item.mod_revision != last and (count >= EVENTS or size > limits.KV_PAGE_BYTES):
             return kv_types.Watched(revision=last, events=tuple(items))
         if count and not count % limits.KV_EVENTS_PER_TURN:
-            await anyio.lowlevel.checkpoint()
+            await anyio.sleep(limits.KV_TURN_PAUSE_S)
         last, item = event.item.mod_revision, key_access.to_api_item(event.item, encoding=encoding)
         items.append(kv_types.Event(type="delete" if event.deleted else "put", item=item))
     return kv_types.Watched(revision=revision, events=tuple(items))

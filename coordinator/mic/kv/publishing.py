@@ -8,7 +8,6 @@ import sys
 from collections.abc import Iterator
 
 import anyio
-import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
@@ -211,7 +210,7 @@ async def _published_part(source: origin.Origin, batch: port.Batch) -> port.Batc
     for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
         part = batch.events[start : start + limits.KV_EVENTS_PER_TURN]
         events += (event for event in part if source.is_published(event.item.key))
-        await anyio.lowlevel.checkpoint()
+        await anyio.sleep(limits.KV_TURN_PAUSE_S)
     return port.Batch(batch.revision, tuple(events))
 
 

@@ -206,15 +206,16 @@ async def test_a_large_lease_ends_at_one_revision_for_watches_and_the_quota(
         lease = (await world.good(served, V.KV_GRANT, K.Grant(ttl_s=60.0)))["lease"]
         puts = tuple(commands.put(b"/kv/k%d" % n, b"v", lease=lease if n % 3 else 0) for n in range(900))
         after = (await world.store.commit(commands.Txn(success=puts))).revision + 1
+        await served.ctx.kv.usage.wait_for_revision(after - 1)
         live = [world.store.watch(b"/kv/k1", after, exact=exact) for exact in (True, False)]
         await world.store.revoke(lease)
         assert [len((await watch.next()).events) for watch in live] == [1, 75]
+        assert (await world.good(served, V.KV_USAGE, K.Nothing()))["keys"] == 300
         watched = await world.good(
             served, V.KV_WATCH, K.Watch(key="k", prefix=True, revision=after, wait_s=5.0)
         )
         assert [event["item"]["mod_revision"] for event in watched["events"]] == [after] * 600
-        await served.ctx.kv.usage.wait_for_revision(after)
-        assert served.ctx.kv.usage.keys == len((await world.store.scan(b"/kv/")).items) == 300
+        assert len((await world.store.scan(b"/kv/")).items) == 300
 
 
 def test_only_the_responses_of_a_busy_account_are_delayed() -> None:
