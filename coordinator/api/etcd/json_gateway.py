@@ -117,12 +117,8 @@ class _Context:
 
     def __init__(self, call: http_calls.Call) -> None:
         self._call = call
-        self.peer, self.auth_context, self.token, self.room = (
-            call.peer,
-            call.auth_context,
-            call.token,
-            call.reserve_response,
-        )
+        self.peer, self.auth_context, self.token = call.peer, call.auth_context, call.token
+        self.reserve_response = call.reserve_response
 
     async def abort(self, status: grpc.StatusCode, message: str) -> None:
         raise _RefusedError(status, message)
