@@ -8,7 +8,6 @@ standby group becomes active.
 import contextvars
 import functools
 import re
-import traceback
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -26,15 +25,13 @@ from coordinator.config.compiler import (
     sandbox,
     source,
     template_dialect,
+    template_errors,
     template_samples,
     template_values,
     template_warnings,
     values,
 )
 
-_UNDEFINED = re.compile(r"'(\w+)' is undefined|has no attribute '(\w+)'|attribute '(\w+)' of .* is unsafe")
-_NO_FILTER = re.compile(r"No (filter|test) named '(\w+)'")
-_FAILURES = (jinja2.TemplateError, ArithmeticError, TypeError, ValueError, LookupError, AttributeError)
 _VARIABLE = re.compile(r"\{var:([^\s{}]+)\}")
 
 
@@ -269,19 +266,19 @@ def _render_and_report(context: values.Context, leaf: parameters.Leaf, meter: sa
     try:
         compiled = _compile_template(text, is_mode_0_3=system.is_mode_0_3)
         result = _render(context, leaf, compiled, meter)
-    except _FAILURES as error:
-        last = next(reversed(rendering.doubts), None)
+    except template_errors.FAILURES as error:
+        last = next(reversed(rendering.warnings), None)
         if (
             last is not None
             and last.rejection
-            and last.line == _failed_line(error)
+            and last.line == (template_errors.find_line(error) or 1)
             and isinstance(error, TypeError)
         ):
             _reject(context, text, last)
         else:
             _report(context, text, error)
         return ""
-    warnings = list(rendering.doubts)
+    warnings = rendering.warnings
     late = next((warning for warning in warnings if warning.rejection), None)
     if late and not any(_may_be_right(context, leaf, compiled, result, n) for n in template_samples.SETS):
         _reject(context, text, late)
@@ -336,7 +333,7 @@ def _may_be_right(
 
     try:
         wanted = _render(context, leaf, compiled, sandbox.Meter(), sample)
-    except (*_FAILURES, sandbox.LimitExceededError):
+    except (*template_errors.FAILURES, sandbox.LimitExceededError):
         return True  # the samples do not suit this template
     filled = late_values.fill_placement
     return filled(filled(wanted)) == filled(
@@ -349,15 +346,6 @@ def _reject(context: values.Context, text: str, warning: template_warnings.Templ
     context.error(_line(text, warning.line), message, warning.hint)
 
 
-def _failed_line(error: Exception) -> int:
-    if isinstance(error, jinja2.TemplateSyntaxError):
-        return error.lineno
-    frames = [
-        frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME
-    ]
-    return (frames[-1].lineno or 1) if frames else 1
-
-
 def _line(text: str, number: int) -> str:
     lines = text.split("\n")
     return lines[min(number, len(lines)) - 1].strip()
@@ -367,43 +355,17 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
     """Report an exception from a file template as a validation error that points to the responsible word or line of
     the template.
     """
-    number = _failed_line(error)
-    line = _line(text, number or 1)
-    reason = (error.message or "") if isinstance(error, jinja2.TemplateError) else ""
-    if isinstance(error, template_values.HintedError):
-        context.error(line, f"line {number} of the file template cannot be evaluated: {reason}", error.hint)
-    elif undefined := _UNDEFINED.search(reason):
-        _report_undefined(context, line, undefined[1] or undefined[2] or undefined[3])
-    elif missing := _NO_FILTER.search(reason):
-        hint = findings.suggest(
-            missing[2], sandbox.FILTERS, f"the available filters are {', '.join(sandbox.FILTERS)}"
-        )
-        context.error(
-            missing[2],
-            f"the file template uses the unknown {missing[1]} {missing[2]!r}",
-            hint if missing[1] == "filter" else "",
-        )
+    number = template_errors.find_line(error) or 1
+    line = _line(text, number)
+    reason, hint = template_errors.explain(error)
+    if undefined := template_errors.find_undefined_name(error):
+        _report_undefined(context, line, undefined)
+    elif unknown := template_errors.find_unknown_filter(error):
+        context.error(unknown[1], f"the file template uses the {reason}", hint)
     elif isinstance(error, jinja2.TemplateSyntaxError):
-        hint = (
-            "to keep `{#` as text, put it between {% raw %} and {% endraw %}" if "comment" in reason else ""
-        )
-        context.error(
-            line, f"line {number} of the file template has a syntax error: {reason.rstrip('.')}", hint
-        )
+        context.error(line, f"line {number} of the file template has a syntax error: {reason}", hint)
     else:
-        reason = reason or (
-            "an expression divides by zero"
-            if isinstance(error, ZeroDivisionError)
-            else "an operation or filter received a value of the wrong type"
-        )
-        hint = (
-            ""
-            if isinstance(error, jinja2.TemplateError)
-            else "convert values with the filters `int` and `string`"
-        )
-        context.error(
-            line, f"line {number} of the file template cannot be evaluated: {reason.rstrip('.')}", hint
-        )
+        context.error(line, f"line {number} of the file template cannot be evaluated: {reason}", hint)
 
 
 def _report_undefined(context: values.Context, line: str, name: str) -> None:

@@ -27,6 +27,8 @@ class File(msgspec.Struct, frozen=True):
     has_placeholders: bool
     sample: Callable[[re.Match[str]], str] | None = None
     """If set, operations see these values instead of the other placeholders."""
+    has_references: bool = True
+    """Whether the addresses and ports of roles are filled in later, as they are in every file of a document."""
 
 
 FILE: contextvars.ContextVar[File] = contextvars.ContextVar("file")
@@ -36,11 +38,12 @@ def find_placeholders(value: object) -> list[re.Match[str]]:
     """Return the placeholders in a text whose values the template does not know."""
     if not isinstance(value, str) or "{" not in value:
         return []
-    has_placeholders = FILE.get().has_placeholders
+    file = FILE.get()
     return [
         match
         for match in placeholders.matches(value, placeholders.Filler.COMPILER)
-        if (has_placeholders and _is_known(match)) or (match["argument"] and match["kind"] in _NETWORK)
+        if (file.has_placeholders and _is_known(match))
+        or (file.has_references and match["argument"] and match["kind"] in _NETWORK)
     ]
 
 

@@ -42,8 +42,10 @@ class LimitExceededError(Exception):
 class Meter:
     """Counts the evaluation steps that rendering one template has used."""
 
-    def __init__(self) -> None:
+    def __init__(self, size_limit: int = limits.STRING_BYTES) -> None:
         self.steps = 0
+        self.size_limit = size_limit
+        """The most characters in the result, and in each value."""
 
     def spend(self, steps: int) -> None:
         """Count `steps` more evaluation steps for the template being rendered. Raises `LimitExceededError` if the total
@@ -72,11 +74,15 @@ class Function:
         return "<function>"
 
 
-def _check_size(size: int) -> None:
+def _check_size(size: int, *, is_text: bool = True) -> None:
+    """Reject a value that is too large. A meter can raise the limit only for text, whose characters cost little memory."""
     if size > limits.STRING_BYTES:
-        raise LimitExceededError(
-            f"the file template builds a value that is too large (limit {limits.STRING_BYTES:,} characters)"
-        )
+        meter = METER.get(None)
+        limit = meter.size_limit if meter is not None and is_text else limits.STRING_BYTES
+        if size > limit:
+            raise LimitExceededError(
+                f"the file template builds a value that is too large (limit {limit:,} characters)"
+            )
 
 
 def _charge_size(value: Any) -> Any:  # noqa: ANN401 any value of a template
@@ -176,7 +182,7 @@ class _Namespace(jinja2.utils.Namespace):
 
 def _range(*args: int) -> list[int]:
     numbers = range(*args)
-    _check_size(len(numbers))
+    _check_size(len(numbers), is_text=False)
     return list(numbers)
 
 
@@ -236,7 +242,7 @@ class _Environment(template_dialect.Environment):
         elif operator == "*":
             for sequence, times in ((left, right), (right, left)):
                 if isinstance(sequence, str | list | tuple) and isinstance(times, int):
-                    _check_size(len(sequence) * times)
+                    _check_size(len(sequence) * times, is_text=isinstance(sequence, str))
         return _charge_size(super().call_binop(context, operator, _charge_size(left), _charge_size(right)))
 
     def is_safe_callable(self, obj: object) -> bool:

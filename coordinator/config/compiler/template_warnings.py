@@ -29,6 +29,10 @@ class Rendering(msgspec.Struct):
     doubts: dict[TemplateWarning, None] = {}
     is_mode_0_5: bool = False
 
+    @property
+    def warnings(self) -> list[TemplateWarning]:
+        return list(self.doubts)
+
 
 CURRENT: contextvars.ContextVar[Rendering] = contextvars.ContextVar("rendering")
 
