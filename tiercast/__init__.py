@@ -14,6 +14,7 @@ from tiercast.entries import Entry
 from tiercast.leases import Lease, Lock
 from tiercast.local import Local
 from tiercast.outcome import Outcome
+from tiercast.registrations import Registration
 from tiercast.shared import (
     ConflictError,
     Event,
@@ -39,5 +40,5 @@ __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
-    "UsageError", "Entry", "LocalWrite", "Service",
+    "UsageError", "Entry", "LocalWrite", "Registration", "Service",
 ]  # fmt: skip

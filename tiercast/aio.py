@@ -30,6 +30,7 @@ from tiercast import (
     local,
     operations,
     outcome,
+    registrations,
     transactions,
     transport,
     watches,
@@ -258,6 +259,18 @@ class Client:
             yield lease
         finally:
             await lease.end(_ASYNCIO)
+
+    @contextlib.asynccontextmanager
+    async def register(
+        self, key: str, value: str | bytes, ttl: float = 10.0
+    ) -> AsyncIterator[registrations.Registration]:
+        """Keep a key in the store for the duration of an `async with` block, and write it again after an outage."""
+        registration = self.blocking.register(key, value, ttl)
+        await registration.begin(_ASYNCIO)
+        try:
+            yield registration
+        finally:
+            await registration.end(_ASYNCIO)
 
     def lock(
         self,

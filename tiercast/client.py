@@ -9,7 +9,7 @@ from coordinator.client import selection
 from coordinator.client.portable import runtimes
 from coordinator.host import contexts
 from coordinator.support import service_messages
-from tiercast import entries, leases, operations, outcome, transactions, transport, watches
+from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
 
 Changes = operations.Changes
 
@@ -43,17 +43,22 @@ class Client:
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
-    def get(self, key: str) -> kv.Item | None:
-        """Return a key with its value, or None if it does not exist."""
-        return runtimes.run(operations.get(self._api, key))
+    def get(self, key: str, *, revision: int = 0) -> kv.Item | None:
+        """Return a key with its value, or None if it does not exist. With `revision`, return the key as it was at that
+        revision, or raise `ConflictError` if the store does not have the revision.
+        """
+        return runtimes.run(operations.get(self._api, key, revision=revision))
 
-    def get_prefix(self, prefix: str) -> tuple[kv.Item, ...]:
+    def get_prefix(self, prefix: str, *, revision: int = 0) -> tuple[kv.Item, ...]:
         """Return all keys that start with a prefix, sorted by key. All keys are read at the same revision."""
-        return runtimes.run(operations.get_prefix(self._api, prefix))
+        return runtimes.run(operations.get_prefix(self._api, prefix, revision=revision))
 
-    def put(self, key: str, value: str | bytes, *, lease: int = 0) -> int:
-        """Set a key, and return the revision of the change. Raises `TooLargeError` if the value exceeds 1.5 MiB."""
-        return runtimes.run(operations.put(self._api, key, value, lease=lease))
+    def put(self, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None) -> int:
+        """Set a key, and return the revision of the change. Raises `TooLargeError` if the value exceeds 1.5 MiB.
+
+        With `ttl`, the key gets its own lease, which is not renewed, so the key is deleted after that many seconds.
+        """
+        return runtimes.run(operations.put(self._api, key, value, lease=lease, ttl=ttl))
 
     def delete(self, key: str, *, prefix: bool = False) -> int:
         """Delete a key or all keys with a prefix, and return the revision of the change."""
@@ -128,6 +133,12 @@ class Client:
     def lease(self, ttl: float = 30.0) -> leases.Lease:
         """Create a lease that is renewed in the background until it is revoked."""
         return leases.Lease(self._api, ttl)
+
+    def register(self, key: str, value: str | bytes, ttl: float = 10.0) -> registrations.Registration:
+        """Return a context manager that keeps a key in the store while its `with` block runs. The key disappears `ttl`
+        seconds after the program has died, and is written again after an outage.
+        """
+        return registrations.Registration(self._api, key, value, ttl)
 
     def lock(self, name: str, *, ttl: float = 30.0, timeout: float | None = None) -> leases.Lock:
         """Return the lock with this name, without acquiring it. Use the lock in a `with` statement to acquire and

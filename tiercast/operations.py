@@ -28,25 +28,38 @@ class Changes(msgspec.Struct, frozen=True):
     """If true, `events` lists every existing key, and the watcher must discard the keys that it knew before."""
 
 
-async def _read(api: transport.Transport, key: str, *, prefix: bool) -> kv.Ranged:
+async def _read(api: transport.Transport, key: str, *, prefix: bool, revision: int = 0) -> kv.Ranged:
     transactions.check_key(key)
-    return items.name_listing_keys(await key_requests.read_all(api.send, {"key": key, "prefix": prefix}))
+    if revision < 0:
+        raise errors.UsageError(f"a revision must not be negative: {revision}")
+    return items.name_listing_keys(
+        await key_requests.read_all(api.send, {"key": key, "prefix": prefix}, revision)
+    )
 
 
 async def _commit(api: transport.Transport, request: kv.Txn) -> kv.Done:
     return (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done)
 
 
-async def get(api: transport.Transport, key: str) -> kv.Item | None:
-    return next(iter((await _read(api, key, prefix=False)).items), None)
+async def get(api: transport.Transport, key: str, *, revision: int = 0) -> kv.Item | None:
+    return next(iter((await _read(api, key, prefix=False, revision=revision)).items), None)
 
 
-async def get_prefix(api: transport.Transport, prefix: str) -> tuple[kv.Item, ...]:
-    return (await _read(api, prefix, prefix=True)).items
+async def get_prefix(api: transport.Transport, prefix: str, *, revision: int = 0) -> tuple[kv.Item, ...]:
+    return (await _read(api, prefix, prefix=True, revision=revision)).items
 
 
-async def put(api: transport.Transport, key: str, value: str | bytes, *, lease: int = 0) -> int:
+async def put(
+    api: transport.Transport, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None
+) -> int:
     transactions.check_value_size(value)
+    if ttl is not None:
+        if lease:
+            raise errors.UsageError(
+                "`lease` and `ttl` cannot be used together", hint="pass only one of the two"
+            )
+        transactions.check_key(key)
+        lease = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl})).as_(kv.Lease).lease
     return (await _commit(api, transactions.request((), [transactions.Put(key, value, lease)], ()))).revision
 
 

@@ -77,9 +77,9 @@ def pages(
         yield cursor.accept(answer), answer.body
 
 
-async def read_all(send: Send, wanted: dict[str, Any]) -> kv.Ranged:
-    """Return all keys that the query `wanted` selects, as of one revision."""
-    cursor, read = _Cursor(wanted), []
+async def read_all(send: Send, wanted: dict[str, Any], revision: int = 0) -> kv.Ranged:
+    """Return all keys that the query `wanted` selects, as of `revision` or of the current revision."""
+    cursor, read = _Cursor(wanted, None, revision), []
     while not cursor.has_ended:
         read.append(cursor.accept(await send(cursor.request())))
     return kv.Ranged(revision=read[0].revision, items=tuple(item for page in read for item in page.items))

@@ -12,6 +12,7 @@ from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.client import api_client, polling
 from coordinator.host import contexts
+from tests.support import conditions
 from tiercast import rollouts, transport
 
 
@@ -107,6 +108,23 @@ def test_a_renewal_that_hangs_does_not_delay_the_next_attempt_at_another_address
     with client_of(FirstAddressHangs({"lease": 1, "ttl_s": 10, "left_s": 10})).lease(10) as lease:
         assert renewed.wait(9)
         assert lease.alive
+
+
+def test_a_registration_is_written_again_after_an_outage_and_revoked_at_the_end():
+    lease = {"lease": 1, "ttl_s": 0.3, "left_s": 0.3, "revision": 1}
+    api = Api(lease)
+    with client_of(api).register("a", "1", ttl=0.3) as registration:
+        api.script = [errors.UnreachableError("down")]
+        conditions.until(lambda: not registration.alive, "the lease is lost")
+        api.script = [lease | {"lease": 2}]
+        conditions.until(lambda: registration.alive, "the key is written again")
+    assert any(b'"lease":2' in request.body for request in api.asks)
+    assert any(request.path.endswith("leases/2/revoke") for request in api.asks)
+
+
+def test_a_put_takes_either_a_lease_or_a_time_to_live():
+    with pytest.raises(tiercast.UsageError):
+        client_of(Api({})).put("a", "1", lease=1, ttl=5)
 
 
 def test_the_key_of_an_item_is_its_name_whatever_the_value_is():
