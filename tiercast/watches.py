@@ -1,5 +1,7 @@
 """Follows a watch for both clients: as a stream on a direct connection, and otherwise with long polls."""
 
+from collections.abc import Callable
+
 from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.client import api_client
@@ -11,19 +13,27 @@ class Watch:
     or repeated when the path changes.
     """
 
-    def __init__(self, key: str, revision: int, *, prefix: bool) -> None:
+    def __init__(
+        self, key: str, revision: int, *, prefix: bool, on_outage: Callable[[], None] = lambda: None
+    ) -> None:
         transactions.check_key(key)
+        self._on_outage = on_outage
         self._key, self._prefix, self._revision = key, prefix, revision
         self._stream: tuple[direct_connection.Connection, direct_connection.Exchange] | None = None
 
     async def next(self, api: transport.Transport) -> operations.Changes:
         """Wait for the next batch that has events or is a reset. Temporary errors are retried for ever."""
         while True:
-            changes = await self._receive(api)
-            if changes is not None:
-                self._revision = changes.revision + 1
-                if changes.events or changes.reset:
-                    return changes
+            changes = await self.advance(api)
+            if changes is not None and (changes.events or changes.reset):
+                return changes
+
+    async def advance(self, api: transport.Transport) -> operations.Changes | None:
+        """Wait for one batch, which may be empty. Return None if the watch has been interrupted and will resume."""
+        changes = await self._receive(api)
+        if changes is not None:
+            self._revision = changes.revision + 1
+        return changes
 
     def close(self) -> None:
         stream, self._stream = self._stream, None
@@ -38,13 +48,17 @@ class Watch:
                 if is_allowed and self._stream is not None:
                     return await self._read_stream(api, *self._stream)
         self.close()
-        return await operations.poll(api, self._key, prefix=self._prefix, revision=self._revision)
+        changes = await operations.poll(api, self._key, prefix=self._prefix, revision=self._revision)
+        if changes is None:
+            self._on_outage()
+        return changes
 
     async def _open_stream(self, api: transport.Transport, channel: direct.Channel) -> None:
         # During an outage, one thread probes the system instead of every watch.
         while (connection := await channel.connection(api.runtime, direct.STREAM_WAIT_S)) is None:
             if not channel.is_pending(api.runtime):
                 return
+            self._on_outage()
             await api.pause()
         if self._revision and (
             request := direct_requests.stream(self._key, self._revision, prefix=self._prefix)

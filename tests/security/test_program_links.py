@@ -13,6 +13,7 @@ import types
 import pytest
 
 from coordinator import effects, errors, role
+from coordinator.cli.commands.keys.render import output_file
 from coordinator.config import standby
 from coordinator.host import safe_files, settings
 from nodeagent import testing
@@ -148,6 +149,14 @@ def check_command(server):
         return refusal.detail
 
 
+def render(server):
+    file = output_file.OutputFile(server.state / "data/file")
+    file.remove_leftovers()
+    assert file.update(b"tax 7", lambda _path: None, needs_reload=True)
+    assert file.is_reload_pending()
+    file.record_reload()
+
+
 def delete(server):
     clean.clean(server.layout, "shop", frozenset(), sure=True)
     assert not server.state.exists()
@@ -169,6 +178,7 @@ OPERATIONS = {
     migrate: (*FOLDERS, "files/.shop.json", "files/shop/shop.conf", "dump", "dump.2.new"),
     download: ("data", "data/file"),
     upload: ("data", "data/file"),
+    render: ("data", "data/file", "data/.file.reload", "data/.file.4194305.new"),
     check_command: ("data", "data/file"),
     delete: (*FOLDERS, "data"),
     lambda server: leave_system.remove(server.layout.state): ("data",),
@@ -197,7 +207,8 @@ def test_an_operation_neither_changes_nor_reveals_the_files_of_root(server, oper
     assert server.snapshot() == before
 
 
-@pytest.mark.parametrize("operation", [one for one in OPERATIONS if one is not download])
+# `kv render` has no state directory, so it cannot tell the administrator's account from a program's user.
+@pytest.mark.parametrize("operation", [one for one in OPERATIONS if one not in {download, render}])
 def test_every_operation_succeeds_behind_a_link_of_the_administrator(server, operation):
     for number, path in enumerate((server.layout.state, server.layout.root)):
         path.symlink_to(path.rename(server.guarded.with_name(f"disk{number}")))

@@ -310,6 +310,10 @@ class Context:
             return owner.name if owner else slot.word
         if slot.kind in placeholders.OF_THE_SERVER:
             return self._only_on_server(slot)
+        if slot.word == placeholders.CHECKED_FILE and placeholders.has_render_check(
+            self.params.get("command")
+        ):
+            return slot.word
         return self._unknown(slot, slot.kind)
 
     def _only_on_server(self, slot: placeholders.Slot) -> str:

@@ -22,6 +22,7 @@ from coordinator.cli.commands.keys import (
     kv_outbox,
     kv_programs,
     kv_published,
+    kv_render,
     kv_requests,
 )
 from coordinator.cli.output import printing
@@ -43,7 +44,14 @@ def kv() -> None:
     """
 
 
-for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_, kv_outbox.send, kv_outbox.take):
+for _command in (
+    kv_lock.lock,
+    kv_render.render,
+    kv_copy.export,
+    kv_copy.import_,
+    kv_outbox.send,
+    kv_outbox.take,
+):
     kv.add_command(_command)
 
 
@@ -310,13 +318,15 @@ def _branch(done: apitypes_kv.Done) -> Iterator[str]:
 @click.argument("key", default="")
 @_PREFIX
 @click.option("--rev", type=click.IntRange(min=0), default=0, help="Start the watch at this store revision.")
+@click.option("--initial", is_flag=True, help="Start with a `put` for each key that currently exists.")
 @kv_published.local_options
 @options.system
 @printing.output_option("plain", "json")
-def watch(key: str, rev: int, form: str, *, prefix: bool, socket: str | None) -> int:
+def watch(key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket: str | None) -> int:
     """Print every change of a key, or run COMMAND for each change.
 
-    The watch runs until you press Ctrl-C. A restart of the coordinator does not make the watch miss any change.
+    The watch runs until you press Ctrl-C. A restart of the coordinator does not make the watch miss any change. To
+    keep a file up to date even though the watch itself may be restarted, give --initial.
 
     COMMAND runs for one change at a time. COMMAND receives the key's new value on standard input, or the whole
     change as JSON if you give `-o json`. The environment of COMMAND contains TIERCAST_EVENT (`put` or `delete`),
@@ -332,26 +342,47 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, socket: str | None) ->
         raise errors.UsageError(
             "no key was specified", hint="name a key, or run `tiercast kv watch --prefix` to watch all keys"
         )
+    if initial and rev:
+        raise errors.UsageError("--initial and --rev cannot be used together", hint="use only one of the two")
     program = kv_programs.program()
     if not program:
         click.get_current_context().with_resource(console.streaming())
     events: Iterator[tuple[apitypes_kv.Event, object]]
     if socket is None:
-        events = ((event, event) for event in _events(console, key, rev, prefix=prefix, reread=bool(program)))
+        changes = (
+            _current_and_later_events(console, key, prefix=prefix)
+            if initial
+            else _events(console, key, rev, prefix=prefix, reread=bool(program))
+        )
+        events = ((event, event) for event in changes)
     else:
         kv_published.reject_revision(rev)
-        events = kv_published.events(console, socket, key, prefix=prefix)
+        events = kv_published.events(console, socket, key, prefix=prefix, initial=initial)
     try:
         for event, printed in events:
             if not program:
                 console.say(_change(event) if form == "plain" else msgspec.json.encode(printed).decode())
             elif code := kv_programs.run_for(console, program, event, structured=form == "json"):
                 again = f"; use --rev {event.item.mod_revision} to process this change again"
-                console.message(f"the command exited with code {code}{again if socket is None else ''}")
+                console.message(
+                    f"the command exited with code {code}{again if socket is None and not initial else ''}"
+                )
                 return code
     except KeyboardInterrupt:
         pass
     return exits.Exit.INTERRUPTED
+
+
+def _current_and_later_events(
+    console: session.Session, key: str, *, prefix: bool
+) -> Iterator[apitypes_kv.Event]:
+    """Yield a `put` for each current key, and then every change after the revision at which the keys were read."""
+    query = {"key": key, "prefix": prefix}
+    pages = kv_requests.retry(
+        console, lambda: [page for page, _ in key_requests.pages(console.client(), query)]
+    )
+    yield from (apitypes_kv.Event(type="put", item=item) for page in pages for item in page.items)
+    yield from _events(console, key, pages[0].revision + 1, prefix=prefix, reread=True)
 
 
 def _events(

@@ -101,9 +101,7 @@ def page(
     """
     keys = local_socket.read(socket, key, prefix=prefix)
     if keys.age_s > limits.STALE_S:
-        session.current().message(
-            f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to be current {durations.format_duration(keys.age_s)} ago"
-        )
+        session.current().message(describe_stale_copy(keys))
     items = tuple(
         msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit]
     )
@@ -111,13 +109,18 @@ def page(
     return ranged, msgspec.json.encode(msgspec.structs.asdict(keys) | {"items": items, "more": ranged.more})
 
 
+def describe_stale_copy(keys: kv.LocalKeys) -> str:
+    age = durations.format_duration(keys.age_s)
+    return f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to be current {age} ago"
+
+
 def events(
-    console: session.Session, socket: str, key: str, *, prefix: bool
+    console: session.Session, socket: str, key: str, *, prefix: bool, initial: bool = False
 ) -> Iterator[tuple[kv.Event, object]]:
     """Yield each future change to the local server's copy of the published keys. Each change is paired with the
-    object that `-o json` prints for it.
+    object that `-o json` prints for it. With `initial`, the current keys come first.
     """
-    known: dict[bytes, kv.Item] | None = None
+    known: dict[bytes, kv.Item] | None = {} if initial else None
     for changes in local_socket.watch(
         socket, key, prefix=prefix, on_outage=lambda reason: console.progress(f"{reason}; retrying")
     ):

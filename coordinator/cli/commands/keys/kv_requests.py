@@ -1,7 +1,8 @@
 """Sends the write and watch requests of the `tiercast kv` commands to the coordinator."""
 
-from collections.abc import Iterator
-from typing import Any
+import functools
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -11,6 +12,7 @@ from coordinator.cli import exits, session
 from coordinator.client import api_client, key_requests
 
 AGAIN_S = 1.0
+_Result = TypeVar("_Result")
 
 
 def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:
@@ -28,13 +30,18 @@ def changes(
     """
     client = console.client()
     while True:
+        batch = retry(console, functools.partial(key_requests.poll, client, key, revision, prefix=prefix))
+        yield batch
+        revision = batch.revision + 1
+
+
+def retry(console: session.Session, read: Callable[[], _Result]) -> _Result:
+    """Repeat a read until a coordinator responds."""
+    while True:
         try:
-            batch = key_requests.poll(client, key, revision, prefix=prefix)
+            return read()
         except (errors.UnreachableError, api_client.ProblemError) as error:
             if exits.of_code(api_client.code_of(error)) is not exits.Exit.NO_COORDINATOR:
                 raise
             console.progress(f"{error.message}; retrying")
             console.sleep(AGAIN_S)
-            continue
-        yield batch
-        revision = batch.revision + 1

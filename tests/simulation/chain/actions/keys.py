@@ -1,4 +1,6 @@
-"""The operator publishes keys."""
+"""The operator publishes keys, and a server renders them into a file."""
+
+import pathlib
 
 from tests.simulation.chain import registry
 from tests.simulation.chain.records import BrokenPromiseError
@@ -19,6 +21,27 @@ def publish_key(world):
             raise BrokenPromiseError("P4", f"`kv put --wait` does not name {lacking}, which lack the value")
         world.final_checks.append(
             lambda: world.notes[KEY] == value and [f"{name} lacks {KEY}" for name in _without(world, value)]
+        )
+
+
+@registry.action(weight=2, needs=lambda draw: draw.chain.keys, server=registry.server)
+def render_file(world, server):
+    """P7: `kv render --local` writes the value of the server's copy, or fails and keeps the old file."""
+    host = world.servers[server]
+    template, file = (pathlib.Path(f"flags.{suffix}") for suffix in ("j2", "conf"))
+    template.write_text(
+        f"{{{{ key('{KEY}', '') }}}} {{{{ keys('flags/').sale | default('') }}}}", encoding="utf-8"
+    )
+    file.write_text("old", encoding="utf-8")
+    before = host.tiercast("kv", "get", "--local", KEY).output.strip()
+    result = host.tiercast("kv", "render", "--local", template, file)
+    after = host.tiercast("kv", "get", "--local", KEY).output.strip()
+    text = file.read_text(encoding="utf-8")
+    first, _, second = text.partition(" ")
+    is_current = first == second and (first == before or before != after)
+    if text != "old" if result.status else not is_current:
+        raise BrokenPromiseError(
+            "P7", f"`kv render` exits with {result.status} and leaves {text!r} for the value {after!r}"
         )
 
 

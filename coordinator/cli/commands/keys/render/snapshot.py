@@ -1,0 +1,90 @@
+"""Holds the keys that a template has read, and decides which watches cover them. The module is pure.
+
+Invariant: all keys in a `Snapshot` are as they were at its `revision`.
+"""
+
+import collections
+import os
+from collections.abc import Collection, Iterable, Sequence
+
+import msgspec
+
+from coordinator.apitypes import kv
+
+USER_KEYS = "/kv/"
+
+
+class Selection(msgspec.Struct, frozen=True, order=True):
+    """One key, or all keys with a prefix. The name is absolute."""
+
+    name: str
+    prefix: bool
+
+    def contains(self, key: str) -> bool:
+        return key.startswith(self.name) if self.prefix else key == self.name
+
+    def covers(self, other: "Selection") -> bool:
+        return other.name.startswith(self.name) if self.prefix else other == self
+
+
+Values = dict[str, bytes]
+"""Values by their absolute keys."""
+
+
+def values_of(items: Iterable[kv.Item]) -> Values:
+    return {item.name: item.data for item in items}
+
+
+def enclose(selections: Collection[Selection]) -> Selection:
+    """Return the narrowest selection that covers all `selections`."""
+    if len(selections) == 1:
+        return next(iter(selections))
+    names = [selection.name for selection in selections]
+    return Selection(os.path.commonprefix(names), prefix=True)  # noqa: RUF071 a prefix may end anywhere
+
+
+def plan_watches(selections: Iterable[Selection], denied: Collection[Selection]) -> set[Selection]:
+    """Return few watches that cover the selections: one for each top-level folder. If the token may not read a whole
+    watch, which is then in `denied`, each of its selections is watched separately.
+    """
+    folders: dict[str, list[Selection]] = collections.defaultdict(list)
+    for selection in selections:
+        folders[selection.name.removeprefix(USER_KEYS).lstrip("/").partition("/")[0]].append(selection)
+    return {
+        watch
+        for members in folders.values()
+        for watch in (members if enclose(members) in denied else [enclose(members)])
+    }
+
+
+def affects(events: Iterable[kv.Event], selections: Collection[Selection]) -> bool:
+    keys = (event.item.name for event in events)
+    return any(selection.contains(key) for key in keys for selection in selections)
+
+
+class Snapshot:
+    """Some keys at one store revision. The revision is 0 until the first keys have been read."""
+
+    def __init__(self, revision: int = 0) -> None:
+        self.revision = revision
+        self.values: dict[Selection, Values] = {}
+
+    def advance(self, watch: Selection, events: Sequence[kv.Event], revision: int) -> None:
+        """Move to `revision`. `events` must include all changes in `watch` after the snapshot's revision. The keys
+        outside the watch may have changed too, so they are dropped and must be read again.
+        """
+        if revision <= self.revision:
+            return
+        self.values = {
+            selection: values for selection, values in self.values.items() if watch.covers(selection)
+        }
+        for event in events:
+            key = event.item.name
+            for selection, values in self.values.items():
+                if event.item.mod_revision <= self.revision or not selection.contains(key):
+                    continue
+                if event.type == "delete":
+                    values.pop(key, None)
+                else:
+                    values[key] = event.item.data
+        self.revision = revision

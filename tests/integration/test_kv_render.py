@@ -1,0 +1,271 @@
+"""`kv render --watch` on real processes: from the coordinator, and as a role that keeps the upstreams of nginx up to date
+at a branch whose head office is switched off.
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+
+import tiercast
+from bench.demo import addresses, cluster
+from tests.support import conditions, loaded_commands, manual
+from tiercast import aio
+
+pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.programs, pytest.mark.system]
+
+ADDRESSES = {"c1": "127.0.91.11", "north-a": "127.0.92.11", "north-b": "127.0.92.12"}
+SHOP = """
+import http.server, os, pathlib, sys, time
+address, folder = sys.argv[1], pathlib.Path(sys.argv[2])
+while (folder / f"{address}.broken").exists():
+    time.sleep(0.1)
+(folder / f"{address}.pid").write_text(str(os.getpid()))
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(address.encode())
+http.server.HTTPServer((address, 8000), Handler).serve_forever()
+"""
+
+
+def nginx_template(root):
+    """Return the manual's template, with paths that the test may write."""
+    page = (manual.DOCS / "reference" / "render.md").read_text(encoding="utf-8")
+    text = re.search(r"```jinja\n(.*?)```", page, re.DOTALL)[1]
+    paths = "".join(
+        f"{kind}_temp_path {root}/{kind}; " for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    )
+    text = text.replace("http {", f"http {{ access_log off; {paths}").replace(
+        "listen ", f"listen {ADDRESSES['north-a']}:"
+    )
+    return f"pid {root}/nginx.pid;\n{text}"
+
+
+def document_for(root):
+    nginx = ["nginx", "-e", "stderr", "-c", f"{root}/nginx.conf"]
+    render = ["tiercast", "kv", "render", "--local", "--watch", "{files}/nginx.j2", f"{root}/nginx.conf"]
+    upstreams = {
+        "command": [cluster.command(), *render[1:], "--check", "nginx -e stderr -t -c {file}", "--", *nginx, "-s", "reload"],
+        "files": {"nginx.j2": {"text": nginx_template(root), "placeholders": False}},
+        "ready": {"exec": ["test", "-e", f"{root}/nginx.conf"]},
+    }  # fmt: skip
+    shop = {
+        "command": [sys.executable, "{files}/shop.py", "{address}", str(root)],
+        "files": {"shop.py": {"text": SHOP, "placeholders": False}},
+        "ready": {"tcp": 8000},
+    }
+    roles = {
+        "relay": {"type": "ic", "order": 1},
+        "shop1": {"like": "shop"},
+        "shop2": {"like": "shop"},
+        "upstreams": {"type": "process", "params": upstreams},
+        "web": {
+            "type": "process",
+            "params": {"command": [*nginx, "-g", "daemon off;"], "start_after": ["upstreams"]},
+        },
+    }
+    structure = {"a": ["shop1", "upstreams", "web"], "b": ["relay", "shop2"]}
+    return {
+        "schema": "tiercast/2",
+        "general": {"master_domain": "acme"},
+        "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
+        "keys": {"publish": ["flags/"]},
+        "templates": {"shop": {"type": "process", "params": shop}},
+        "site_templates": {"branch": {"type": "communication", "domains": ["branch"], "roles": roles, "structure": structure}},
+        "sites": {
+            "central": {"type": "master", "domains": ["acme"]},
+            "north": {"like": "branch", "servers": {name: ADDRESSES[f"north-{name}"] for name in "ab"}},
+        },
+        "servers": {"c1": {"interfaces": {"lan": ADDRESSES["c1"]}}},
+        "roles": {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws")},
+        "structure": {"central": {"c1": ["mic1", "dc1", "ws1"]}},
+    }  # fmt: skip
+
+
+def succeed(world, *arguments):
+    result = world.run(*map(str, arguments))
+    assert result.code == 0, f"{result.stderr}{result.out}{world.log_ends(10)}"
+    return result.out
+
+
+@pytest.fixture(scope="module")
+def world():
+    servers = {
+        name: addresses.ServerAddress(name, "central" if name == "c1" else "north", address)
+        for name, address in ADDRESSES.items()
+    }
+    with loaded_commands.World(servers) as world, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TIERCAST_CONTEXT_FILE", str(world.context_file))
+        identity = (
+            "--name",
+            "c1",
+            "--address",
+            ADDRESSES["c1"],
+            "--site",
+            "central",
+            "--master-domain",
+            "acme",
+        )
+        succeed(world, "server", "init", *identity, "--dir", world.directory("c1"))
+        world.start("c1")
+        world.client = tiercast.Client(retry=60)
+        world.client.put("flags/port", "8080")
+        yield world
+        world.client.close()
+
+
+@contextlib.contextmanager
+def watching(folder, template, *arguments):
+    """Run `kv render --watch` in `folder`. Its messages go to the file `messages`."""
+    (folder / "t.j2").write_text(template)
+    with (folder / "messages").open("ab") as messages:
+        command = [cluster.command(), "kv", "render", "--watch", "t.j2", "out", *arguments]
+        process = subprocess.Popen(command, cwd=folder, stderr=messages)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def wait_for_text(path, text):
+    conditions.until(
+        lambda: text in path.read_text(), (path.parent / "messages").read_text, ignoring=(FileNotFoundError,)
+    )
+
+
+def test_the_examples_of_the_guide_run(world, tmp_path):
+    page = (manual.DOCS / "how-to" / "coordinate.md").read_text(encoding="utf-8")
+    script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
+    environment = {**os.environ, "PATH": f"{os.path.dirname(cluster.command())}:{os.defpath}"}  # noqa: PTH120 text
+    output = subprocess.check_output(["sh", "-ec", script], cwd=tmp_path, env=environment, text=True)
+    assert output.endswith("only one at a time\nport = 8080\nmax_basket = 50\n")
+    printed = []
+
+    def record(*values):
+        printed.append(values)
+        if values[0] == "put":  # the watch is endless
+            raise KeyboardInterrupt
+
+    names = {"print": record}
+    for example in manual.python_examples("how-to/coordinate.md"):
+        with contextlib.suppress(KeyboardInterrupt):
+            exec(example, names)
+    names["client"].close()
+    assert printed == [
+        ("Welcome",),
+        ("put", "/kv/shop/limits/basket", "50"),
+        ("10.2.0.21:9000",),
+        (["10.2.0.21:8000"],),
+    ]
+    assert world.client.get("shop/banner").lease
+    assert not world.client.get_prefix("services/")
+
+
+def test_a_registration_returns_after_its_lease_has_ended(world):
+    with world.client.register("services/a", "here", ttl=2):
+        succeed(world, "kv", "lease", "revoke", world.client.get("services/a").lease)
+        assert conditions.until(lambda: world.client.get("services/a"), "the key returns").text == "here"
+    assert world.client.get("services/a") is None
+
+
+def test_the_asyncio_client_registers_reads_history_and_lets_keys_expire(world):
+    async def use(client):
+        revision = await client.put("brief", "1")
+        await client.put("brief", "2", ttl=2)
+        async with client.register("services/b", b"\xff", ttl=10):
+            assert (await client.get("services/b")).data == b"\xff"
+        assert await client.get("services/b") is None
+        assert (await client.get("brief", revision=revision)).text == "1"
+
+    asyncio.run(use(aio.Client(world.client)))
+    conditions.until(lambda: world.client.get("brief") is None, "the key expires")
+
+
+def test_a_watch_reloads_once_per_transaction_and_continues_after_errors(world, tmp_path):
+    client, log = world.client, tmp_path / "log"
+    template = "{{ keys(key('app/current')).values() | join }};"
+    with watching(tmp_path, template, "--check", "grep -v bad {file}", "--", "sh", "-c", "cat out >> log"):
+        wait_for_text(tmp_path / "messages", "line 1: the key /kv/app/current does not exist")
+        client.txn(success=[tiercast.Put("app/current", "blue/"), tiercast.Put("blue/0", "a")])
+        wait_for_text(log, "a;")
+        client.txn(success=[tiercast.Put(f"blue/{number}", str(number)) for number in range(10)])
+        wait_for_text(log, "9;")
+        client.put("blue/0", "bad")
+        wait_for_text(tmp_path / "messages", "the check exited with code 1")
+        assert (tmp_path / "out").read_text() == "0123456789;"
+        client.txn(success=[tiercast.Put("app/current", "green/"), tiercast.Put("green/0", "b")])
+        wait_for_text(log, "b;")
+        client.put("green/1", "c")
+        wait_for_text(log, "bc;")
+    assert log.read_text() == "a;0123456789;b;bc;"
+
+
+def test_a_token_that_may_read_only_two_keys_of_a_folder_can_watch_them(world, tmp_path, monkeypatch):
+    succeed(world, "admin", "add", "narrow", "--role", "viewer", "--no-password")
+    scopes = ("--scope", "kv:/kv/team/a:r", "--scope", "kv:/kv/team/b:r")
+    token = json.loads(
+        succeed(world, "admin", "token", "create", "narrow", "--ttl", "1d", *scopes, "-o", "json")
+    )
+    monkeypatch.setenv("TIERCAST_TOKEN", token["token"])
+    with watching(tmp_path, "{{ key('team/a', 'a') }}{{ key('team/b', 'b') }}"):
+        wait_for_text(tmp_path / "out", "ab")
+        world.client.put("team/b", "2")
+        wait_for_text(tmp_path / "out", "a2")
+
+
+def test_a_reload_is_retried_even_if_the_watch_was_killed_meanwhile(world, tmp_path):
+    arguments = ("{{ key('flags/port') }}", "--", "sh", "-c", "echo try >> tries; cat permit out > log")
+    with watching(tmp_path, *arguments):
+        wait_for_text(tmp_path / "tries", "try\ntry\n")
+    (tmp_path / "permit").write_text("port ")
+    with watching(tmp_path, *arguments):
+        wait_for_text(tmp_path / "log", "port 8080")
+
+
+def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_path):
+    root, both = world.root, {ADDRESSES["north-a"], ADDRESSES["north-b"]}
+    for name in ("north-a", "north-b"):
+        succeed(world, "server", "enroll", name, "-o", root / f"{name}.identity")
+        world.start(name, root / f"{name}.identity")
+    (root / "system.json").write_text(json.dumps(document_for(root)))
+    succeed(world, "apply", root / "system.json", "--yes")
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def request():
+        with opener.open(f"http://{ADDRESSES['north-a']}:8080", timeout=5) as response:
+            return response.read().decode()
+
+    def wait_for_upstreams(expected):
+        def is_current():
+            listed = set(re.findall(r"server (\S+):8000;", (root / "nginx.conf").read_text()))
+            is_reloaded = not (root / ".nginx.conf.reload").exists()
+            return listed == expected and is_reloaded and {request() for _ in range(4)} == expected
+
+        conditions.until(is_current, lambda: (expected, world.log_ends(20)), ignoring=(OSError,))
+
+    wait_for_upstreams(both)
+    with watching(tmp_path, "{{ key('flags/note', 'none') }}"):
+        wait_for_text(tmp_path / "out", "none")
+        world.cut_power(["c1"])
+        broken = root / f"{ADDRESSES['north-b']}.broken"
+        broken.touch()
+        os.kill(int((root / f"{ADDRESSES['north-b']}.pid").read_text()), signal.SIGKILL)
+        wait_for_upstreams({ADDRESSES["north-a"]})
+        broken.unlink()
+        wait_for_upstreams(both)
+        world.cut_power(["north-b"])
+        wait_for_upstreams({ADDRESSES["north-a"]})
+        wait_for_text(tmp_path / "messages", "the coordinator is not responding")
+        world.start("c1")
+        world.client.put("flags/note", "back")
+        wait_for_text(tmp_path / "out", "back")

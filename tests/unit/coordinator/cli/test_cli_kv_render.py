@@ -1,0 +1,238 @@
+"""`kv render` without `--watch`, its templates and its file, and `kv watch --initial`."""
+
+import os
+import stat
+
+import pytest
+
+from coordinator.apitypes import base, kv, services
+from coordinator.cli.commands.keys.render import renderer, snapshot, template
+from coordinator.client import local_socket
+from coordinator.config.compiler import placeholders
+from tests.support import terminal
+
+Verb = base.Verb
+
+
+class Data:
+    """A `template.Reader` with fixed content."""
+
+    def __init__(self, keys, instances=()):
+        self.keys, self.instances = keys, instances
+
+    def read_keys(self, selection):
+        return {key: value for key, value in self.keys.items() if selection.contains(key)}
+
+    def read_services(self, site):
+        return services.ServiceList(services=self.instances)
+
+
+def render(text, **keys):
+    return template.render("t.j2", text, Data({f"/kv/{key}": value for key, value in keys.items()}))
+
+
+def listing(revision, **keys):
+    items = tuple(
+        kv.Item(key=f"/kv/{key}", value=value, mod_revision=revision) for key, value in keys.items()
+    )
+    return kv.Ranged(revision=revision, items=items)
+
+
+@pytest.fixture
+def cli(tmp_path, monkeypatch):
+    cli = terminal.Terminal(tmp_path)
+    cli.environment["PATH"] = os.defpath
+    cli.system.answers[Verb.KV_GET] = listing(7, a="new")
+    (folder := tmp_path / "etc").mkdir()
+    monkeypatch.chdir(folder)
+    (folder / "t.j2").write_text("{{ key('a') }}")
+    (folder / "out").write_text("old")
+    cli.folder, cli.file = folder, folder / "out"
+    cli.render = lambda *arguments: cli.run("kv", "render", "t.j2", "out", *arguments)
+    return cli
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("{{ key('a') }} {{ key('/kv/a') }} {{ key('none', 5) + 1 }} {{ key('empty', 'x') }}.", "1 1 6 ."),
+        ("{% for name, value in keys('p').items() %}\n{{ name }}={{ value }}\n{% endfor %}\n", "1=y\n2=x\n"),
+        ("{{ key('p' ~ key('a')) }} {{ keys('none/') | length }}", "y 0"),
+    ],
+)
+def test_a_template_reads_keys(text, expected):
+    assert render(text, a=b"1", empty=b"", p2=b"x", p1=b"y").text == expected
+
+
+def test_a_template_gets_only_the_ready_instances_of_a_template():
+    instances = tuple(
+        services.Service(role=role, like=like, server="s", address="10.0.0.1", port=80, state=state, site="b")
+        for role, like, state in (("a", "shop", "ready"), ("b", "shop", "down"), ("c", "db", "ready"))
+    )
+    text = "{% for one in services('shop') %}{{ one.role }} {{ one.address }}:{{ one.port }}{% endfor %}"
+    assert template.render("t.j2", text, Data({}, instances)).text == "a 10.0.0.1:80"
+
+
+@pytest.mark.parametrize("value", ["{{ 7 * 7 }} {% x %}", "{address:DB} {port:db} {secret_value:X} {site}"])
+def test_a_value_is_only_data(value):
+    result = render("{{ key('a') }}|{{ key('a') | lower }}|{{ key('a') | urlencode }}", a=value.encode())
+    plain, lower, encoded = result.text.split("|")
+    assert (plain, lower, "{" in encoded, result.warnings) == (value, value.lower(), False, ())
+
+
+def test_the_largest_value_fits_into_a_file():
+    assert len(render("{{ key('a') | trim }}", a=b"x" * 1536 * 1024).text) == 1536 * 1024
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("{{ key('none') | default('x') }}", "/kv/none does not exist"),
+        ("{{ key('binary') }}", "/kv/binary is not UTF-8"),
+        ("{{ keys('bin') }}", "/kv/binary is not UTF-8"),
+        ("{{ key() }}", "wrong arguments"),
+        ("{{ key(nothing) }}", "'nothing' is not defined"),
+        ("{{ key('') }}", "must not be empty"),
+        ("{{ keys('/acks/') }}", "no snapshot"),
+        ("{{ site.name }}", "'site' is not defined"),
+        ("{{ 1 | nothing }}", "unknown filter"),
+        ("{% if %}", "expression"),
+        ("{% include 'other' %}", "cannot include"),
+        ("{{ key.__class__ }}", "not defined"),
+        ("{{ 'x' * 10**9 }}", "too large"),
+        ("{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}", "too many"),
+    ],
+)
+def test_an_error_names_its_line(line, reason):
+    with pytest.raises(template.TemplateError, match=rf"^t\.j2, line 2: .*{reason}"):
+        render(f"first\n{line}\n", binary=b"\xff")
+
+
+def test_the_text_false_as_a_condition_causes_a_warning():
+    assert "line 1" in render("{% if key('a') %}on{% endif %}", a=b"false").warnings[0]
+
+
+def test_all_keys_are_read_at_the_revision_of_the_first_read(cli):
+    (cli.folder / "t.j2").write_text("{{ key(key('a')) }}{{ key('a') }}")
+    cli.system.answers[Verb.KV_GET] = [listing(7, a="b"), listing(7, b="1")]
+    assert (cli.render().exit, cli.file.read_text()) == (0, "1b")
+    assert [(request.key, request.revision) for _, request in cli.system.requests] == [
+        ("/kv/a", 0),
+        ("/kv/b", 7),
+    ]
+
+
+def test_a_rendering_starts_again_if_its_revision_has_been_compacted(cli):
+    (cli.folder / "t.j2").write_text("{{ key(key('a')) }}")
+    compacted = base.Problem(code="conflict", detail="compacted")
+    cli.system.answers[Verb.KV_GET] = [listing(7, a="b"), compacted, listing(9, a="c"), listing(9, c="2")]
+    assert (cli.render().exit, cli.file.read_text()) == (0, "2")
+
+
+def test_a_local_rendering_is_consistent_although_every_read_finds_a_new_revision(cli, monkeypatch):
+    revisions = iter(range(1, 100))
+
+    def read(_socket, key, *, prefix):
+        revision, selection = next(revisions), snapshot.Selection(key or "/kv/", prefix)
+        items = listing(revision, a=str(revision), b=str(revision)).items
+        selected = tuple(item for item in items if selection.contains(item.key))
+        return kv.LocalKeys(generation=1, revision=revision, age_s=0, items=selected)
+
+    monkeypatch.setattr(local_socket, "read", read)
+    (cli.folder / "t.j2").write_text("{{ key('a') }} {{ key('b') }}")
+    assert (cli.render("--local").exit, cli.file.read_text()) == (0, "3 3")
+
+
+def test_the_check_sees_the_new_file_before_the_command_runs_once(cli):
+    cli.file.chmod(0o640)
+    arguments = ("--check", "sh -c 'cat $0 out >> ../log' {file}", "--", "sh", "-c", "cat out >> ../log")
+    assert [cli.render(*arguments).exit, cli.render(*arguments).exit] == [0, 0]
+    assert (cli.folder.parent / "log").read_text() == "new" + "old" + "new"
+    assert stat.S_IMODE(cli.file.stat().st_mode) == 0o640
+    assert sorted(path.name for path in cli.folder.iterdir()) == ["out", "t.j2"]
+
+
+@pytest.mark.root
+def test_the_file_keeps_its_owner(cli):
+    os.chown(cli.file, 1, 2)
+    assert cli.render().exit == 0
+    assert (cli.file.read_text(), cli.file.stat().st_uid, cli.file.stat().st_gid) == ("new", 1, 2)
+
+
+def test_an_own_link_stays_a_link(cli):
+    cli.file.symlink_to(cli.file.rename("real"))
+    assert (cli.render().exit, cli.file.is_symlink(), cli.file.read_text()) == (0, True, "new")
+
+
+@pytest.mark.parametrize(
+    ("check", "code", "output"),
+    [
+        ("sh -c 'echo bad port >&2; exit 1' {file}", 5, "bad port"),
+        ("/no/such/program {file}", 5, "cannot be run"),
+        ("sh -c 'exec sleep 60' {file}", 5, "was killed"),
+        ("true {file} && false", 64, "shell"),
+        ("'true", 64, "quotation"),
+        (" ", 64, "empty"),
+    ],
+)
+def test_a_check_that_does_not_pass_keeps_the_old_file(cli, monkeypatch, check, code, output):
+    if "sleep" in check:
+        monkeypatch.setattr(renderer, "COMMAND_S", 0.01)
+    result = cli.render("--check", check, "--", "touch", "reloaded")
+    assert (result.exit, output in result.stderr, cli.file.read_text()) == (code, True, "old")
+    assert sorted(path.name for path in cli.folder.iterdir()) == ["out", "t.j2"]
+
+
+def test_a_missing_key_keeps_the_old_file(cli):
+    cli.system.answers[Verb.KV_GET] = listing(7)
+    result = cli.render()
+    assert (result.exit, "line 1" in result.stderr, cli.file.read_text()) == (3, True, "old")
+
+
+def test_an_empty_template_keeps_the_old_file(cli):
+    (cli.folder / "t.j2").write_text("")
+    assert (cli.render().exit, cli.file.read_text()) == (64, "old")
+
+
+def test_the_next_run_repeats_a_failed_reload(cli):
+    assert cli.render("--", "false").exit == 5
+    assert [cli.render("--", "mkdir", "reloaded").exit for _ in range(2)] == [0, 0]
+    assert (cli.folder / "reloaded").exists()
+
+
+@pytest.mark.parametrize(
+    "paths", [("t.j2", "t.j2"), ("none", "out"), ("t.j2", "none/out"), ("t.j2", "../etc"), ("t.j2", "-")]
+)
+def test_an_unusable_path_is_a_usage_error(cli, paths):
+    assert cli.run("kv", "render", *paths).exit == 64
+
+
+def test_an_initial_watch_continues_right_after_the_revision_that_it_has_read(cli):
+    later = kv.Event(type="put", item=listing(8, a="later").items[0])
+    cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=8, events=(later,)), KeyboardInterrupt()]
+    cli.run("kv", "watch", "a", "--initial", "--", "sh", "-c", "cat >> log")
+    assert (cli.folder / "log").read_text() == "newlater"
+    assert [request.revision for verb, request in cli.system.requests if verb == Verb.KV_WATCH] == [8, 9]
+    assert cli.run("kv", "watch", "a", "--initial", "--rev", "3").exit == 64
+
+
+def test_an_initial_local_watch_starts_with_the_current_keys(cli, monkeypatch):
+    events = (kv.Event(type="put", item=listing(8, a="now").items[0]),)
+    first = kv.LocalChanges(generation=1, revision=8, age_s=0, events=events, reset=True)
+    monkeypatch.setattr(local_socket, "watch", lambda *_arguments, **_options: iter([first]))
+    for options in ((), ("--initial",)):
+        cli.run("kv", "watch", "a", "--local", *options, "--", "sh", "-c", "cat >> log")
+    assert (cli.folder / "log").read_text() == "now"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        (["{files}/t.j2", "out", "--check", "nginx -t -c {file}"], True),
+        (["{files}/t.j2", "out", "--check=nginx -t -c {file}"], True),
+        (["{file}/t.j2", "out", "--check", "nginx -t -c {file}"], False),
+        (["t.j2", "out"], False),
+    ],
+)
+def test_a_role_may_use_the_new_file_only_in_the_check(arguments, expected):
+    assert placeholders.has_render_check(["tiercast", "kv", "render", *arguments]) is expected
