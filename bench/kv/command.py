@@ -16,7 +16,7 @@ import click
 import msgspec
 
 from bench import machine, measures, showing
-from bench.kv import fan_out, load, local, python_client, systems
+from bench.kv import fan_out, load, local, python_client, render, systems
 from bench.kv import published as published_keys
 from bench.propagation.report import results
 from coordinator import errors
@@ -54,7 +54,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     type=click.IntRange(1, 1_000),
     default=20,
     show_default=True,
-    help="The number of changes to send to local watchers, or to publish with --published.",
+    help="The number of changes to send to local watchers, or to make with --published or --render.",
 )
 @click.option(
     "--failovers",
@@ -70,6 +70,12 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     "--published",
     is_flag=True,
     help="Measure published keys instead, and compare them with etcd and NATS.",
+)
+@click.option(
+    "--render",
+    "renders",
+    is_flag=True,
+    help="Measure the time from a put to the reload by `kv render` instead, and compare it with `etcdctl watch`.",
 )
 @click.option(
     "--servers",
@@ -114,7 +120,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
 def kv(  # noqa: PLR0913 one for each option
     *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
     published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,
-    members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS),
+    members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
@@ -124,6 +130,8 @@ def kv(  # noqa: PLR0913 one for each option
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         if published:
             result = runner.run(_published(servers, sites, changes))
+        elif renders:
+            result = runner.run(render.measure(changes))
         else:
             result = [] if local_only else runner.run(_systems(wanted, seconds, events))
             result += [] if local_only else runner.run(_failovers(wanted, failovers))
