@@ -169,7 +169,7 @@ async def view(runtime: runtimes.Runtime, place: str, *, document: bool) -> byte
 async def services(runtime: runtimes.Runtime, place: str, template: str) -> bytes:
     """Return the site's services of a role template, or all services."""
     request = {"get": "services", "like": _check_template(template)}
-    with _explaining_old_agent():
+    with _explaining_old_agent(request):
         return await ask(runtime, place, request)
 
 
@@ -182,11 +182,11 @@ def _check_template(template: object) -> str:
 
 
 @contextlib.contextmanager
-def _explaining_old_agent() -> Iterator[None]:
+def _explaining_old_agent(request: Mapping[str, object]) -> Iterator[None]:
     try:
         yield
     except exceptions.UsageError as error:
-        if "'services'" not in error.message:  # the agent quotes the value that it does not know
+        if "like" not in request or "one line of JSON" not in error.message:
             raise
         raise exceptions.UsageError(
             "the server agent is too old to list services",
@@ -385,7 +385,7 @@ class Watch:
                 if self._exchange is None:
                     self._exchange = Exchange(self._runtime, self._socket_path, None)
                     await self._exchange.send(self._request)
-                with _explaining_old_agent():
+                with _explaining_old_agent(self._request):
                     line = await self._exchange.line()
             except exceptions.UnreachableError as error:
                 self.close()

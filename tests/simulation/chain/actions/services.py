@@ -2,8 +2,10 @@
 
 import json
 
+from coordinator import limits
 from tests.simulation.chain import naming, registry
 from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux import sockets
 from tests.simulation.linux.kernel import KERNEL
 
 SILENCE_S = 6.0
@@ -36,6 +38,32 @@ def expect_services(world, server, like, states, lists):
         raise BrokenPromiseError(
             "story", f"list {len(printed)} on {server} shows {like} as {actual}: {services}"
         )
+
+
+@registry.action(weight=0, server=registry.server)
+def end_watch_of_services(world, server):
+    """Once nobody watches, the servers of a site without standbys or a second relay send each other nothing more."""
+    site, transmit, senders = world.servers[server].site, sockets.End.transmit, []
+
+    def record_segment(end, segment):
+        sites = {getattr(machine, "site", None) for machine in (end.machine, end.peer.machine)}
+        ports = {one.name[1] for one in (end, end.peer) if isinstance(one.name, tuple)}
+        if sites == {site} and limits.PORT_SHELL in ports:
+            senders.append(end.machine.name)
+        transmit(end, segment)
+
+    sockets.End.transmit = record_segment
+    try:
+        world.wait(3)
+        assert senders, "a watch causes traffic"
+        KERNEL.end(world.notes[WATCHERS].pop(server), 0)
+        world.wait(3)
+        senders.clear()
+        world.wait(20)
+    finally:
+        sockets.End.transmit = transmit
+    if senders:
+        raise BrokenPromiseError("idle", f"{set(senders)} still contact their peers, although nobody watches")
 
 
 def _check_ready(world, services, since):

@@ -1,11 +1,14 @@
 """The states in the list of services, from a worker process's ack to another server's list."""
 
+import concurrent.futures
 import math
+import socket
 
 import msgspec
 import pytest
 
-from coordinator import role
+from coordinator import errors, role
+from coordinator.client import local_socket
 from coordinator.config import expansion, model, planned_services, topology
 from coordinator.propagation.protocol import messages
 from coordinator.support import service_messages
@@ -141,3 +144,24 @@ def test_a_removed_server_leaves_the_list_at_once(site):
     site.on_report("n2", (READY_SHOP,), 1.0)
     site.set_peers({}, 2.0)
     assert list(site.services(2.0)) == []
+
+
+def test_a_client_says_that_an_older_agent_must_be_upgraded(tmp_path):
+    path = str(tmp_path / "view.sock")
+
+    def reject(listener):
+        with listener.accept()[0] as connection:
+            connection.recv(1024)
+            connection.sendall(
+                b'{"error":"the request must be one line of JSON, such as ...","code":"usage"}\n'
+            )
+
+    with (
+        socket.create_server(path, family=socket.AF_UNIX) as listener,
+        concurrent.futures.ThreadPoolExecutor() as pool,
+    ):
+        for request in (local_socket.services, lambda path: next(local_socket.watch_services(path))):
+            pool.submit(reject, listener)
+            with pytest.raises(errors.UsageError) as rejected:
+                request(path)
+            assert "0.7.0" in rejected.value.hint
