@@ -49,6 +49,10 @@ def test_a_site_relay_loads_neither_the_coordinator_nor_the_store() -> None:
     assert complaint(["coordinator.runtime.relay.ic"], ("coordinator.mic", "coordinator.store")) == ""
 
 
+def test_a_server_agent_loads_the_list_of_services_only_on_first_use() -> None:
+    assert complaint(["nodeagent.servershell.shell"], ("nodeagent.servershell.services.directory",)) == ""
+
+
 def test_the_command_line_starts_without_what_is_heavy() -> None:
     start = [name for name in modules("coordinator/cli") if name == "coordinator.cli.main"]
     assert complaint(start) == ""
