@@ -19,6 +19,7 @@ READ_ONLY = {
     "jobs",
     "job-result",
     "machine",
+    "services",
 }
 
 

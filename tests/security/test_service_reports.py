@@ -39,7 +39,10 @@ class FakeStream:
     ],
 )
 async def test_unassigned_revoked_and_expired_servers_get_no_report(name, record_of, expired, is_allowed):
-    server, stream = application_server.Server(application_server.document()), FakeStream(name, expired=expired)
+    server, stream = (
+        application_server.Server(application_server.document()),
+        FakeStream(name, expired=expired),
+    )
     admission = server.made.admissions[cluster.sid(record_of)].raw
     with contextlib.suppress(errors.UnreachableError if is_allowed else errors.NotAllowedError):
         await directory.Directory(server.shell, None, None).serve_peer(stream, admission)
