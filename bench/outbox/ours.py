@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 import msgspec
 
 import tiercast
-from bench.demo import addresses, cluster, observe, story
+from bench.demo import addresses, cleanup, cluster, observe, story
 from bench.outbox import workload
 from coordinator import limits
 from coordinator.host import clock, procfs, settings
@@ -174,8 +174,13 @@ async def flow(load: workload.Load) -> workload.Drained:
             if load.at_once > 1:
                 await tills[branch].send_many("sales/", entries)
             else:
-                await tills[branch].send("sales/", *entries.values())
+                ((sender_id, value),) = entries.items()
+                await tills[branch].send("sales/", value, id=sender_id if load.is_synced else None)
 
         with contextlib.closing(aio.Client(tiercast.Client(retry=story.READY_S))) as client:
             consume = client.take("sales/", handle, follow=True, batch=workload.BATCH)
-            return await handler.time(load, send, consume)
+            pids = [
+                [pid for one in servers for pid in cleanup.lasting_pids(world.directory(one.name))]
+                for servers in ([HEAD_OFFICE], branches)
+            ]
+            return await handler.time(load, send, consume, pids)

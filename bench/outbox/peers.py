@@ -1,8 +1,12 @@
-"""Delivers the same backlogs to etcd and to NATS, both without TLS and with their default durability."""
+"""Delivers the same backlogs to etcd and to NATS, both without TLS and, unless the load says otherwise, with their
+default durability.
+"""
 
 import asyncio
 import contextlib
 import pathlib
+import re
+import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Collection
@@ -54,6 +58,7 @@ class _Client(nats_clients.Connection):
 
     _confirmed: asyncio.Future[None] | None = None
     _unconfirmed = 0
+    server_pid = 0
     _handle: Callable[[bytes], None]
 
     async def publish(self, subject: str, values: Collection[bytes]) -> None:
@@ -86,18 +91,20 @@ class _Client(nats_clients.Connection):
 
 
 async def _start_nats(
-    stack: contextlib.AsyncExitStack, folder: pathlib.Path, name: str, leaf_nodes: str
+    stack: contextlib.AsyncExitStack, folder: pathlib.Path, name: str, leaf_nodes: str, load: workload.Load
 ) -> _Client:
     port, settings = client_group.free_port(), folder / f"{name}.conf"
+    sync = ", sync_interval: always" if load.is_synced else ""
     settings.write_text(
         f'listen: "127.0.0.1:{port}"\nserver_name: {name}\nleafnodes {{ {leaf_nodes} }}\n'
-        f'jetstream {{ store_dir: "{folder / name}", domain: {name} }}\n'
+        f'jetstream {{ store_dir: "{folder / name}", domain: {name}{sync} }}\n'
     )
     server = await programs.start(name, ("nats-server", "-c", str(settings)), folder)
     stack.push_async_callback(server.end)
     stack.callback(server.stop)
     client = await client_group.reached(_Client, port)
     stack.callback(client.transport.abort)
+    client.server_pid = server.pid
     return client
 
 
@@ -107,10 +114,10 @@ async def _start_leaves(
     """Start a hub, and for each branch a leaf node with a JetStream stream."""
     folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
     port, address = client_group.free_port(), workload.BEHIND_LINE if load.is_slow else "127.0.0.1"
-    hub = await _start_nats(stack, folder, "hub", f'listen: "127.0.0.1:{port}", no_advertise: true')
+    hub = await _start_nats(stack, folder, "hub", f'listen: "127.0.0.1:{port}", no_advertise: true', load)
     remote, leaves = f'remotes: [{{url: "nats://{address}:{port}"}}]', []
     for branch in range(load.branches):
-        leaves.append(await _start_nats(stack, folder, f"b{branch}", remote))
+        leaves.append(await _start_nats(stack, folder, f"b{branch}", remote, load))
         await _ask(
             leaves[-1], "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "subjects": [f"sales.{branch}"]}
         )
@@ -124,6 +131,12 @@ async def _collect(hub: nats_clients.Connection, load: workload.Load) -> None:
     await _ask(hub, "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "sources": sources})
 
 
+def can_sync_nats() -> bool:
+    """Return whether the installed NATS has `sync_interval`, which came with version 2.10."""
+    banner = subprocess.run(["nats-server", "--version"], capture_output=True, text=True, check=True).stdout
+    return [int(part) for part in re.findall(r"\d+", banner)[:2]] >= [2, 10]
+
+
 async def nats_flow(load: workload.Load) -> workload.Drained:
     """Measure from a confirmed publication at a leaf node to a finished handler of a durable consumer at the hub."""
     async with contextlib.AsyncExitStack() as stack:
@@ -131,7 +144,10 @@ async def nats_flow(load: workload.Load) -> workload.Drained:
         await _collect(hub, load)
         consume = hub.consume(handler.handle)
         return await handler.time(
-            load, lambda branch, entries: leaves[branch].publish(f"sales.{branch}", entries.values()), consume
+            load,
+            lambda branch, entries: leaves[branch].publish(f"sales.{branch}", entries.values()),
+            consume,
+            ([hub.server_pid], [leaf.server_pid for leaf in leaves]),
         )
 
 

@@ -3,9 +3,11 @@
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 
 import msgspec
+
+from bench.kv import load as kv_load
 
 ENTRY_BYTES = 1024
 BEHIND_LINE = "198.18.0.1"
@@ -28,6 +30,8 @@ class Load(msgspec.Struct, frozen=True):
     """Whether the entries are sent during the measurement."""
     at_once: int = 1
     """How many entries a branch sends before it waits for their confirmation."""
+    is_synced: bool = False
+    """Whether every entry has an ID of its sender, and NATS too confirms it only when it is on disk."""
 
     def parts(self) -> Iterator[list[bytes]]:
         """Yield one branch's entries. They are random, so that compression does not help."""
@@ -41,6 +45,9 @@ class Drained(msgspec.Struct, frozen=True):
     agent_peak_bytes: int = 0
     takes_per_s: Mapping[int, float] = {}
     """The rate at which a consumer has then taken the entries, by the size of its batches."""
+    branches_cpu_s: float = 0.0
+    """The CPU time of the branches' servers and of this process, which runs the senders and the consumer."""
+    head_office_cpu_s: float = 0.0
 
 
 class Handler:
@@ -61,8 +68,11 @@ class Handler:
         load: Load,
         send: Callable[[int, dict[str, bytes]], Awaitable[object]],
         consume: Coroutine[None, None, object],
+        pids: Sequence[Sequence[int]] = ((), ()),
     ) -> Drained:
-        """Measure from the first `send` until the last entry is handled. `send` gets a branch and values by their IDs."""
+        """Measure from the first `send` until the last entry is handled. `send` gets a branch and values by their IDs.
+        `pids` are the processes of the head office and those of the branches.
+        """
         backlogs = [[value for part in load.parts() for value in part] for _ in range(load.branches)]
 
         async def sell(branch: int) -> None:
@@ -70,6 +80,7 @@ class Handler:
                 values = enumerate(backlogs[branch][first : first + load.at_once], first)
                 await send(branch, {str(number): value for number, value in values})
 
+        head_office, branches = kv_load.Used(pids[0]), kv_load.Used([os.getpid(), *pids[1]])
         async with asyncio.timeout(LONGEST_S), asyncio.TaskGroup() as tasks:
             began, consumer = time.monotonic(), tasks.create_task(consume)
             for branch in range(load.branches):
@@ -77,4 +88,9 @@ class Handler:
             await self._is_done.wait()
             took_s = time.monotonic() - began
             consumer.cancel()
-        return Drained(load.branches * load.entries, took_s)
+        return Drained(
+            load.branches * load.entries,
+            took_s,
+            branches_cpu_s=branches.cpu_s(),
+            head_office_cpu_s=head_office.cpu_s(),
+        )
