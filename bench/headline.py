@@ -214,6 +214,20 @@ def _python_clients(folder: Folder) -> str:
     return markdown.table(head, rows)
 
 
+def _outbox_send(folder: Folder) -> str:
+    figures = measures.medians(folder.figures("outbox-send"))
+    ratios = {one.figure: f"{one.value:.2f}" for one in figures}
+    rows = [
+        (
+            title,
+            *(_value(figures, system, "", f"{part}_cpu_us_per_entry") for system in ("tiercast", "nats")),
+            ratios.get(f"{part}_cpu_ratio", "-"),
+        )
+        for part, title in (("branch", "At the branch"), ("total", "In total"))
+    ]
+    return markdown.table(("CPU time per entry", "Tiercast", "NATS", "Ratio"), rows)
+
+
 def _lines(folder: Folder) -> str:
     figures = measures.medians(folder.figures("lines"))
     lines = dict.fromkeys(one.case.partition("; ")[2] for one in figures if one.figure == "converged_ms")
@@ -235,6 +249,7 @@ BLOCKS: Mapping[str, Callable[[Folder], str]] = {
     "memory": _memory,
     "kv": _kv,
     "kv-python": _python_clients,
+    "outbox-send": _outbox_send,
     "lines": _lines,
 }
 

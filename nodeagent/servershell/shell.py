@@ -293,6 +293,7 @@ class ServerShell:
         self._voters.close()
         await self.driver.close("ServerShell stops")
         await self._failover.votes.close()
+        await self._writes.close()
         await anyio.to_thread.run_sync(
             node_folder.create_downgrade_links, self._layout.nodes, self._layout.state
         )

@@ -25,6 +25,7 @@ _QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
 _REUSE_S = 1.0  # the agent closes an idle connection after 5 s
 _BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
 _TEMPLATE_CHARACTERS = 255
+_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
@@ -64,7 +65,7 @@ class Exchange:
         self._answered_at = 0.0
 
     async def send(self, request: Mapping[str, object]) -> None:
-        line = json.dumps(request, ensure_ascii=False, separators=(",", ":")).encode() + b"\n"
+        line = _ENCODER.encode(request).encode() + b"\n"
         try:
             if self._socket is None:
                 self._socket = ownership.register(socket.socket(socket.AF_UNIX))

@@ -13,6 +13,7 @@ from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
 _T = TypeVar("_T")
+_RECEIVE_BYTES = 64 * 1024  # for a much larger buffer, the C library maps new memory in every call
 
 
 class Runtime(Protocol):
@@ -76,6 +77,6 @@ async def receive(runtime: Runtime, connection: socket.socket, timeout_s: float 
     while True:
         await runtime.wait(connection, timeout_s)
         try:
-            return connection.recv(256 * 1024)
+            return connection.recv(_RECEIVE_BYTES)
         except BlockingIOError:
             continue

@@ -87,7 +87,7 @@ class Session:
             return None
         in_flight = sum(one.cost_bytes for one in self._flights.values() if one.template == template)
         room, chosen, size_bytes = outbox.room.without(in_flight), list[tuple[int, bytes]](), 0
-        for number, _written, value in entries:
+        for number, _written, value, _sender in entries:
             cost_bytes = messages.cost(outbox.key_bytes + len(value))
             size_bytes += len(value)
             is_complete = size_bytes > self._batch_bytes or len(chosen) == messages.BATCH_ENTRIES

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import functools
+import socket
 from collections.abc import Callable, Mapping, Sequence
 from typing import Literal
 
@@ -17,7 +18,7 @@ from coordinator.host import settings
 from coordinator.propagation.keys import hash_tree
 from coordinator.support import units, wording
 from nodeagent.servershell import core
-from nodeagent.servershell.local import local_keys
+from nodeagent.servershell.local import local_keys, send_bursts
 from nodeagent.servershell.outbox import log, spool, uplink
 
 Kind = Literal["put", "delete", "send"]
@@ -30,13 +31,14 @@ class LocalWrites:
     """The server's side of `keys.report` and `keys.outbox`."""
 
     def __init__(self, layout: settings.Layout, shell: core.Shell, ground: driver.DriverEnv) -> None:
-        self._shell, self._own = shell, ground.own
+        self._shell, self._own, self._clock = shell, ground.own, ground.clock
         self._spool = spool.Spool(layout.outbox, ground.clock, ground.random)
         self._uplink = uplink.Uplink(self._spool, ground)
         self._reports: Mapping[bytes, str] = {}
         self._outboxes: Mapping[bytes, str] = {}
         self._prefix: Callable[[str], bytes] = str.encode
         self.backlog = self._uplink.pending_backlog
+        self.close = self._spool.seal
 
     async def run(self) -> None:
         """Deliver what programs have written, until the task is cancelled."""
@@ -46,6 +48,7 @@ class LocalWrites:
     def notify(self) -> None:
         """Update the prefixes and the route after the configuration or the leader may have changed."""
         shell, own = self._shell, self._own
+        self._spool.interrupt()  # a burst has checked its prefix and its permission against the old configuration
         admission, expanded = shell.content.admissions.get(shell.me.server_id), shell.expanded
         place = admission and expanded and topology.placement_of(expanded.document, admission.content.name)
         if admission is None or expanded is None or not place or not isinstance(own, credentials.Credentials):
@@ -114,18 +117,44 @@ class LocalWrites:
         self, key: bytes, entries: Sequence[tuple[bytes, log.Origin]], allowed: tuple[bytes, ...]
     ) -> list[tuple[kv.LocalWrite, spool.AppendResult]]:
         prefix = self._outbox_for(key)
-        listed, results = self._outboxes[prefix], []
+        listed = self._outboxes[prefix]
         _check_permission(prefix, allowed)
-        for (_, origin), one in zip(entries, await self._spool.send_many(listed, entries), strict=True):
-            beginning, entry_id = (
-                prefix if one.template == listed else self._prefix(one.template),
-                one.position.id,
-            )
-            is_repeated = one.is_repeated and bool(origin.id)
-            results.append(
-                (kv.LocalWrite(key=beginning.decode() + entry_id, id=entry_id, repeated=is_repeated), one)
-            )
-        return results
+        results = zip(entries, await self._spool.send_many(listed, entries), strict=True)
+        return [(self._confirm(one, origin, listed, prefix), one) for (_, origin), one in results]
+
+    def _confirm(
+        self, appended: spool.AppendResult, origin: log.Origin, listed: str, prefix: bytes
+    ) -> kv.LocalWrite:
+        beginning = prefix if appended.template == listed else self._prefix(appended.template)
+        entry_id, is_repeated = appended.position.id, appended.is_repeated and bool(origin.id)
+        return kv.LocalWrite(key=beginning.decode() + entry_id, id=entry_id, repeated=is_repeated)
+
+    async def serve_burst(
+        self,
+        name: str,
+        allowed: tuple[bytes, ...],
+        connection: socket.socket,
+        request: bytes,
+        parse: Callable[[bytes], tuple[bytes, log.Origin] | None],
+    ) -> send_bursts.Burst:
+        """Serve `request` and the following requests of a connection, as long as `parse` finds an entry for the outbox
+        `name` in them and the disk thread has no other work. Raises the errors of `write`.
+        """
+        prefix = self._outbox_for(published_keys.absolute(name))
+        listed = self._outboxes[prefix]
+        _check_permission(prefix, allowed)
+
+        def answer(line: bytes) -> bytes | None:
+            if (entry := parse(line)) is None:
+                return None
+            value, origin = entry
+            _check_sizes(value, origin.id)
+            appended = self._spool.send_in_thread(listed, value, origin)
+            return msgspec.json.encode(self._confirm(appended, origin, listed, prefix)) + b"\n"
+
+        burst = send_bursts.Burst(connection, request, self._clock.monotonic)
+        await self._spool.lend_thread(functools.partial(burst.serve, answer))
+        return burst
 
     async def find(self, name: str, allowed: tuple[bytes, ...]) -> tuple[kv.LocalWrite, Callable[[], bool]]:
         """Like `write`, for the key of an entry that is already stored. Raises `UsageError` if there is no such entry."""

@@ -187,8 +187,7 @@ class LocalViewServer:
             await self._answer_write(stream, request, None if is_owner else uid)
             if request.wait_s or not request.keep:
                 return
-            with anyio.fail_after(ASK_S):
-                beginning = await stream.receive()
+            beginning = await self._serve_further_sends(stream, raw, None if is_owner else uid)
             request = await _read_request(stream, beginning)
         subject = request.get or request.watch
         assert subject is not None, "the request must have exactly one of `get` and `watch`"
@@ -220,6 +219,28 @@ class LocalViewServer:
                 await _send(stream, services)
                 if request.watch is None:
                     return
+
+    async def _serve_further_sends(
+        self, stream: anyio.abc.SocketStream, raw: socket.socket, uid: int | None
+    ) -> bytes:
+        """Serve the next requests of a kept connection in bursts. Return the beginning of the first request that
+        needs the ordinary path.
+        """
+        assert self._writes is not None
+        assert self._keys is not None
+        while True:
+            with anyio.fail_after(ASK_S):
+                data = await stream.receive()
+            if (request := _parse_single_send(data)) is None:
+                return data
+            allowed = (b"",) if uid is None else self._keys.granted_prefixes(uid)
+            parse = functools.partial(_parse_entry, request.key)
+            burst = await self._writes.serve_burst(request.key, allowed, raw, data, parse)
+            if burst.unsent:
+                with anyio.fail_after(STUCK_S):
+                    await stream.send(burst.unsent)
+            if burst.unread:
+                return burst.unread
 
     async def _answer_keys(
         self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
@@ -280,6 +301,29 @@ class LocalViewServer:
                 sent = line
             elif changed is self._view_changed:
                 await changed.wait()
+
+
+def _parse_single_send(data: bytes) -> LocalRequest | None:
+    """Return the request if `data` is one whole line that sends one entry, waits for nothing and keeps the connection."""
+    if data.find(b"\n") != len(data) - 1:
+        return None
+    try:
+        request = msgspec.json.decode(data, type=LocalRequest)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+    is_other = request.get or request.watch or request.prefix or request.wait_s or request.stored
+    return (
+        request
+        if request.write == "send" and request.keep and request.entries is None and not is_other
+        else None
+    )
+
+
+def _parse_entry(key: str, data: bytes) -> tuple[bytes, log.Origin] | None:
+    request = _parse_single_send(data)
+    if request is None or request.key != key:
+        return None
+    return local_writes.decode_value(request.value, request.encoding), log.Origin(request.id, request.request)
 
 
 def _batch(request: LocalRequest) -> list[tuple[str, bytes]]:

@@ -8,6 +8,7 @@ Invariants:
 - `append` returns only after the entries are on disk.
 - A file is deleted only if receipts have confirmed all of its entries.
 - Delivery is tracked for each run, so files that were copied from another disk are delivered too.
+- The senders' IDs are stored with the entries of the newest file, until `seal` has synced the file of IDs.
 - The entries of at most one file are in memory.
 """
 
@@ -54,6 +55,9 @@ class _File(msgspec.Struct):
     size_bytes: int
     touched: float
     """When an entry of the file was last written or delivered, as Unix time."""
+    is_damaged: bool = False
+    sender_bytes: int = 0
+    """How much of the file the senders' IDs take."""
 
     @property
     def entries(self) -> int:
@@ -83,6 +87,29 @@ class Log:
         self._requests = sent_ids.SentIds(
             self._disk, REQUESTS, self.has_reached, kept=REQUESTS_KEPT, is_durable=False
         )
+        if self._files and self._files[-1].sender_bytes:
+            self._ids.restore([entry.sender for entry in self._entries(self._files[-1]) if entry.sender])
+            with contextlib.suppress(OSError):  # the entries must be delivered even on a full disk
+                self.seal()
+
+    def seal(self) -> None:
+        """End the run, sync the senders' IDs and remove them from the newest file, which releases up to 0.6.0 would
+        report as damaged. Raises `OSError` on failure.
+        """
+        self._run = ""
+        if not self._files or not (file := self._files[-1]).sender_bytes:
+            return
+        self._ids.sync()
+        entries, path = self._entries(file), self._disk.root / file.first.id
+        if file.is_damaged:
+            return  # the file may be the only copy of the damaged entries
+        entries = [records.Entry(entry.number, entry.written, entry.value) for entry in entries]
+        data = b"".join([records.encode(file.first.run, entry) for entry in entries])
+        with contextlib.suppress(OSError):  # a full disk must not reject an entry for which it has room
+            self._disk.write(path.name, data)
+            file.size_bytes, file.sender_bytes = len(data), 0
+            self._cached = file.first, file.size_bytes, entries
+            os.utime(path, (file.touched, file.touched))
 
     def _read_delivered(self) -> dict[str, int]:
         text = (self._disk.read(DELIVERED) or b"").decode(errors="replace")
@@ -139,11 +166,13 @@ class Log:
             path = self._disk.root / file.first.id
             data = self._disk.read(path.name)
             entries, is_damaged = records.decode(file.first.run, (data or b"")[: file.size_bytes])
-            if (is_damaged or len(entries) < file.entries) and not path.with_suffix(DAMAGED).exists():
+            file.is_damaged |= is_damaged or len(entries) < file.entries
+            if file.is_damaged and not path.with_suffix(DAMAGED).exists():
                 _LOG.error("outbox entries are damaged and cannot be delivered", file=str(path))
                 with contextlib.suppress(OSError):  # the intact entries must be delivered even on a full disk
                     self._disk.write(path.name + DAMAGED, data or b"")
             file.last = file.first._replace(number=entries[-1].number if entries else file.first.number - 1)
+            file.sender_bytes = sum(len(entry.sender) for entry in entries)
             self._cached = file.first, file.size_bytes, entries
         return self._cached[2]
 
@@ -168,18 +197,26 @@ class Log:
         if not entries:
             return []
         if newest is None or newest.size_bytes >= FILE_BYTES or newest.entries >= FILE_ENTRIES:
-            newest = _File(first, first._replace(number=first.number - 1), 0, wall)
-        positions = [first._replace(number=entry.number) for entry in entries]
+            run = self._run
+            self.seal()  # if it fails, the next entry begins a new run
+            self._run, newest = run, _File(first, first._replace(number=first.number - 1), 0, wall)
+        positions = [messages.Position(first.run, entry.number) for entry in entries]
         sent = list(zip(origins, values, positions, strict=False))
         ids = self._ids.write([(origin.id, value, position) for origin, value, position in sent])
         requests = self._requests.write(
             [(origin.request, value, position) for origin, value, position in sent if not origin.id]
         )
+        for index, record in zip((index for index, one in enumerate(sent) if one[0].id), ids, strict=True):
+            entries[index] = records.Entry(*entries[index][:3], record)
         self._extend(newest, entries)
+        newest.sender_bytes += len(ids) * records.SENDER_BYTES
         self._ids.commit(ids)
         self._requests.commit(requests)
-        added = backlog.Backlog(len(entries), sum(map(len, values[: len(entries)])))
-        self.pending = backlog.total([self.pending, added])
+        self.pending = msgspec.structs.replace(
+            self.pending,
+            entries=self.pending.entries + len(entries),
+            size_bytes=self.pending.size_bytes + sum(map(len, values[: len(entries)])),
+        )
         return positions
 
     def _extend(self, file: _File, entries: list[records.Entry]) -> None:
@@ -230,7 +267,9 @@ class Log:
             left = file.last.number - skipped
             count += left
             size_bytes += (
-                left * max(0, file.size_bytes - file.entries * records.OVERHEAD_BYTES) // max(1, file.entries)
+                left
+                * max(0, file.size_bytes - file.sender_bytes - file.entries * records.OVERHEAD_BYTES)
+                // max(1, file.entries)
             )
         return backlog.Backlog(count, size_bytes, round(max(0.0, self._clock.wall() - entries[0].written), 1))
 

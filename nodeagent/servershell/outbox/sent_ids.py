@@ -1,7 +1,8 @@
 """Remembers which entry each recent ID of a sender has produced, so that a repeated `send` appends nothing.
 
-A record is written before its entry, so no entry exists without its record. A crash or a failed write can leave
-records without entries, but only at the end of the file, where they are ignored and later overwritten.
+A record is written before its entry, but without a sync. To outlast a power cut, a record is also stored with its entry
+until the next `sync`, and `restore` takes it from there. A crash or a failed write can leave records without entries, but
+only at the end of the file, where they are ignored and later overwritten.
 """
 
 import collections
@@ -41,12 +42,13 @@ class SentIds:
         kept: int,
         is_durable: bool,
     ) -> None:
-        """Read the newest `kept` IDs. `exists` says whether the outbox has got as far as a position. Unless
-        `is_durable`, the IDs outlast the process, but not a power cut.
+        """Read the newest `kept` IDs. `exists` says whether the outbox has got as far as a position. `is_durable`
+        says whether the IDs must outlast a power cut.
         """
         self._folder, self._name, self._kept, self._is_durable = folder, name, kept, is_durable
         self._records: collections.OrderedDict[bytes, bytes] = collections.OrderedDict()
         data = folder.read(name) or b""
+        self._written_bytes, self._lacks_records = len(data), False
         end = len(data) - len(data) % _RECORD_BYTES
         while end and not (_is_intact(last := data[end - _RECORD_BYTES : end]) and exists(_position(last))):
             end -= _RECORD_BYTES
@@ -61,24 +63,54 @@ class SentIds:
             else EarlierEntry(_position(record), _FIELDS.unpack_from(record)[1] == _digest(value)[:8])
         )
 
+    def restore(self, records: Sequence[bytes]) -> None:
+        """Add those of the newest records that a power cut has removed from the file."""
+        lost = [
+            record
+            for record in records[-self._kept :]
+            if self._records.get(record[:_ID_BYTES]) != record and _is_intact(record)
+        ]
+        self._remember(lost)
+        self._lacks_records |= bool(lost)
+
+    def sync(self) -> None:
+        """Make all records durable."""
+        if self._lacks_records:
+            self._replace_file()
+            return
+        self._lacks_records = True  # after a failed sync, a second one proves nothing
+        files.write_at(f"{self._folder.root}/{self._name}", 0, b"", is_durable=True)
+        self._lacks_records = False
+
+    def _replace_file(self) -> None:
+        self._lacks_records = True
+        self._folder.write(self._name, b"".join(self._records.values()))
+        self._size_bytes = self._written_bytes = len(self._records) * _RECORD_BYTES
+        self._lacks_records = False
+
     def write(self, entries: Sequence[tuple[str, bytes, messages.Position]]) -> list[bytes]:
         """Write the IDs of entries that are about to be appended. Pass the result to `commit` once they have been."""
         records = [_record(*entry) for entry in entries if entry[0]]
         if not records:
             return []
-        if not self._size_bytes or self._size_bytes >= 2 * self._kept * _RECORD_BYTES:
-            self._folder.write(self._name, b"".join(self._records.values()))
-            self._size_bytes = len(self._records) * _RECORD_BYTES
+        if self._lacks_records or not 0 < self._size_bytes < 2 * self._kept * _RECORD_BYTES:
+            self._replace_file()
+        # A record without an entry must not reappear after a power cut, once it is no longer at the end.
+        is_overwriting = self._written_bytes > self._size_bytes
+        self._written_bytes = max(self._written_bytes, self._size_bytes + len(records) * _RECORD_BYTES)
         files.write_at(
             f"{self._folder.root}/{self._name}",
             self._size_bytes,
             b"".join(records),
-            is_durable=self._is_durable,
+            is_durable=self._is_durable and is_overwriting,
         )
         return records
 
     def commit(self, records: Sequence[bytes]) -> None:
         self._size_bytes += len(records) * _RECORD_BYTES
+        self._remember(records)
+
+    def _remember(self, records: Sequence[bytes]) -> None:
         self._records.update((record[:_ID_BYTES], record) for record in records if _is_intact(record))
         while len(self._records) > self._kept:
             self._records.popitem(last=False)

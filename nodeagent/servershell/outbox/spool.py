@@ -70,6 +70,7 @@ class Spool:
         self._lock = anyio.Lock(fast_acquire=True)
         self._worker: disk_thread.Worker | None = None
         self._is_loaded = False
+        self._interruption: int | None = None
         self._waiting: dict[str, list[_Write]] = {}
 
     def notify(self) -> None:
@@ -90,10 +91,52 @@ class Spool:
 
     async def run_io(self, work: Callable[[], _T]) -> _T:
         """Call a function that uses the files. Raises `NoSpaceError` or `DamagedError` if the disk fails."""
+        self.interrupt()
         async with self._lock:
             with anyio.CancelScope(shield=True):
                 result = await self._in_thread(work)
         return result
+
+    async def lend_thread(self, work: Callable[[int], None]) -> None:
+        """Like `run_io`, for a function that waits for requests. It must return once the descriptor that it gets is
+        readable. If the thread has other work, the function is not called.
+        """
+        if self._lock.locked():
+            return
+        async with self._lock:
+            try:
+                descriptor = self._interruption = os.eventfd(0)
+            except OSError:  # no descriptor is left
+                return
+            self.notify()  # an idle uplink then interrupts the function, and reads what it has appended
+            try:
+                with anyio.CancelScope(shield=True):
+                    await self._in_thread(lambda: work(descriptor))
+            finally:
+                self._interruption = None
+                os.close(descriptor)
+                self.notify()
+
+    def interrupt(self) -> None:
+        """Make a function that `lend_thread` runs return."""
+        if self._interruption is not None:
+            os.eventfd_write(self._interruption, 1)
+
+    def send_in_thread(self, template: str, value: bytes, origin: log.Origin) -> AppendResult:
+        """Like `send`, for a function that `lend_thread` runs."""
+        write = _Write(value, origin, _Call())
+        self._append(template, [write])
+        if isinstance(write.outcome, AppendResult):
+            return write.outcome
+        raise write.outcome or _full_error(template)
+
+    async def seal(self) -> None:
+        """Prepare the outboxes for the next server agent, which may be of an earlier release."""
+        for one in self.logs.values():
+            try:
+                await self.run_io(one.seal)
+            except errors.TiercastError as error:
+                _LOG.warning("cannot sync the IDs of the outbox entries", reason=error.message)
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
         """Call a function in the thread. The caller holds the lock, and is shielded from cancellation."""
@@ -176,6 +219,7 @@ class Spool:
         call = _Call()
         writes = [_Write(value, origin, call) for value, origin in entries]
         self._waiting.setdefault(template, []).extend(writes)
+        self.interrupt()
         with anyio.CancelScope(shield=True):  # other callers depend on these writes
             async with self._lock:
                 while writes and writes[-1].outcome is None:

@@ -64,6 +64,11 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     save_chain(tmp_path, file=headline.BRANCHES, figures=BRANCHES)
     save_chain(tmp_path, file="kv", figures=KV)
     save_chain(tmp_path, file="lines", figures=LINES)
+    sends = (
+        ("nats, 1 x 9", "branch_cpu_us_per_entry", 400),
+        ("tiercast against nats, 1 x 9", "branch_cpu_ratio", 1.5),
+    )
+    save_chain(tmp_path, file="outbox-send", figures=sends)
     clients = python_client.to_figures("get", 3, {"tiercast": 0.0005, "etcd3": 0.002}, 0.0)
     (tmp_path / "kv-python.jsonl").write_text("\n".join(map(measures.line, clients)))
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
@@ -74,6 +79,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
     assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
     assert "777 ms" in manual
+    assert "| At the branch | - | 400 µs | 1.50 |" in manual
     assert "| Get | 3 | 0.50 ms | 2.00 ms (0.25) | - |" in manual
     assert "| CPU time per put, one member, one client | 557 µs | - |" in manual
     assert "| Write outage after the leader is frozen | - | 1.2 s |" in manual

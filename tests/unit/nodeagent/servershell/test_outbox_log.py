@@ -328,3 +328,70 @@ async def test_a_batch_that_a_power_cut_has_torn_is_completed_by_its_repetition(
     os.truncate(file, file.stat().st_size // 2)
     await spool.Spool(machine.root, machine.clock, machine.random).send_many(SALES, entries)
     assert undelivered(machine.open()) == [b"1", b"2", b"3"]
+
+
+def test_an_entry_with_an_id_takes_one_sync(machine, monkeypatch):
+    outbox, syncs = machine.open(), []
+    outbox.append([b"first"], [log.Origin("1")])
+    monkeypatch.setattr(os, "fdatasync", syncs.append)
+    monkeypatch.setattr(os, "fsync", syncs.append)
+    outbox.append([b"second"], [log.Origin("2")])
+    assert len(syncs) == 1
+
+
+@pytest.mark.parametrize("file_entries", [2, 100])
+def test_ids_outlast_a_power_cut_that_loses_everything_unsynced(machine, monkeypatch, file_entries):
+    monkeypatch.setattr(log, "FILE_ENTRIES", file_entries)
+    outbox, synced = machine.open(), [b""]
+    ids = next(machine.root.iterdir()) / log.IDS
+
+    def sync(descriptor):
+        if ids.exists() and os.path.samestat(os.fstat(descriptor), ids.stat()):
+            synced.append(ids.read_bytes())
+
+    monkeypatch.setattr(os, "fdatasync", sync)
+    positions = [outbox.append([b"%d" % number], [log.Origin(str(number))])[0] for number in range(5)]
+    ids.write_bytes(synced[-1])
+    for _restart in range(2):
+        outbox = machine.open()
+        found = [outbox.find(log.Origin(str(number)), b"%d" % number) for number in range(5)]
+        assert found == [(position, True) for position in positions]
+        assert (len(undelivered(outbox)), outbox.damaged_files()) == (5, 0)
+
+
+def test_a_power_cut_at_any_byte_keeps_an_entry_and_its_id_together(machine):
+    outbox = machine.open()
+    outbox.append([b"first"], [log.Origin("1")])
+    (file,) = machine.files()
+    size = file.stat().st_size
+    outbox.append([b"second"], [log.Origin("2")])
+    whole, ids = file.read_bytes(), (file.parent / log.IDS).read_bytes()
+    for end in range(size, len(whole)):
+        for tail in (b"", bytes(len(whole) - end)):
+            file.write_bytes(whole[:end] + tail)
+            (file.parent / log.IDS).write_bytes(ids)
+            assert (undelivered(reopened := machine.open()), reopened.damaged_files()) == ([b"first"], 0)
+            assert [bool(reopened.find(log.Origin(one), b"")) for one in "12"] == [True, False]
+
+
+@pytest.mark.parametrize("broken", [b"one", b"two"])
+def test_a_damaged_entry_with_an_id_is_reported_and_its_file_is_kept(machine, broken):
+    machine.open().append([b"one", b"two"], [log.Origin("1"), log.Origin("2")])
+    (file,) = machine.files()
+    file.write_bytes(damaged := file.read_bytes().replace(broken, broken.upper()))
+    outbox = machine.open()
+    assert (len(undelivered(outbox)), outbox.damaged_files(), file.read_bytes()) == (1, 1, damaged)
+
+
+@pytest.mark.anyio
+async def test_a_stopped_agent_leaves_only_records_that_earlier_releases_know(machine, monkeypatch):
+    monkeypatch.setattr(log, "FILE_ENTRIES", 2)
+    stored = spool.Spool(machine.root, machine.clock, machine.random)
+    for number in range(3):
+        await stored.send(SALES, b"sale", log.Origin(str(number)))
+    assert stored.logs[SALES].backlog_after(messages.START).size_bytes == 12
+    await stored.seal()
+    assert [file.stat().st_size / (records.OVERHEAD_BYTES + 4) for file in machine.files()] == [2, 1]
+    assert (await stored.send(SALES, b"sale", log.Origin("2"))).is_repeated
+    await stored.send(SALES, b"later", log.Origin("3"))
+    assert undelivered(machine.open()) == [b"sale"] * 3 + [b"later"]
