@@ -9,7 +9,7 @@ import datetime as dt
 import functools
 import re
 import zoneinfo
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -101,6 +101,23 @@ def of_document(document: model.Document) -> model.Rollout:
             except msgspec.DecodeError:
                 continue  # a label that someone else wrote
     return model.Rollout()
+
+
+def of_application(document: model.Document, name: str) -> model.Rollout:
+    """Return the rollout settings of an application, which are the document's unless it has its own."""
+    own = document.applications.get(name)
+    return (own and own.rollout) or of_document(document)
+
+
+def server_labels(document: model.Document, server: names.ServerName, site: names.SiteName) -> dict[str, str]:
+    """Return a server's own labels, merged over those of its site."""
+    entries = (document.sites.get(site), document.servers.get(server))
+    return {key: value for entry in entries if entry is not None for key, value in entry.labels.items()}
+
+
+def matching_stages(server: str, site: str, labels: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the named stages that contain a server."""
+    return f"site:{site}", f"server:{server}", *(f"label:{key}={value}" for key, value in labels.items())
 
 
 def only_watches(rollout: model.Rollout) -> bool:

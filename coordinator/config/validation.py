@@ -66,6 +66,7 @@ _RULES: tuple[_Rule, ...] = (
     placement.check_domains,
     placement.check_requirements,
     rollouts.check_settings,
+    rollouts.warn_unmatched_stages,
     rollouts.check_time_zones,
     site_bandwidth.check,
     site_heartbeats.check,

@@ -2,7 +2,7 @@
 
 import contextlib
 import zoneinfo
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from coordinator import errors
 from coordinator.config import expansion, findings, maintenance_windows, model, replica_sets, rollout_settings
@@ -22,6 +22,43 @@ def check_settings(scope: rule_input.Scope, collector: findings.Findings) -> Non
         if application.rollout is not None:
             _check_stages(application.rollout, ("applications", key, "rollout"), collector)
         _check_window(application.window, ("applications", key, "window"), collector)
+
+
+def warn_unmatched_stages(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Warn about a stage that names no server of the document, because every rollout omits that stage (rule S19)."""
+    document = scope.document
+    common = rollout_settings.of_document(document).stages
+    lists: dict[findings.Path, Sequence[object]] = {("rollout", "stages"): common}
+    for name, application in document.applications.items():
+        if application.rollout is not None and application.rollout.stages != common:
+            lists["applications", name, "rollout", "stages"] = application.rollout.stages
+    named = [
+        ((*path, index), stage)
+        for path, stages in lists.items()
+        for index, stage in enumerate(map(str, stages))
+        if ":" in stage
+    ]
+    if not named:
+        return
+    known = {
+        stage
+        for site, servers in document.structure.items()
+        for server in servers
+        for stage in rollout_settings.matching_stages(
+            server, site, rollout_settings.server_labels(document, server, site)
+        )
+    }
+    for path, stage in named:
+        if stage not in known:
+            kind, _, value = stage[:80].partition(":")
+            candidates = sorted(one.partition(":")[2] for one in known if one.startswith(f"{kind}:"))
+            closest = findings.nearest(value, candidates)
+            collector.warn(
+                "S19",
+                path,
+                f"the stage {stage[:80]} matches no server, so a change reaches the later stages untested",
+                f"did you mean '{kind}:{closest}'?" if closest else "correct or remove the stage",
+            )
 
 
 def unstated_keep(document: model.Document, *, is_flat: bool) -> findings.Finding | None:

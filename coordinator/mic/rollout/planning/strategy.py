@@ -10,6 +10,7 @@ from coordinator.config import (
     core_params,
     model,
     release_labels,
+    rollout_settings,
     topology,
 )
 from coordinator.config.changes import diff, transition
@@ -293,7 +294,7 @@ def affected_servers(
             entry.site,
             online=bool(convergence.facts[server].links) and server not in convergence.in_maintenance,
             last=entry.name in coordinators,
-            labels=_labels(
+            labels=rollout_settings.server_labels(
                 document if entry.name in document.servers else ctx.state.document, entry.name, entry.site
             ),
             active=entry.name in active,
@@ -311,8 +312,3 @@ def _with_active_instance(ctx: context.RequestContext, difference: diff.Differen
     return {
         server for (server, role), state in instances.items() if state == activity.ACTIVE and role in changed
     }
-
-
-def _labels(document: model.Document, server: names.ServerName, site: names.SiteName) -> dict[str, str]:
-    entries = (document.sites.get(site), document.servers.get(server))
-    return {key: value for entry in entries if entry is not None for key, value in entry.labels.items()}

@@ -158,8 +158,7 @@ def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) ->
 
 
 def _selectors(member: Member) -> Iterable[str]:
-    labels = (f"label:{key}={value}" for key, value in member.labels.items())
-    return (f"site:{member.site}", f"server:{member.name}", *labels)
+    return rollout_settings.matching_stages(member.name, member.site, member.labels)
 
 
 def _unusable_stage_error(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors.TiercastError:
