@@ -62,9 +62,14 @@ async def propose(
         is_mode_0_2=bool(ctx.mode(caller)),
     )
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
-    resolved = policy.resolve(
-        kind, change.options, policy_inputs.settings(requested.document, change.applications), facts
+    settings, contradictions = policy_inputs.settings_of_change(
+        ctx, change, requested.document, change_plan.difference
     )
+    facts = msgspec.structs.replace(
+        facts, implies_keep=facts.implies_keep or settings is not requested.document
+    )
+    resolved = policy.resolve(kind, change.options, settings, facts)
+    policy_inputs.check_contradictions(kind, resolved, contradictions)
     warnings = (
         *change_plan.warnings,
         *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),

@@ -1,17 +1,20 @@
 """Collects the facts about the running system that `policy.resolve` needs."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 import msgspec
 
+from coordinator import errors
 from coordinator.config import maintenance_windows, model, rollout_settings, topology
-from coordinator.config.changes import diff, transition
+from coordinator.config.applications import DEFAULT
+from coordinator.config.changes import application_changes, diff, transition
 from coordinator.mic.config import running_system
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout.planning import owed_releases, windows
-from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.planning import owed_releases, strategy, windows
+from coordinator.mic.rollout.rules import joint_settings, policy
 from coordinator.mic.rollout.tracks import request, scopes
+from coordinator.mic.state.rollout_record import Origin, Policy
 from coordinator.propagation.protocol import objects
 
 
@@ -44,8 +47,8 @@ def implies_keep(
 
 
 def settings(document: model.Document, applications: Collection[str]) -> model.Document:
-    """Return a document whose `rollout` section is the one for a change of these applications. A joint change uses the
-    document's own section.
+    """Return a document whose `rollout` section is the one for a change of a single application. For any other change,
+    return the document itself; see `settings_of_change`.
     """
     own = document.applications.get(next(iter(applications))) if len(applications) == 1 else None
     if own is None or (own.rollout is None and not own.window):
@@ -53,6 +56,56 @@ def settings(document: model.Document, applications: Collection[str]) -> model.D
     common = rollout_settings.of_document(document)
     section = msgspec.structs.replace(own.rollout or common, window=own.window or common.window)
     return msgspec.structs.replace(document, rollout=section)
+
+
+def settings_of_change(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    document: model.Document,
+    difference: diff.Difference,
+) -> tuple[model.Document, Mapping[str, str]]:
+    """Return a document whose `rollout` section is the one for a change, and the settings in which the applications of
+    a joint change contradict each other.
+    """
+    sections = {} if len(change.applications) == 1 else sections_in_service(ctx, document, difference)
+    common = rollout_settings.of_document(document)
+    if all(one == common for one in sections.values()):
+        return settings(document, change.applications), {}
+    section, contradictions = joint_settings.combine(
+        sections, strategy.affected_servers(ctx, document, difference)
+    )
+    section = msgspec.structs.replace(section, window=common.window)
+    return msgspec.structs.replace(document, rollout=section), contradictions
+
+
+def sections_in_service(
+    ctx: context.RequestContext, document: model.Document, difference: diff.Difference
+) -> dict[str, model.Rollout]:
+    """Return the `rollout` section of each application whose roles change on a server that is and stays in service.
+    The opening or closing of a site therefore concerns none.
+    """
+    active, result = ctx.state.expanded, {}
+    for name in sorted({DEFAULT, *document.applications}) if document.applications else ():
+        roles = application_changes.restrict_difference(difference, (name,), active.document, document).roles
+        servers = (location.server for one in roles for location in (one.old, one.new) if location)
+        if any(active.by_server.get(server) and server in document.servers for server in servers):
+            result[name] = rollout_settings.of_application(document, name)
+    return result
+
+
+def check_contradictions(kind: policy.Kind, resolved: Policy, contradictions: Mapping[str, str]) -> None:
+    """Raise `RefusedError` if a joint release would use a setting in which its applications contradict each other. An
+    adoption, an upgrade and an undo cannot be divided, so they go ahead.
+    """
+    if kind not in {policy.Kind.APPLY, policy.Kind.ROTATION} or resolved.kind or resolved.forced:
+        return
+    for name, reason in contradictions.items():
+        if resolved.origins.get(name) is Origin.DOCUMENT:
+            raise errors.RefusedError(
+                f"the applications of this joint release contradict each other: {reason}",
+                hint="give each application its own copy of the shared value and release them one by one with --app, "
+                f"or pass --{name.replace('_', '-')} for the whole change",
+            )
 
 
 def undone_keep(ctx: context.RequestContext, since: int) -> objects.Keep:

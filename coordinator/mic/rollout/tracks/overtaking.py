@@ -12,6 +12,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import (
+    applications,
     expansion,
     model,
     release_labels,
@@ -100,7 +101,7 @@ def _only_adds(
     """Return whether a change alters no existing role, and needs no rollout of its own.
 
     New roles on servers that are in service get their own rollout if the one in progress can make way for it. They
-    must get one if the document's stages would let one site try them before another.
+    must get one if their stages would let one site try them before another.
     """
     if any(change.action is not diff.Action.START for change in difference.roles):
         return False
@@ -108,8 +109,9 @@ def _only_adds(
     sites = {one.new.site for one in difference.roles if one.new and in_service.get(one.new.server)}
     if record.is_replaceable:
         return not sites
-    section = rollout_settings.of_document(document)
-    return len(sites) <= 1 or not (section.stages or section.by == "site")
+    owners = {applications.of_role(document, one.role) for one in difference.roles}
+    sections = (rollout_settings.of_application(document, name) for name in owners)
+    return len(sites) <= 1 or not any(one.stages or one.by == "site" for one in sections)
 
 
 def in_one_step(ctx: context.RequestContext, requested: _Prepared) -> _Prepared:

@@ -44,6 +44,17 @@ def note_result(records, request):
     if request.parts and changes.is_migration(request):
         for team in PROGRAMS:
             _include(request, team)
+    if "are released, paused and undone together" in request.output:
+        _share_safeguards(request)
+
+
+def _share_safeguards(request):
+    """A joint release has the stages and the automatic revert of each application in it."""
+    sections = [document["rollout"] for document, _ in request.parts.values()]
+    for setting in ("stages", "auto_revert"):
+        if value := next(filter(None, (one.get(setting) for one in sections)), None):
+            for section in sections:
+                section[setting] = section.get(setting) or value
 
 
 def _team_of(request, role):

@@ -4,7 +4,7 @@ import pytest
 
 from coordinator.apitypes import base
 from tests.support import two_teams
-from tests.support.two_teams import settings, source
+from tests.support.two_teams import BROKEN, CANARY, settings, source
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -40,3 +40,44 @@ async def test_a_stage_that_matches_no_server_causes_a_warning_with_the_closest_
     assert [(one["path"][-2:], closest in one["hint"]) for one in warnings] == (
         [(["stages", 0], True)] if closest else []
     )
+
+
+def region(value):
+    return {"variables": {"region": value}}
+
+
+def regions(teams):
+    return teams.versions("shop", 2), teams.versions("signs", 2)
+
+
+@pytest.mark.parametrize("options", [{}, {"confirm_s": 600}])
+@pytest.mark.parametrize(
+    "own", [{"shop": {"rollout": CANARY}}, {name: {"rollout": CANARY} for name in ("shop", "signs")}]
+)
+async def test_a_bad_shared_value_stops_at_the_pilot_and_is_reverted(own, options):
+    teams = await teams_with(settings(**own))
+    response = await teams.change(source("1", "1", settings(**own), region(BROKEN)), 0, **options)
+    assert (response["staged"], response["auto_revert"]) == (True, True)
+    for _ in range(20):
+        await teams.run(2)
+        assert [one.split()[1] for one in regions(teams)] == ["eu", "eu"]
+    assert (regions(teams), await teams.releases()) == (("eu eu", "eu eu"), [])
+
+
+async def test_contradictory_stages_reject_only_a_change_that_would_use_them():
+    own = settings(shop=staged("site:north", "rest"), signs=staged("site:south", "rest"))
+    teams = await teams_with(own)
+    code, problem = await teams.apply(source("1", "1", own, region("us")))
+    assert (code, "--app" in problem["hint"]) == ("refused", True)
+    for options in ({"urgent": True}, {"at_once": True}, {"stages": ("site:south", "rest")}):
+        assert (await teams.apply(source("1", "1", own, region("us")), dry_run=True, **options))[0] == ""
+    response = await teams.change(source("1", "1", own, {"sites": {"west": two_teams.site(3)}}))
+    assert not response["staged"]
+
+
+async def test_a_new_program_does_not_skip_the_pilot_by_passing_a_staged_release():
+    own = settings(shop={"rollout": CANARY})
+    teams = await teams_with(own)
+    await teams.change(source("2", "1", own))
+    second = {"roles": {"till": {"like": "shop"}}, "structure": {"a": ["shop", "signs", "till"]}}
+    assert (await teams.apply(source("2", "1", own, {"site_templates": {"branch": second}})))[0] == "conflict"
