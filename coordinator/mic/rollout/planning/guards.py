@@ -355,6 +355,7 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_removals_are_allowed, in_plan=""),
     Guard(_can_be_reverted),
     Guard(windows.check),
+    Guard(windows.check_references),
     Guard(windows.check_system_wide),
     Guard(windows.check_urgent),
     Guard(_own_address_exists, in_plan="address"),

@@ -9,10 +9,12 @@ from collections.abc import Iterator
 
 from coordinator import errors, limits, names
 from coordinator.config import (
+    applications,
     core_params,
     expansion,
     maintenance_windows,
     model,
+    references,
     rollout_settings,
     standby,
 )
@@ -38,7 +40,11 @@ def of_application(ctx: context.RequestContext, document: model.Document) -> str
     the document removes keeps its window.
     """
     name = next(iter(ctx.applications)) if len(ctx.applications) == 1 else ""
-    own = document.applications.get(name) or ctx.state.document.applications.get(name)
+    return _own_window(ctx.state.document, document, name)
+
+
+def _own_window(active: model.Document, document: model.Document, application: str) -> str:
+    own = document.applications.get(application) or active.applications.get(application)
     return "" if own is None else own.window
 
 
@@ -126,6 +132,42 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
             "apply the change with --now at a suitable time",
         )
         raise CannotWaitError(error.message, hint=error.hint)
+
+
+def check_references(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a change of an address or a port that another application uses, if the two have different windows."""
+    if not proposal.policy.from_document:
+        return
+    active, document = ctx.state.document, proposal.document.document
+    for caller, callee in _changed_references(ctx.state.expanded, proposal):
+        (first, own), (second, other) = (_window_of_role(active, document, one) for one in (caller, callee))
+        has_own_window = any(_own_window(active, document, name) for name in (first, second))
+        if first != second and has_own_window and own != other:
+            raise CannotWaitError(
+                f"{CANNOT_WAIT}: {caller.name} of the application {first} must switch together with {callee.name} "
+                f"of {second}, whose address or port changes, but the two have different windows",
+                hint=f"pass --window '{other or own}' to give the whole change one window, or --now at a suitable time",
+            )
+
+
+def _changed_references(
+    active: expansion.Expanded, proposal: request.Proposal
+) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
+    """Yield each running role whose reference gets another value, with the role that the reference names."""
+    for change in proposal.plan.difference.roles if len(proposal.applications) > 1 else ():
+        if change.placed is not None and (old := active.roles.get(change.role)) is not None and old.running:
+            for reference, value in change.placed.references.items():
+                callee = active.roles.get(references.role_of(reference))
+                if callee is not None and old.references.get(reference, value) != value:
+                    yield old, callee
+
+
+def _window_of_role(
+    active: model.Document, document: model.Document, role: expansion.PlacedRole
+) -> tuple[str, str]:
+    """Return the application of an active role, and the window in which the role starts the change to `document`."""
+    name, site = applications.of_role(active, role.name), names.SiteName(role.site or "")
+    return name, _own_window(active, document, name) or maintenance_windows.of_change(active, document, site)
 
 
 def check_system_wide(ctx: context.RequestContext, proposal: request.Proposal) -> None:

@@ -124,6 +124,16 @@ def joint_warnings(
         yield transition.RuleWarning(
             "joint", f"{wording.listing(names)} are released, paused and undone together, because {cause}"
         )
+        declared = ctx.state.document.applications
+        windows = {declared[name].window if name in declared else "" for name in change.applications}
+        options = change.options
+        if len(windows) > 1 and not (
+            options.at_once or options.urgent or options.window or change.is_rollback
+        ):
+            yield transition.RuleWarning(
+                "joint",
+                "each application starts in its own window; if they must switch together, pass --window",
+            )
 
 
 async def rebase_part(ctx: context.RequestContext, part: Part, earlier: _Prepared) -> Part:

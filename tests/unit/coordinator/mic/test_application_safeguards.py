@@ -4,7 +4,7 @@ import pytest
 
 from coordinator.apitypes import base
 from tests.support import two_teams
-from tests.support.two_teams import BROKEN, CANARY, settings, source
+from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -81,3 +81,28 @@ async def test_a_new_program_does_not_skip_the_pilot_by_passing_a_staged_release
     await teams.change(source("2", "1", own))
     second = {"roles": {"till": {"like": "shop"}}, "structure": {"a": ["shop", "signs", "till"]}}
     assert (await teams.apply(source("2", "1", own, {"site_templates": {"branch": second}})))[0] == "conflict"
+
+
+def calling(port, **windows):
+    """Return the change with which the signs call the shop at a port."""
+    shop = {"templates": {"shop": {"params": {"ready": {"tcp": port}}}}}
+    signs = {"templates": {"signs": {"params": {"environment": {"SHOP": "{address:shop}:{port:shop}"}}}}}
+    return settings(shop=shop | windows.get("shop", {}), signs=signs | windows.get("signs", {}))
+
+
+@pytest.mark.parametrize(
+    ("windows", "code"),
+    [
+        ({"shop": NIGHT, "signs": {"window": "05:00-07:00"}}, "refused"),
+        ({"shop": NIGHT}, "refused"),
+        ({"signs": NIGHT}, "refused"),
+        ({"shop": NIGHT, "signs": NIGHT}, ""),
+        ({}, ""),
+    ],
+)
+async def test_a_port_that_another_application_calls_changes_in_one_window(windows, code):
+    teams = await teams_with(calling(9000, **windows))
+    changed = source("1", "1", calling(9003, **windows))
+    assert (await teams.apply(changed, application="shop", dry_run=True))[0] == code
+    response = await teams.change(changed, application="shop", **NIGHT)
+    assert {one["window"] for one in response["forecast"]["restarts"]} == {NIGHT["window"]}
