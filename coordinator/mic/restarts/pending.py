@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import maintenance_windows, model
+from coordinator.config import maintenance_windows, model, topology
 from coordinator.mic.request import context
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
@@ -346,6 +346,29 @@ def urgent_count(changes: Sequence[objects.Pending]) -> int:
     return max(
         (count for count, owed in enumerate(combined) if owed and restarts.overrides_halt(owed)), default=0
     )
+
+
+def with_edited_window(
+    changes: Sequence[OwedChange], application: str, old: model.Document, new: model.Document
+) -> Sequence[OwedChange]:
+    """Let the changes that wait for an application's window follow an edit of that window, as they do for a site's. The
+    changes stay in a window that is removed, unless each waiting site has a window to take its place.
+    """
+    before, after = (document.applications.get(application) for document in (old, new))
+    if before is None or after is None or before.window == after.window:
+        return changes
+    if not (after.window or all(maintenance_windows.of_site(new, site) for site in _sites_of(changes, new))):
+        return changes
+    earlier, period = (one.window or restarts.DOCUMENT for one in (before, after))
+    return [
+        with_conditions(owed, period=period) if owed.change.conditions.period == earlier else owed
+        for owed in changes
+    ]
+
+
+def _sites_of(changes: Sequence[OwedChange], document: model.Document) -> set[names.SiteName]:
+    sites = topology.site_by_server(document)
+    return {sites[server] for owed in changes for server in owed.servers if server in sites}
 
 
 def with_vanishing_windows(

@@ -127,8 +127,11 @@ def _changes_after_activation(
     )
     if opens_all_windows(change.policy) and _takes_part(ctx, change):
         earlier = tuple(without_windows(earlier, forced=change.policy.forced))
+    application, documents = "".join(ctx.applications), (state.document, change.document)
     earlier, later = (
-        pending.with_vanishing_windows(ctx, part, state.document, change.document)
+        pending.with_vanishing_windows(
+            ctx, pending.with_edited_window(part, application, *documents), *documents
+        )
         for part in (earlier, later)
     )
     own = _entries(ctx, change, (*earlier, *later), is_active=True)

@@ -3,6 +3,8 @@
 import pytest
 
 from coordinator.apitypes import base
+from coordinator.mic.request import tracks
+from coordinator.mic.restarts import pending
 from tests.support import two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
 
@@ -106,3 +108,23 @@ async def test_a_port_that_another_application_calls_changes_in_one_window(windo
     assert (await teams.apply(changed, application="shop", dry_run=True))[0] == code
     response = await teams.change(changed, application="shop", **NIGHT)
     assert {one["window"] for one in response["forecast"]["restarts"]} == {NIGHT["window"]}
+
+
+MORNING, OF_SITES = {"window": "05:00-07:00"}, {"rollout": {"window": "01:00-02:00"}}
+
+
+@pytest.mark.parametrize(
+    ("common", "before", "after", "expected"),
+    [
+        ({}, NIGHT, MORNING, "05:00-07:00"),
+        (OF_SITES, {}, MORNING, "05:00-07:00"),
+        (OF_SITES, NIGHT, {}, "01:00-02:00"),
+        ({}, NIGHT, {}, "22:00-05:00"),
+    ],
+)
+async def test_a_waiting_release_follows_an_edit_of_its_applications_window(common, before, after, expected):
+    teams = await teams_with(common, settings(shop=before))
+    await teams.change(source("2", "1", common, settings(shop=before)))
+    await teams.change(source("2", "1", common, settings(shop=after)))
+    waiting = pending.restarts_by_server(tracks.view(teams.ctx, "shop")).values()
+    assert ([one.conditions.period for one in waiting], teams.versions("shop")) == ([expected] * 2, "1 1")
