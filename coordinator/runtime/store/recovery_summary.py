@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from coordinator import names
 from coordinator.config import expansion, model, networks, topology
 from coordinator.mic.rollout.rules import recovered_limits
+from coordinator.mic.state import keys
 from coordinator.propagation.protocol import objects
 from coordinator.runtime.store import recovery
+from coordinator.store import commands
 from coordinator.support import wording
 
 
@@ -145,6 +147,13 @@ def _loss_lines(result: recovery.SearchResult) -> Iterator[str]:
         if first <= last:
             revision_range = f"revision {first}" if first == last else f"revisions {first} to {last}"
             yield f"lost      records of {revision_range}, if there were any"
+    body = keys.body(model.digest(result.body))
+    is_stored = any(result.state.keys.pairs(body, commands.prefix_end(body)))
+    if not is_stored and model.decode(result.body).applications:
+        yield (
+            f"lost      the source files of revision {result.version.revision}: apply the whole document to store them "
+            "again; until then, --app uses an earlier source"
+        )
     if result.missing_admissions:
         yield (
             f"lost      the membership records for {wording.listing(result.missing_admissions)}, if they had "

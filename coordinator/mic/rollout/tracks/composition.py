@@ -152,9 +152,11 @@ async def transplant_change(
         flat, release_labels.of_document((origin if is_upgrade else onto).document)
     )
     if not are_sources(onto, common, origin):
-        return await _validate(ctx, flat, ())
+        return await validate_combination(ctx, flat, ())
     if SHARED not in await differing_sections(common.texts, onto.texts):
-        return await _validate(ctx, flat, await splice_sections(onto.texts, origin.texts, sections))
+        return await validate_combination(
+            ctx, flat, await splice_sections(onto.texts, origin.texts, sections)
+        )
     # The sites or the shared variables have changed, so the roles of the moved applications must be compiled again.
     shared = await with_shared_edits(common.texts, origin.texts, onto.texts) if with_shared else onto.texts
     if not shared:
@@ -174,7 +176,10 @@ async def transplant_change(
     )
 
 
-async def _validate(ctx: context.RequestContext, document: model.Document, texts: _Texts) -> _Prepared:
+async def validate_combination(
+    ctx: context.RequestContext, document: model.Document, texts: _Texts
+) -> _Prepared:
+    """Return a combined document with its source files. Raises `OverlapError` if the document is invalid."""
     result = await document_source.prepare_generated(ctx, document, texts)
     findings = await document_source.findings_of(ctx, result.document)
     if error := next((finding for finding in findings if finding.severity == "error"), None):

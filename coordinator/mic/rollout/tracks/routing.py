@@ -17,7 +17,7 @@ from coordinator.mic.config import document_source, kept_source, plan, secret_pi
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.tracks import composition, request, scopes
+from coordinator.mic.rollout.tracks import composition, lost_source, request, scopes
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
@@ -314,15 +314,18 @@ async def _follows_joint(
 
 async def with_section(ctx: context.RequestContext, application: str, source: base.Source) -> _Prepared:
     """Return the active document with one application's section from another source. Raises `UsageError` if that source
-    has no such section, `RefusedError` if the active revision has no source, and the errors of an invalid document.
+    has no such section, `RefusedError` if no source fits the active revision, and the errors of an invalid document.
     """
     current = await kept_source.current(ctx)
-    if not kept_source.is_source(current):
+    has_source = kept_source.is_source(current)
+    if not (has_source or ctx.state.document.applications):
         raise errors.RefusedError(
             "the active revision has no tiercast/2 source in which an application's section could be replaced",
             hint="apply the whole document without --app",
         )
     given = await document_source.files_of(ctx, source)
+    if source.revision and not given and application != _SHARED:
+        return await lost_source.with_roles_of_revision(ctx, application, source.revision)
     declared = await composition.declared_applications(given)
     if application != _SHARED and application not in declared:
         where = f"revision {source.revision}" if source.revision else "the document"
@@ -330,6 +333,8 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
             f"{where} has no section applications.{application[:64]}",
             hint=f"it declares {', '.join(sorted(declared))}" if declared else "it declares no applications",
         )
+    if not has_source:
+        return await lost_source.with_section(ctx, application, given)
     result = await composition.with_section(ctx, current, given, application)
     staged = (
         await kept_source.of_revision(ctx, ctx.state.prepared.record.revision)
