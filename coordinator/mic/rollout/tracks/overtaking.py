@@ -268,6 +268,8 @@ async def without_owed_release(
     `pinning.check` if it needs a removed artifact.
     """
     running, staged = ctx.state.latest_rollout.in_progress, None
+    if not record.previous.revision:
+        raise _inseparable_error(record, "the recovery has lost the revision before it")
     previous = await document_source.load_stored_revision(ctx, record.previous.revision)
     document = await _separate_undo(ctx, record, previous) if record.activated_as else previous
     cause = "later changes depend on it"
