@@ -8,7 +8,7 @@ from coordinator import errors, names
 from coordinator.apitypes import base, kv, views
 from coordinator.config import model
 from coordinator.config import schema as document_schema
-from coordinator.mic.config import document_source, kept_source, revision_changes
+from coordinator.mic.config import document_source, kept_source, revision_changes, section_history
 from coordinator.mic.request import context, idempotency, long_poll, rollout, tracks
 from coordinator.mic.state import chunks, keys, records
 from coordinator.propagation.protocol import objects
@@ -136,8 +136,18 @@ async def history(
     if request.server:
         revisions = [await _with_summary(ctx, revision) for revision in revisions]
     return base.HistoryView(
-        tuple(revisions), next_cursor, rollout.default_rollback_revision(ctx), long_poll.index(ctx)
+        tuple(revisions), next_cursor, await _rollback_revision(ctx), long_poll.index(ctx)
     )
+
+
+async def _rollback_revision(ctx: context.RequestContext) -> int:
+    """Return the revision that a rollback of the document or of the view's application restores by default, or 0."""
+    if not ctx.track:
+        return rollout.default_rollback_revision(ctx)
+    try:
+        return await section_history.revision_to_restore(ctx.root, ctx.track)
+    except (errors.NotFoundError, errors.RefusedError):
+        return 0
 
 
 async def _with_summary(ctx: context.RequestContext, revision: base.RevisionView) -> base.RevisionView:
@@ -165,9 +175,7 @@ async def _history_of(
         entries.append(msgspec.structs.replace(view, changed=changed))
     for name in name_lists.split(server):
         await revision_changes.check_server(ctx, name, revisions)
-    return base.HistoryView(
-        tuple(entries), next_cursor, rollout.default_rollback_revision(ctx), long_poll.index(ctx)
-    )
+    return base.HistoryView(tuple(entries), next_cursor, await _rollback_revision(ctx), long_poll.index(ctx))
 
 
 def _revision(ctx: context.RequestContext, record: objects.Record) -> base.RevisionView:

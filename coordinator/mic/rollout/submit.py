@@ -19,6 +19,7 @@ from coordinator.mic.config import (
     returning,
     reverts,
     secret_pins,
+    section_history,
 )
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
@@ -366,7 +367,9 @@ async def _resolve_stored(
     """Return the document of a request that depends on the stored revisions: a rollback, or a change of one application."""
     if change.application:
         if change.is_rollback:
-            revision = change.source.revision or await routing.revision_to_restore(ctx, change.application)
+            revision = change.source.revision or await section_history.revision_to_restore(
+                ctx, change.application
+            )
             message = change.message or f"rollback of {change.application} to revision {revision}"
             change = msgspec.structs.replace(change, message=message, source=base.Source(revision=revision))
         return change, await routing.with_section(ctx, change.application, change.source)

@@ -205,6 +205,8 @@ def _find_rollback_target(
         ask = api_client.Ask(path=waiting.for_application(path, application))
         answer = client.call(ask).as_(base.HistoryView)
     before = answer.back if to is None else to
+    if application and not before:  # the coordinator's error says why
+        review.fetch_rollback_plan(client, sources.DocumentRef(), {"application": application})
     if not before:
         raise errors.NotFoundError(
             f"there is no earlier version of {application}"

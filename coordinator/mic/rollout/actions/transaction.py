@@ -310,9 +310,9 @@ class Transaction:
         unfinished = [one for latest in (self.state.latest_rollout, *others) for one in latest.unfinished]
         needed = {number for one in unfinished for number in (one.previous.revision, one.own_revision)}
         for name in tracks.application_names(whole):
-            needed.update(
-                entry.version.revision for entry in tracks.changes(whole, (name,))[:APPLICATION_REVISIONS]
-            )
+            changes = tracks.changes(whole, (name,))
+            for entries in (changes, [one for one in changes if not one.keeps_versions]):
+                needed.update(entry.version.revision for entry in entries[:APPLICATION_REVISIONS])
         policies = (
             self.target.restart_policy,
             write_back.target_of(whole).restart_policy if self.ctx.applications else None,

@@ -36,7 +36,10 @@ def of_rollback(
     """Add the note for a rollback of the document, or of one application's section, to the revision `restored`."""
     later, subject = _active_since(ctx, restored), ""
     if application:
-        own = {entry.version.revision for entry in tracks.changes(ctx.state, (application,))}
+        entries = tracks.changes(ctx.state, (application,))
+        own = {
+            one.version.revision for one in entries if len(one.applications) == 1 or not one.keeps_versions
+        }
         later, subject = [one for one in later if one in own], f"the changes to {application} in "
     return _with_note(predicted, f"undoes {subject}{_listing(ctx, later)}") if later else predicted
 

@@ -21,7 +21,7 @@ from coordinator.config import (
 )
 from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, kept_source, plan, secret_pins
+from coordinator.mic.config import document_source, kept_source, plan, secret_pins, section_history
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context, tracks
 from coordinator.mic.secrets import versions
@@ -53,15 +53,6 @@ async def declared_applications(texts: Iterable[records.Text | base.File]) -> fr
 async def has_shared_part(texts: _Texts) -> bool:
     """Return whether source files have any content besides `schema` and the sections of applications."""
     return await anyio.to_thread.run_sync(application_sections.has_shared_part, _pairs(texts))
-
-
-async def differing_sections(one: _Texts, other: _Texts) -> frozenset[str]:
-    """Return the sections in which two sources differ, which may include `SHARED`."""
-    if not kept_source.differ(one, other):
-        return frozenset()
-    return await anyio.to_thread.run_sync(
-        application_sections.changed_applications, _pairs(one), _pairs(other)
-    )
 
 
 async def splice_sections(
@@ -113,14 +104,17 @@ async def changes_shared_part(old: _Prepared, new: _Prepared) -> bool:
     """Return whether a change alters anything that belongs to no application's section."""
     if application_parts.shared_parts_differ(old.document, new.document):
         return True
-    return are_sources(old, new) and SHARED in await differing_sections(old.texts, new.texts)
+    return are_sources(old, new) and SHARED in await section_history.differing_sections(old.texts, new.texts)
 
 
 async def with_shared_edits(common: _Texts, one: _Texts, other: _Texts) -> _Texts:
     """Return the source `other` with the edits that `one` has made to the shared part of `common`. Return nothing if
     the edits conflict.
     """
-    sections = (await differing_sections(common, one) | await differing_sections(common, other)) - {SHARED}
+    sections = (
+        await section_history.differing_sections(common, one)
+        | await section_history.differing_sections(common, other)
+    ) - {SHARED}
     alike = [await splice_sections(texts, other, sections) for texts in (common, one)]
     files = await anyio.to_thread.run_sync(lambda: merging.merged_files(*alike, other))
     return tuple(records.Text(file.name, file.text) for file in files)
@@ -153,7 +147,7 @@ async def transplant_change(
     )
     if not are_sources(onto, common, origin):
         return await validate_combination(ctx, flat, ())
-    if SHARED not in await differing_sections(common.texts, onto.texts):
+    if SHARED not in await section_history.differing_sections(common.texts, onto.texts):
         return await validate_combination(
             ctx, flat, await splice_sections(onto.texts, origin.texts, sections)
         )
@@ -225,7 +219,7 @@ async def without_release(
     released, previous = undo
     if not are_sources(released, previous, active):
         return None
-    later = await differing_sections(released.texts, active.texts)
+    later = await section_history.differing_sections(released.texts, active.texts)
     if SHARED not in later:  # a rotation changes roles without changing their source
         later = await plan.run_in_thread_if_large(
             active, application_parts.changed_applications, released.document, active.document

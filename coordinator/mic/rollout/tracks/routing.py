@@ -11,9 +11,8 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.config import application_parts
 from coordinator.config.changes import application_changes, diff, transition
-from coordinator.mic.config import document_source, kept_source, plan, secret_pins
+from coordinator.mic.config import document_source, kept_source, plan, secret_pins, section_history
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout.rules import policy
@@ -76,7 +75,7 @@ async def parts(
     )
     groups = [_Group(concerned, new, whole.difference, concerned)]
     if len(concerned) > 1 and composition.are_sources(active, new):
-        sections = await composition.differing_sections(active.texts, new.texts)
+        sections = await section_history.differing_sections(active.texts, new.texts)
         groups = await _groups(ctx, active, msgspec.structs.replace(groups[0], sections=sections))
     result: list[Part] = []
     for group in groups:
@@ -188,9 +187,9 @@ async def _without_staged(
     prepared = await kept_source.of_revision(ctx, staged[0].version.revision)
     if not kept_source.is_source(prepared):
         return requested, []
-    of_rollouts = await composition.differing_sections(active.texts, prepared)
+    of_rollouts = await section_history.differing_sections(active.texts, prepared)
     of_request, texts, repeated = (
-        await composition.differing_sections(prepared, requested.texts),
+        await section_history.differing_sections(prepared, requested.texts),
         requested.texts,
         [],
     )
@@ -202,7 +201,7 @@ async def _without_staged(
         texts = await composition.splice_sections(texts, active.texts, own) if own else texts
         if record.changes_shared_part and _SHARED in of_rollouts:
             texts = await composition.with_shared_edits(prepared, active.texts, texts) or before
-        if texts is not before and await composition.differing_sections(before, texts):
+        if texts is not before and await section_history.differing_sections(before, texts):
             repeated.append(record)
     if repeated:
         with contextlib.suppress(document_source.InvalidError):  # the change depends on a staged release
@@ -343,7 +342,7 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
     )
     ignored = declared | ({_SHARED} if await composition.has_shared_part(given) else set())
     for known in () if source.revision else (current, staged or current):
-        ignored &= await composition.differing_sections(known, given)
+        ignored &= await section_history.differing_sections(known, given)
     if source.revision or not (ignored := ignored - {application}):
         return result
     names = ", ".join("the part outside `applications`" if one == _SHARED else one for one in sorted(ignored))
@@ -352,27 +351,3 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
         f"only the section of {application} is applied, although the file also differs in: {names}",
         "",
     )
-
-
-async def revision_to_restore(ctx: context.RequestContext, application: str) -> int:
-    """Return the revision whose section a rollback of one application restores by default. Raises `NotFoundError` if
-    there is none, and `RefusedError` if the application's last change lies outside its section.
-    """
-    own, active = tracks.view_by_name(ctx, application), await secret_pins.active_document(ctx)
-    last = own.state.last_change.revision
-    for revision in history.earlier_revisions(own):
-        earlier = await document_source.load_stored_revision(ctx, revision)
-        if not earlier.document.applications or not composition.are_sources(active, earlier):
-            continue
-        if application in await composition.differing_sections(active.texts, earlier.texts):
-            return revision
-        scope = await scopes.of_revision(own, last)
-        is_altered = scope is not None and any(one.old and one.new for one in scope.difference.roles)
-        if is_altered and application in application_parts.changed_applications(
-            active.document, earlier.document
-        ):
-            raise errors.RefusedError(
-                f"revision {last} has changed {application} outside its section, so --app cannot undo it",
-                hint="run `tiercast rollback` without --app, or name an earlier revision with --to",
-            )
-    raise errors.NotFoundError(f"no stored revision has another section for the application {application}")

@@ -71,3 +71,39 @@ async def test_an_outdated_source_neither_closes_a_branch_nor_undoes_a_release()
     await teams.change(source("1", "2", NEW_BRANCH), application="signs")
     assert both(teams) == ("2 2", "2 2")
     assert teams.ctx.state.expanded.roles["west-signs"].params["command"][1] == "2"
+
+
+async def roll_back(teams, application):
+    """Do what the command does, which takes the revision from the history."""
+    back = (await teams.answer(Verb.HISTORY, base.History(application=application)))["back"]
+    response = await teams.answer(Verb.ROLLBACK, base.Rollback(application=application, to=back))
+    await teams.run(4)
+    return response
+
+
+@pytest.mark.parametrize("later", [NEW_BRANCH, OTHER_REGION])
+async def test_a_rollback_undoes_the_last_release_whatever_has_changed_since(later):
+    teams = await two_teams.Teams().open(source("1", "1"))
+    for text in (source("1", "2"), source("1", "2", later), source("2", "2", later)):
+        await teams.change(text)
+    await roll_back(teams, "signs")
+    assert (both(teams), await teams.text()) == (("2 2", "1 1"), source("2", "1", later))
+
+
+async def test_a_rollback_does_not_mistake_an_earlier_release_for_an_edit_outside_the_section():
+    outside = {"site_templates": {"branch": {"roles": {"shop": {"params": {"command": ["shop", "3"]}}}}}}
+    teams = await two_teams.Teams().open(source("1", "1"))
+    await teams.change(source("2", "1"))
+    await teams.change(source("2", "1", outside))
+    assert (await teams.answer(Verb.HISTORY, base.History(application="shop")))["back"] == 0
+    assert (await teams.ask(Verb.ROLLBACK, base.Rollback(application="shop")))[0] == "refused"
+
+
+async def test_a_rollback_of_one_application_needs_no_source():
+    teams = await teams_without_source()
+    await teams.change(section("signs", "2"), application="signs")
+    await teams.change(section("signs", "3"), application="signs")
+    await roll_back(teams, "signs")
+    assert both(teams) == ("2 2", "2 2")
+    await roll_back(teams, "shop")
+    assert both(teams) == ("1 1", "2 2")

@@ -1,0 +1,66 @@
+"""Finds the revisions that have edited an application's section of the source."""
+
+import anyio.to_thread
+
+from coordinator import errors
+from coordinator.config import application_parts, applications
+from coordinator.config.reading import application_sections
+from coordinator.mic.config import kept_source, plan
+from coordinator.mic.request import context, tracks
+from coordinator.mic.request import rollout as history
+
+
+async def differing_sections(one: kept_source.Texts, other: kept_source.Texts) -> frozenset[str]:
+    """Return the sections in which two sources differ. `default` stands for everything outside `applications`."""
+    if not kept_source.differ(one, other):
+        return frozenset()
+    files = (tuple((file.name, file.text) for file in texts) for texts in (one, other))
+    return await anyio.to_thread.run_sync(application_sections.changed_applications, *files)
+
+
+async def edited_sections(ctx: context.RequestContext, old: int, new: int) -> frozenset[str]:
+    """Return the sections in which two stored revisions differ. If either has lost its source, return the applications
+    whose compiled parts differ.
+    """
+    before, after = await kept_source.of_revision(ctx, old), await kept_source.of_revision(ctx, new)
+    if kept_source.is_source(before) and kept_source.is_source(after):
+        return await differing_sections(before, after)
+    first, second = await ctx.document(old), await ctx.document(new)
+    if first is None or second is None:
+        return frozenset()
+    return await plan.run_in_thread_if_large(ctx.state, application_parts.changed_applications, first, second)
+
+
+async def revision_to_restore(ctx: context.RequestContext, application: str) -> int:
+    """Return the revision whose section undoes an application's last release, whatever else has changed since. Raises
+    `NotFoundError` if there is none, and `RefusedError` if that release lies outside the section.
+    """
+    own, active = tracks.view_by_name(ctx, application), ctx.state.version.revision
+    await _check_last_release(ctx, application)
+    for revision in history.earlier_revisions(own):
+        if application in await edited_sections(ctx, revision, active):
+            document = await ctx.document(revision)
+            if document is not None and application in applications.of_document(document):
+                return revision
+    raise errors.NotFoundError(
+        f"no stored revision has another section for the application {application}",
+        hint="choose the revision to restore with `--to N`",
+    )
+
+
+async def _check_last_release(ctx: context.RequestContext, application: str) -> None:
+    """Reject the rollback of a section if the application's own last release has edited only the shared part."""
+    for entry in tracks.changes(ctx.state, (application,)):
+        revision = entry.version.revision
+        parent = history.parent(ctx, revision) if revision in ctx.state.records else 0
+        if not parent or application in (edited := await edited_sections(ctx, parent, revision)):
+            return
+        if (
+            applications.DEFAULT in edited
+            and entry.applications == (application,)
+            and not entry.keeps_versions
+        ):
+            raise errors.RefusedError(
+                f"revision {revision} has changed {application} outside its section, so --app cannot undo it",
+                hint="run `tiercast rollback` without --app, or name an earlier revision with --to",
+            )
