@@ -3,16 +3,20 @@
 The check goes backwards from the active revision. It stops at the first revision whose changes are all present in
 the new document, unless that revision kept the files of its parent, as a secret rotation or an upgrade does. If several
 revisions changed a setting and the document resets that setting, the warning names the newest of those revisions.
+
+Each application has its own search, because a file can be current in one section and outdated in another. That search
+stops only at a revision that has edited the application's section.
 """
 
 import functools
-from collections.abc import Mapping
+import itertools
+from collections.abc import Iterator, Mapping
 
 from coordinator import names
-from coordinator.config import release_labels
+from coordinator.config import applications, release_labels
 from coordinator.config.changes import diff, renames, transition, undone
-from coordinator.mic.config import document_source, kept_source, plan
-from coordinator.mic.request import context
+from coordinator.mic.config import document_source, kept_source, plan, section_history
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.support import wording
 
@@ -50,10 +54,13 @@ async def warnings(
 async def _warnings(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None
 ) -> tuple[transition.RuleWarning, ...]:
-    found = {number: one.undone for number, one in (await _search(ctx, document)).items() if one.undone}
+    found: dict[int, tuple[undone.Place, ...]] = {}
+    for application in await _edited_applications(ctx, document) or ("",):
+        searched = await _search(ctx, document, application)
+        found |= {number: one.undone for number, one in searched.items() if one.undone}
     roles = renames.merge_renames(difference).roles if found and difference else ()
     renamed, result = set(map(renames.former_name, roles)), []
-    for number, places in found.items():
+    for number, places in sorted(found.items(), reverse=True):
         before, after = await ctx.body(request_rollout.parent(ctx, number)), await ctx.body(number)
         if before is None or after is None:
             continue  # pruned during the search
@@ -65,37 +72,66 @@ async def _warnings(
     return tuple(result)
 
 
+async def _edited_applications(ctx: context.RequestContext, document: document_source.Prepared) -> list[str]:
+    """Return the applications whose sections the new document changes, or nothing if the system has no applications."""
+    if not (known := tracks.application_names(ctx.root.state)):
+        return []
+    active = await kept_source.of_revision(ctx, ctx.state.version.revision)
+    if not (kept_source.is_source(active) and kept_source.is_source(document.texts)):
+        return []
+    return sorted((await section_history.differing_sections(active, document.texts)).intersection(known))
+
+
+def _revisions(ctx: context.RequestContext, application: str) -> Iterator[int]:
+    """Yield the revisions that have led to the active one, newest first, or those that have changed an application."""
+    if application not in {
+        "",
+        applications.DEFAULT,
+    }:  # the shared part can change the roles of any application
+        yield from (entry.version.revision for entry in tracks.changes(ctx.root.state, (application,)))
+        return
+    number = ctx.state.version.revision
+    while number in ctx.state.records:
+        parent = request_rollout.parent(ctx, number)
+        yield number
+        number = parent
+
+
 async def _search(
-    ctx: context.RequestContext, document: document_source.Prepared
+    ctx: context.RequestContext, document: document_source.Prepared, application: str
 ) -> dict[int, undone.UndonePaths]:
     by_revision: dict[int, undone.UndonePaths] = {}
-    number, larger = ctx.state.version.revision, plan.larger_document(ctx, document)
-    digest = ctx.state.content.digest
+    larger, cache = plan.larger_document(ctx, document), ctx.component(_NarrowedDocuments)
     change = await plan.run_in_thread_if_large(larger, undone.Change, ctx.state.body, document.body)
-    after, cache = change.active, ctx.component(_NarrowedDocuments)
     earlier = cache.bodies if cache.keys == change.keys else {}
-    narrowed = {digest: change.active}
+    narrowed = {ctx.state.content.digest: change.active}
     cache.keys, cache.bodies = change.keys, narrowed if len(change.active) < KEPT_BYTES else {}
-    for _ in range(LOOKED_AT + PASSED):
-        parent = request_rollout.parent(ctx, number)
-        if (record := ctx.state.records.get(parent)) is None:
+
+    async def narrow(revision: int) -> bytes | None:
+        if (record := ctx.state.records.get(revision)) is None:
+            return None
+        if (result := narrowed.get(record.digest) or earlier.get(record.digest)) is None:
+            if (body := await ctx.body(revision)) is None:
+                return None
+            result = await plan.run_in_thread_if_large(larger, change.narrow, body)
+        return narrowed.setdefault(record.digest, result)
+
+    for number in itertools.islice(_revisions(ctx, application), LOOKED_AT + PASSED):
+        parent = request_rollout.parent(ctx, number) if number in ctx.state.records else 0
+        if (before := await narrow(parent)) is None or (after := await narrow(number)) is None:
             break
-        if (before := earlier.get(record.digest)) is None:
-            if (body := await ctx.body(parent)) is None:
-                break
-            before = await plan.run_in_thread_if_large(larger, change.narrow, body)
-        narrowed[record.digest] = before
         bodies = (before, after, change.active, change.target)
         by_revision = await plan.run_in_thread_if_large(larger, _add_revision, by_revision, number, bodies)
         if len(by_revision) == LOOKED_AT or not (
-            number in by_revision or await _keeps_files(ctx, number, parent)
+            number in by_revision or await _keeps_files(ctx, number, parent, application)
         ):
             break
-        number, after = parent, before
     return by_revision
 
 
-async def _keeps_files(ctx: context.RequestContext, number: int, parent: int) -> bool:
+async def _keeps_files(ctx: context.RequestContext, number: int, parent: int, application: str) -> bool:
+    if application:
+        return application not in await section_history.edited_sections(ctx, parent, number)
     files = await kept_source.of_revision(ctx, number)
     return bool(files) and not kept_source.differ(await kept_source.of_revision(ctx, parent), files)
 

@@ -107,3 +107,19 @@ async def test_a_rollback_of_one_application_needs_no_source():
     assert both(teams) == ("2 2", "2 2")
     await roll_back(teams, "shop")
     assert both(teams) == ("1 1", "2 2")
+
+
+@pytest.mark.parametrize("application", ["", "signs"])
+@pytest.mark.parametrize("later", [NEW_BRANCH, OTHER_REGION, {}])
+async def test_an_outdated_section_causes_a_warning_although_the_rest_of_the_file_is_current(
+    later, application
+):
+    teams = await two_teams.Teams().open(source("1", "1"))
+    release = (await teams.change(source("1", "2")))["version"][1]
+    await teams.change(source("1", "2", later))
+    for shop in "234":
+        await teams.change(source(shop, "2", later))
+    for signs, expected in (("1", 1), ("3", 0)):
+        response = await teams.change(source("4", signs, later), 0, application=application, dry_run=True)
+        warnings = [one for one in response["warnings"] if one.startswith("undoes:")]
+        assert [f"revision {release} " in one for one in warnings] == [True] * expected
