@@ -89,6 +89,7 @@ async def propose(
         merged=merged,
         passes=passes,
         staged=staged,
+        amends_staged=change_plan.verdict == "unchanged" and await overtaking.amends_release(ctx, staged),
     )
 
 

@@ -28,6 +28,7 @@ from coordinator.support import trace_context, wording
 MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted
 SOURCE_ONLY = "unchanged: the new source compiles to the active document"
+STAGED_ONLY = "the change alters only the staged release, which continues with it"
 
 
 class BuiltChange(msgspec.Struct, frozen=True):
@@ -121,6 +122,13 @@ async def forecast_of(
     return predicted
 
 
+def plan_text(proposal: request.Proposal, difference: str) -> str:
+    """Return the text of a plan. `difference` compares the new document with the active one."""
+    if proposal.amends_staged:
+        return STAGED_ONLY
+    return SOURCE_ONLY if proposal.stores_only_source else difference
+
+
 async def with_plan(
     ctx: context.RequestContext, proposal: request.Proposal, built: BuiltChange
 ) -> base.Applied:
@@ -135,9 +143,7 @@ async def with_plan(
         )
     return msgspec.structs.replace(
         response,
-        plan_text=forecast_text.append_forecast(
-            SOURCE_ONLY if proposal.stores_only_source else page.text, predicted
-        ),
+        plan_text=forecast_text.append_forecast(plan_text(proposal, page.text), predicted),
         forecast=predicted,
         left_out=page.left_out,
         warnings=(*_warnings(txn, proposal), *response.warnings),

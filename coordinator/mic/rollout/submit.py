@@ -296,11 +296,11 @@ async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan
         planning.larger_document(ctx, document), excerpt.plan, change_plan, full=arguments.full
     )
     planned = base.Planned(
-        verdict=change_plan.verdict,
+        verdict="direct" if proposal.amends_staged else change_plan.verdict,
         base=state.version,
         base_digest=state.content.digest,
         digest=proposal.document.digest,
-        text=starting.SOURCE_ONLY if proposal.stores_only_source else content.text,
+        text=starting.plan_text(proposal, content.text),
         plan=content.data,
         findings=proposal.document.warnings,
         left_out=content.left_out,

@@ -187,6 +187,18 @@ async def separate_from_rollout(
     )
 
 
+async def amends_release(ctx: context.RequestContext, later: _Prepared | None) -> bool:
+    """Return whether `later`, the new document of an application's staged release, has other roles than its current one."""
+    record = ctx.state.latest_rollout.staged
+    if later is None or record is None or not ctx.applications:
+        return False
+    staged = await composition.staged_document(ctx, record)
+    difference = await plan.run_in_thread_if_large(
+        later, diff.difference, staged.document, later.document, ctx.catalogue
+    )
+    return bool(difference.roles)
+
+
 def _shared_values(
     ctx: context.RequestContext, active: _Prepared, staged: _Prepared, merged: model.Document
 ) -> tuple[str, ...]:

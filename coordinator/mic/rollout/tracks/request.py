@@ -103,6 +103,10 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change leaves the rollout in progress running, because it is urgent or alters no existing role."""
     staged: document_source.Prepared | None = None
     """The document of the staged rollout that the change passes, with this change included."""
+    amends_staged: bool = False
+    """Whether the change leaves the active document as it is, and alters the roles of the staged release that it passes.
+    Pinning a site to the version that it still runs is such a change.
+    """
 
     @property
     def is_unchanged(self) -> bool:
@@ -110,14 +114,14 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         revision must store those files.
         """
         stores_source = self.document.has_new_source and not self.request.prepare_only
-        return self.plan.verdict == "unchanged" and not stores_source
+        return self.plan.verdict == "unchanged" and not (stores_source or self.amends_staged)
 
     @property
     def stores_only_source(self) -> bool:
         """Whether the new revision would have the same compiled document as the active revision, and differ only in
         its source files.
         """
-        return self.plan.verdict == "unchanged" and not self.is_unchanged
+        return self.plan.verdict == "unchanged" and not (self.is_unchanged or self.amends_staged)
 
     @property
     def repeats_running(self) -> bool:

@@ -9,7 +9,7 @@ from coordinator.apitypes import base
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from tests.support import two_teams
-from tests.support.two_teams import source
+from tests.support.two_teams import CANARY, settings, source
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -123,3 +123,20 @@ async def test_an_outdated_section_causes_a_warning_although_the_rest_of_the_fil
         response = await teams.change(source("4", signs, later), 0, application=application, dry_run=True)
         warnings = [one for one in response["warnings"] if one.startswith("undoes:")]
         assert [f"revision {release} " in one for one in warnings] == [True] * expected
+
+
+@pytest.mark.parametrize("version_in_file", ["2", "1"])
+@pytest.mark.parametrize("signs", ["1", "2"])
+async def test_an_urgent_pin_keeps_a_branch_out_of_the_staged_release(version_in_file, signs):
+    staged, pin = {"rollout": CANARY}, settings(shop={"sites": {"south": {"variables": {"shop": "1"}}}})
+    teams = await two_teams.Teams().open(source("1", "1", staged))
+    await teams.change(source("2", signs, staged))
+    pinned = source(version_in_file, signs, staged, pin)
+    options = {"application": "shop", "urgent": True}
+    planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(pinned), **options))
+    response = await teams.change(pinned, **options)
+    assert (planned["verdict"], response["unchanged"], teams.versions("shop")) == ("direct", False, "2 1")
+    assert (await teams.change(source("2", signs, staged, pin), **options))["unchanged"]
+    await teams.run(70)
+    assert (both(teams), await teams.releases()) == (("2 1", f"{signs} {signs}"), [])
+    assert await teams.text() == source("2", signs, staged, pin)
