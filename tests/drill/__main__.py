@@ -14,6 +14,7 @@ import tempfile
 
 from tests.drill import chain as chains
 from tests.drill import play
+from tests.support import seeds
 
 _NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 _INIT = ["bash", "-c", '"$@"; exit', "init"]  # the first process of the namespace collects the orphans
@@ -25,7 +26,7 @@ def main():
     parser.add_argument(
         "--program", type=pathlib.Path, default=own, help="the `tiercast` of any release since 0.3.0"
     )
-    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--seed", type=int, help="the default is a new seed, or 1 with --replay")
     parser.add_argument("--steps", type=int, default=10, help="the number of steps to generate")
     parser.add_argument("--replay", help="steps to play on the seed's chain instead, separated by semicolons")
     parser.add_argument("--report", type=pathlib.Path, help="a file for the counts and violations, as JSON")
@@ -33,6 +34,8 @@ def main():
     options = parser.parse_args()
     if os.getppid() != 1 or os.getpid() > 100:
         os.execvp("unshare", [*_NAMESPACES, *_INIT, *sys.orig_argv])
+    if options.seed is None:
+        options.seed = seeds.draw() if options.replay is None else 1
     root = pathlib.Path(tempfile.mkdtemp(prefix="drill-"))
     root.chmod(0o711)  # Redis runs as its own user
     chain = chains.Chain(options.program.absolute(), root, verbose=options.verbose)

@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator.host import clock
 from tests.soak import rounds, table
-from tests.support import own_mounts
+from tests.support import own_mounts, seeds
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PLAYED = ROOT / "build" / "soak"
@@ -44,6 +44,7 @@ def main(words: Sequence[str]) -> int:
         left = seconds - sum(one.seconds for one in done)
         if left <= 0:
             break
+        print(f"playing seed {seed}", flush=True)
         one = _round(suite, name, seed)
         print(f"seed {one.seed}: {one.seconds:.0f} s, {left - one.seconds:.0f} s left; {_words(one.counts)}")
         for sentence in one.violations:
@@ -71,9 +72,8 @@ def _round(suite: rounds.Suite, name: str, seed: int) -> rounds.Round:
 
 
 def _played(name: str) -> tuple[list[rounds.Round], int]:
-    """Rounds since the last report, and the next seed."""
+    """Return the rounds since the last report, and the next seed. A new run begins with a new seed."""
     done: list[rounds.Round] = []
-    seed = 1
     file = PLAYED / f"{name}.jsonl"
     for line in file.read_bytes().splitlines() if file.exists() else ():
         if line == b'"reported"':
@@ -81,8 +81,7 @@ def _played(name: str) -> tuple[list[rounds.Round], int]:
             continue
         one = msgspec.json.decode(line, type=rounds.Round)
         done.append(one)
-        seed = one.seed + 1
-    return done, seed
+    return done, done[-1].seed + 1 if done else seeds.draw()
 
 
 def _note(name: str, line: bytes) -> None:
@@ -94,13 +93,13 @@ def _row(name: str, done: Sequence[rounds.Round]) -> str:
     day = time.strftime("%Y-%m-%d %H:%M", time.gmtime(clock.SystemClock().wall()))
     git = ["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"]
     state = subprocess.run(git, capture_output=True, text=True, check=False).stdout.strip() or "?"
-    seeds = f"{done[0].seed} to {done[-1].seed}"
+    played = f"{done[0].seed} to {done[-1].seed}"
     wrong = [f"seed {one.seed}: {sentence}" for one in done for sentence in one.violations]
     text = "0" if not wrong else f"**{len(wrong)}**: " + "; ".join(wrong[:SHOWN])
     ran = sum(one.seconds for one in done)
     machine = f"{os.cpu_count()} cores, load {os.getloadavg()[2]:.1f}"
     counts = _words(rounds.total(done))
-    return f"| {day} | {state} | {name} | {ran:.0f} s | {seeds} | {counts} | {text} | {machine} |"
+    return f"| {day} | {state} | {name} | {ran:.0f} s | {played} | {counts} | {text} | {machine} |"
 
 
 def _words(counts: Mapping[str, float]) -> str:

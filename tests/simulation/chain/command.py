@@ -17,6 +17,7 @@ import nodeagent
 from coordinator.host import role_types
 from tests.simulation.chain import mutation, planted, play, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
+from tests.support import seeds
 
 NOT_PRELOADED = ("__main__", "coordinator.api.etcd", "coordinator.store.backends.etcd", "nodeagent.testing")
 
@@ -25,7 +26,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.chain")
     parser.add_argument(
         "what",
-        nargs="+",
+        nargs="*",
         help="a seed, a range such as 0-299, steps, a file with steps, or the name of a planted bug for its steps",
     )
     parser.add_argument(
@@ -35,7 +36,10 @@ def main():
         "--with", dest="favoured", action="append", default=[], help="choose this step often in every seed"
     )
     parser.add_argument(
-        "--search", type=float, metavar="SECONDS", help="search from the given seed for this much CPU time"
+        "--search",
+        type=float,
+        metavar="SECONDS",
+        help="search for this much CPU time, from a new seed unless one is given",
     )
     parser.add_argument("--shrink", action="store_true", help="shorten each failing scenario")
     parser.add_argument(
@@ -46,6 +50,11 @@ def main():
     parser.add_argument("--first", action="store_true", help="stop at the first failure")
     parser.add_argument("--json", action="store_true", help="print one object for each run")
     options = parser.parse_args()
+    if not (options.what or options.search):
+        parser.error("name what to play, or pass --search")
+    if options.search:
+        options.what = options.what or [str(seeds.draw() * scenario.SEEDS_PER_CHAIN)]
+        print(f"searching from seed {options.what[0]}", file=sys.stderr, flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the files are removed
     prepare()
     if options.search:
