@@ -34,7 +34,7 @@ async def teams_without_source(*changes):
     deletions = (
         commands.delete_prefix(keys.document(one)) for one in teams.ctx.state.records if one > backed_up
     )
-    await teams.world.store.txn(commands.Txn((), tuple(deletions)))
+    await teams.world.store.commit(commands.Txn((), tuple(deletions)))
     return teams
 
 
