@@ -311,6 +311,7 @@ class RolloutView(msgspec.Struct, frozen=True):
     """The progress of the programs that this revision changes, and of those that depend on them. Its `state` is `done`
     if all reachable servers run them, `running`, `failed`, or what they wait for: `scheduled`, `frozen` or `paused`.
     The field is set only in the response for the active rollout, and only if `state` alone does not say the same.
+    It is also set if the revision has passed a staged rollout, and only that rollout has superseded it.
     """
     releases: tuple[apitypes_stages.Release, ...] = ()
     """All unfinished releases, if `change` is set."""

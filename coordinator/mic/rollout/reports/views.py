@@ -13,7 +13,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import guards, observation, selection
 from coordinator.mic.rollout.reports import release_views
 from coordinator.mic.rollout.rules import cohorts
-from coordinator.mic.state import membership, rollout_progress, rollout_record, rollout_summaries
+from coordinator.mic.state import membership, records, rollout_progress, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
@@ -283,10 +283,25 @@ async def poll_revision(
         ctx = tracks.of_entry(ctx, entry)
     response = await status.rollout(ctx, caller, request)
     entry = ctx.state.rollouts.get(names.RolloutId(response.id), entry)
-    if entry.id != ctx.state.rollout or not _may_differ_from_change(ctx, response.state):
+    is_open = entry.id == ctx.state.rollout and _may_differ_from_change(ctx, response.state)
+    if not (is_open or _is_continued(ctx, entry)):
         return response
     change, releases = await release_views.of_active_change(ctx, entry), await release_views.of_system(ctx)
     return msgspec.structs.replace(response, change=change, releases=releases)
+
+
+def _is_continued(ctx: context.RequestContext, entry: records.Rollout) -> bool:
+    """Return whether a change has passed a staged rollout, and that rollout has since activated its revision. That
+    revision contains the change, so it does not decide the change's outcome.
+    """
+    record = ctx.state.latest_rollout.record
+    return (
+        record is not None
+        and record.activated
+        and record.first_version < entry.version < record.version == ctx.state.last_change
+        and record.previous == entry.version
+        and entry.version.revision in ctx.state.records
+    )
 
 
 def _may_differ_from_change(ctx: context.RequestContext, state: str) -> bool:

@@ -140,3 +140,14 @@ async def test_an_urgent_pin_keeps_a_branch_out_of_the_staged_release(version_in
     await teams.run(70)
     assert (both(teams), await teams.releases()) == (("2 1", f"{signs} {signs}"), [])
     assert await teams.text() == source("2", signs, staged, pin)
+
+
+async def test_only_a_later_change_supersedes_an_urgent_change_that_has_passed_a_release():
+    staged, pin = {"rollout": CANARY}, settings(shop={"sites": {"south": {"variables": {"region": "us"}}}})
+    teams = await two_teams.Teams().open(source("1", "1", staged))
+    await teams.change(source("2", "1", staged))
+    fix = await teams.change(source("2", "1", staged, pin), 70, urgent=True)
+    rollout = await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=fix["rollout"]))
+    assert (rollout["state"], rollout["change"]["state"]) == ("superseded", "done")
+    await teams.change(source("3", "1", staged), at_once=True)
+    assert not (await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=fix["rollout"]))).get("change")
