@@ -14,8 +14,8 @@ async def differing_sections(one: kept_source.Texts, other: kept_source.Texts) -
     """Return the sections in which two sources differ. `default` stands for everything outside `applications`."""
     if not kept_source.differ(one, other):
         return frozenset()
-    files = (tuple((file.name, file.text) for file in texts) for texts in (one, other))
-    return await anyio.to_thread.run_sync(application_sections.changed_applications, *files)
+    old, new = (tuple((file.name, file.text) for file in texts) for texts in (one, other))
+    return await anyio.to_thread.run_sync(application_sections.changed_applications, old, new)
 
 
 async def edited_sections(ctx: context.RequestContext, old: int, new: int) -> frozenset[str]:

@@ -148,6 +148,6 @@ async def test_only_a_later_change_supersedes_an_urgent_change_that_has_passed_a
     await teams.change(source("2", "1", staged))
     fix = await teams.change(source("2", "1", staged, pin), 70, urgent=True)
     rollout = await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=fix["rollout"]))
-    assert (rollout["state"], rollout["change"]["state"]) == ("superseded", "done")
+    assert (teams.versions("shop"), rollout["change"]["state"]) == ("2 2", "done")
     await teams.change(source("3", "1", staged), at_once=True)
     assert not (await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=fix["rollout"]))).get("change")
