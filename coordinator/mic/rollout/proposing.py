@@ -61,6 +61,34 @@ async def propose(
         and any(step.final or step.action for step in migration_plan.steps),
         is_mode_0_2=bool(ctx.mode(caller)),
     )
+    resolved, change_plan = _resolve_policy(ctx, change, (requested, document), change_plan, facts)
+    return request.Proposal(
+        request=change,
+        caller=caller,
+        requested=requested,
+        document=document,
+        running=record,
+        policy=resolved,
+        plan=change_plan,
+        way=migration_plan,
+        merged=merged,
+        passes=passes,
+        staged=staged,
+        amends_staged=change_plan.verdict == "unchanged" and await overtaking.amends_release(ctx, staged),
+    )
+
+
+def _resolve_policy(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    documents: tuple[document_source.Prepared, document_source.Prepared],
+    change_plan: transition.Plan,
+    facts: policy.Situation,
+) -> tuple[rollout_record.Policy, transition.Plan]:
+    """Return the policy of a change, and its plan with the warnings about that policy. `documents` holds the requested
+    document and the one to activate.
+    """
+    requested, document = documents
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
     settings, contradictions = policy_inputs.settings_of_change(
         ctx, change, requested.document, change_plan.difference
@@ -76,21 +104,7 @@ async def propose(
         *strategy.warnings(ctx, resolved, document.document, change_plan),
         *(transition.RuleWarning("rollout", message) for message in policy.warnings(kind, resolved, facts)),
     )
-    change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
-    return request.Proposal(
-        request=change,
-        caller=caller,
-        requested=requested,
-        document=document,
-        running=record,
-        policy=resolved,
-        plan=change_plan,
-        way=migration_plan,
-        merged=merged,
-        passes=passes,
-        staged=staged,
-        amends_staged=change_plan.verdict == "unchanged" and await overtaking.amends_release(ctx, staged),
-    )
+    return resolved, msgspec.structs.replace(change_plan, warnings=warnings)
 
 
 async def _with_warnings(
