@@ -233,3 +233,12 @@ async def test_a_watch_that_falls_behind_the_history_misses_nothing(store, monke
     await store.commit(put(b"/w/last"))
     assert await next_keys(behind, 1) == [b"/w/last"]
     assert not store._watches
+
+
+@PATIENT
+async def test_the_status_reuses_the_count_of_many_keys(store, monkeypatch):
+    monkeypatch.setattr(etcd, "MANY_KEYS", 2)
+    monkeypatch.setattr(etcd, "RECOUNT_S", 3600.0)
+    for key, count in ((b"/a", 1), (b"/b", 2), (b"/c", 2)):
+        written, status = await store.commit(put(key)), await store.status()
+        assert (status.keys, status.revision) == (count, written.revision)

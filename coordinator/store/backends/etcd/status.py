@@ -18,9 +18,11 @@ HIDDEN: Final = "etcd reports its size, log and leader only to users with the ro
 A = TypeVar("A")
 
 
-async def read(through: gateway.Gateway, ours: transactions.DataLocation, compacted: int) -> port.StoreStatus:
+async def read(
+    through: gateway.Gateway, ours: transactions.DataLocation, compacted: int, known_keys: int = 0
+) -> port.StoreStatus:
     """Return the store's status from the first etcd member that responds. If no member responds, raise the last
-    member's error.
+    member's error. With `known_keys`, the keys are not counted.
     """
     member = await _member(through)
     start = ours.keys.data_key(b"")
@@ -29,7 +31,9 @@ async def read(through: gateway.Gateway, ours: transactions.DataLocation, compac
     }  # fmt: skip
     guard = {"key": keys.guard_key(ours.prefix), "serializable": True}
     try:
-        counted = await through.call_member(member, messages.RANGE, data, messages.Range)
+        counted = await through.call_member(
+            member, messages.RANGE, guard if known_keys else data, messages.Range
+        )
         guard_range, status, group = await asyncio.gather(
             through.call_member(member, messages.RANGE, guard, messages.Range),
             _request_if_allowed(through, member, messages.STATUS, {}, messages.Status),
@@ -46,7 +50,7 @@ async def read(through: gateway.Gateway, ours: transactions.DataLocation, compac
         revision=ours.keys.store_revision(counted.header.revision),
         compacted=max(compacted, ours.revision_offset),
         size_bytes=etcd_status.db_size_in_use,
-        keys=counted.count,
+        keys=known_keys or counted.count,
         term=etcd_status.raft_term,
         committed=etcd_status.raft_index,
         applied=etcd_status.raft_applied_index,

@@ -48,6 +48,9 @@ LEASE_IDS: Final = 10**15
 STAGE_S: Final = 60  # TTL of chunks whose transaction has not committed yet; longer than any call
 TIDY_EVERY: Final = 16  # number of large transactions between two cleanups of unused chunks
 COMPARE_TRIES: Final = 32  # for a transaction with several groups of compares, whose keys keep changing
+# etcd counts keys one by one, and every standby requests the status twice a second, so a large count is reused.
+MANY_KEYS: Final = 10_000
+RECOUNT_S: Final = 30.0
 _SEND: Final = {True: gateway.RetryMode.REPEATABLE, False: gateway.RetryMode.ONCE}
 
 
@@ -86,6 +89,7 @@ class EtcdStore:
         self._watches: set[watcher.EtcdWatch] = set()
         self._shared: shared_watches.SharedWatches | None = None
         self._tidying: asyncio.Task[None] | None = None
+        self._keys, self._counted_at = 0, 0.0
         self._larges = 0
         self._compacted = 0
         self._closed = False
@@ -414,7 +418,11 @@ class EtcdStore:
         try:
             opened = await self.ensure_connected()
             compacted = max(self._compacted, opened.root.store_revision(self._space.compacted))
-            store_status = await status.read(self.gateway, opened.ours, compacted)
+            now = self.gateway.clock.monotonic()
+            known_keys = self._keys if self._keys >= MANY_KEYS and now - self._counted_at < RECOUNT_S else 0
+            store_status = await status.read(self.gateway, opened.ours, compacted, known_keys)
+            if not known_keys:
+                self._keys, self._counted_at = store_status.keys, now
             await self._space.refresh()
             alarms = (*store_status.alarms, *((history_marks.LOST,) if self._lost else ()))
             return msgspec.structs.replace(store_status, alarms=alarms, space=self.space)
