@@ -15,7 +15,7 @@ from coordinator.mic.state import keys, leadership
 from coordinator.store import commands
 from coordinator.store.backends.etcd import access, latency, space
 from coordinator.store.backends.etcd import store as etcd
-from tests.support import conditions, etcd_cluster, mic_world
+from tests.support import conditions, etcd_cluster, etcd_releases, mic_world
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 PATIENT = pytest.mark.usefixtures("patient_store")
@@ -242,3 +242,21 @@ async def test_the_status_reuses_the_count_of_many_keys(store, monkeypatch):
     for key, count in ((b"/a", 1), (b"/b", 2), (b"/c", 2)):
         written, status = await store.commit(put(key)), await store.status()
         assert (status.keys, status.revision) == (count, written.revision)
+
+
+@PATIENT
+@pytest.mark.parametrize("release", etcd_releases.ALL)
+async def test_every_release_reports_its_quota_and_checks_many_conditions_atomically(release, tmp_path):
+    cluster = etcd_cluster.Cluster(tmp_path / "etcd")
+    cluster.program = etcd_releases.program(release)
+    absent = tuple(commands.compare_absent(b"/c/%d" % number) for number in range(130))
+    txn = commands.Txn(absent, (commands.put(b"/result", b"yes"),), (commands.read(b"/result"),))
+    with cluster:
+        async with await cluster.store("/t") as store:
+            assert (await store.status()).space.quota_bytes == limits.ETCD_QUOTA_BYTES
+            assert (await store.commit(txn)).succeeded
+            for compare in (absent[0], absent[64], absent[-1]):
+                await store.commit(put(compare.key))
+                result = await store.commit(txn)
+                assert (result.succeeded, result.responses[0].items[0].version) == (False, 1)
+                await store.commit(commands.Txn(success=(commands.delete(compare.key),)))

@@ -17,8 +17,8 @@ from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import gateway, keys, messages
 
-# Keys deleted per transaction, each with one compare. etcd accepts 96 of the store's operations.
-AT_ONCE: Final = 64
+# Keys deleted per transaction, each with one compare. With the caller's conditions, they fit into one group.
+AT_ONCE: Final = 48
 TRIES: Final = 8  # limits the attempts if keys keep moving to other leases
 
 
