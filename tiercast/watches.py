@@ -1,5 +1,6 @@
 """Follows a watch for both clients: as a stream on a direct connection, and otherwise with long polls."""
 
+import math
 from collections.abc import Callable
 
 from coordinator import errors
@@ -28,9 +29,11 @@ class Watch:
             if changes is not None and (changes.events or changes.reset):
                 return changes
 
-    async def advance(self, api: transport.Transport) -> operations.Changes | None:
-        """Wait for one batch, which may be empty. Return None if the watch has been interrupted and will resume."""
-        changes = await self._receive(api)
+    async def advance(self, api: transport.Transport, wait_s: float = math.inf) -> operations.Changes | None:
+        """Wait for one batch, which is empty after a long poll without changes, or if a stream is silent for `wait_s`
+        seconds. Return None if the watch has been interrupted and will resume.
+        """
+        changes = await self._receive(api, wait_s)
         if changes is not None:
             self._revision = changes.revision + 1
         return changes
@@ -40,13 +43,13 @@ class Watch:
         if stream is not None:
             stream[0].finish(stream[1])
 
-    async def _receive(self, api: transport.Transport) -> operations.Changes | None:
+    async def _receive(self, api: transport.Transport, wait_s: float) -> operations.Changes | None:
         if api.channel is not None:
             with api.channel.using(api.runtime) as is_allowed:
                 if is_allowed and self._stream is None:
                     await self._open_stream(api, api.channel)
                 if is_allowed and self._stream is not None:
-                    return await self._read_stream(api, *self._stream)
+                    return await self._read_stream(api, *self._stream, wait_s)
         self.close()
         changes = await operations.poll(api, self._key, prefix=self._prefix, revision=self._revision)
         if changes is None:
@@ -70,10 +73,13 @@ class Watch:
         api: transport.Transport,
         connection: direct_connection.Connection,
         exchange: direct_connection.Exchange,
+        wait_s: float,
     ) -> operations.Changes | None:
         try:
-            response = await connection.receive(exchange)
+            response = await connection.receive(exchange, wait_s)
             answer = transport.to_answer(response)
+        except TimeoutError:  # a failed connection raises `ConnectionError` instead
+            return operations.Changes(self._revision - 1, ())
         except OSError:
             self.close()
             return None

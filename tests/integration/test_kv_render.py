@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import pathlib
 import re
 import signal
 import subprocess
@@ -208,6 +209,19 @@ def test_a_watch_reloads_once_per_transaction_and_continues_after_errors(world, 
         client.put("green/1", "c")
         wait_for_text(log, "bc;")
     assert log.read_text() == "a;0123456789;b;bc;"
+
+
+def test_a_watch_that_the_template_no_longer_needs_ends(world, tmp_path):
+    def count_threads():
+        return len(list(pathlib.Path(f"/proc/{process.pid}/task").iterdir()))
+
+    with watching(tmp_path, "{{ key(key('release', 'r0') ~ '/port', key('release', 'r0')) }}") as process:
+        for release in ("r1", "r2", "r3"):
+            world.client.put("release", release)
+            wait_for_text(tmp_path / "out", release)
+        conditions.until(lambda: count_threads() == 3, "only the main thread and two watches remain")
+        world.client.put("r3/port", "8003")
+        wait_for_text(tmp_path / "out", "8003")
 
 
 def test_a_token_that_may_read_only_two_keys_of_a_folder_can_watch_them(world, tmp_path, monkeypatch):

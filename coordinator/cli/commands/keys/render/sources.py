@@ -28,6 +28,8 @@ from coordinator.client.portable import runtimes
 if TYPE_CHECKING:
     from tiercast import transport
 
+_IDLE_S = 5.0  # how soon a silent stream notices that it has been stopped
+
 Target = snapshot.Selection | str
 """What a watch follows: keys, or the services of a site."""
 Update = kv.Watched | kv.LocalChanges | services.ServiceList
@@ -220,7 +222,7 @@ class Coordinator(Source):
             stream = watches.Watch(watch.name, revision + 1, prefix=watch.prefix, on_outage=report)
             with contextlib.closing(stream):
                 while True:
-                    if changes := runtimes.run(stream.advance(api)):
+                    if changes := runtimes.run(stream.advance(api, _IDLE_S)):
                         revision = changes.revision
                         yield kv.Watched(revision=revision, events=changes.events, reset=changes.reset)
 
