@@ -268,8 +268,9 @@ def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_
         conditions.until(is_current, lambda: (expected, world.log_ends(20)), ignoring=(OSError,))
 
     wait_for_upstreams(both)
-    with watching(tmp_path, "{{ key('flags/note', 'none') }}"):
-        wait_for_text(tmp_path / "out", "none")
+    template = "{{ key('flags/note', 'none') }} {{ services('shop', site='north') | length }}"
+    with watching(tmp_path, template):
+        wait_for_text(tmp_path / "out", "none 2")
         world.cut_power(["c1"])
         broken = root / f"{ADDRESSES['north-b']}.broken"
         broken.touch()
@@ -282,4 +283,4 @@ def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_
         wait_for_text(tmp_path / "messages", "the coordinator is not responding")
         world.start("c1")
         world.client.put("flags/note", "back")
-        wait_for_text(tmp_path / "out", "back")
+        wait_for_text(tmp_path / "out", "back 1")
