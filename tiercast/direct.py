@@ -1,4 +1,4 @@
-"""Finds the active coordinator, and keeps the client's direct connections to it.
+"""Finds the coordinators, and keeps the client's direct connections to them.
 
 The threads of a program share one connection, and each event loop has its own. A connection is opened in the
 background while requests use HTTPS, so an address that drops packets never costs a call its timeout.
@@ -56,7 +56,12 @@ class _Slot:
 class Channel:
     """The direct connections of one client."""
 
-    def __init__(self, system: contexts.Context, client: https.HttpsClient) -> None:
+    def __init__(self, system: contexts.Context, client: https.HttpsClient, *, active: bool = True) -> None:
+        self._system, self._is_active = system, active
+        self.standbys: Channel | None = None
+        """The connections to a standby, if the active coordinator has named any that serve reads."""
+        self._offered: tuple[kv.Endpoint, ...] = ()
+        """The addresses from the latest discovery of the active coordinator, which spare the standbys their own."""
         self._client, self._token = client, system.token.strip()
         self._hosts = [https.parse_address(server)[0] for server in system.servers]
         self._endpoints: tuple[kv.Endpoint, ...] = ()
@@ -68,6 +73,8 @@ class Channel:
     def close(self) -> None:
         """Close each connection once it is idle. A later call opens a new one."""
         _close_slots(self._slots)
+        if self.standbys is not None:
+            self.standbys.close()
 
     @contextlib.contextmanager
     def using(self, runtime: runtimes.Runtime) -> Iterator[bool]:
@@ -101,6 +108,10 @@ class Channel:
             await runtime.sleep(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, 0.1)
         return connection
+
+    async def standby(self, runtime: runtimes.Runtime, wait_s: float) -> direct_connection.Connection | None:
+        """Return the caller's connection to a standby, or None if it must read from the active coordinator."""
+        return None if self.standbys is None else await self.standbys.connection(runtime, wait_s)
 
     def is_pending(self, runtime: runtimes.Runtime) -> bool:
         """Return whether waiting for a connection is better than using HTTPS: either HTTPS does not work at present, or
@@ -166,6 +177,9 @@ class Channel:
 
     def _discover(self) -> bool:
         """Update the coordinator's addresses, and return whether the system has responded."""
+        if offered := self._offered:
+            self._endpoints, self._offered = offered, ()
+            return True
         ask = api_client.Ask(path=f"{key_requests.KV}/endpoints", timeout_s=DISCOVERY_S, patient=False)
         try:
             with contextlib.closing(self._client.copy()) as client:
@@ -174,9 +188,12 @@ class Channel:
             if api_client.code_of(error) in errors.OUTAGE:
                 return False
             endpoints = ()  # an older system, or an error that the caller's own request will report
-        self._endpoints = tuple(
-            one for one in endpoints if one.active and not proxy.choose(os.environ, one.host)
-        )
+        usable = [one for one in endpoints if not proxy.choose(os.environ, one.host)]
+        self._endpoints = tuple(one for one in usable if one.active == self._is_active)
+        if self._is_active and (offered := tuple(one for one in usable if not one.active)):
+            standbys = self.standbys or Channel(self._system, self._client, active=False)
+            standbys._offered = offered  # noqa: SLF001 an object of this class
+            self.standbys = standbys
         return True
 
     def _open(self, kind: _Kind, endpoint: kv.Endpoint) -> direct_connection.Connection | None:

@@ -33,7 +33,7 @@ async def _read(api: transport.Transport, key: str, *, prefix: bool, revision: i
     if revision < 0:
         raise errors.UsageError(f"a revision must not be negative: {revision}")
     return items.name_listing_keys(
-        await key_requests.read_all(api.send, {"key": key, "prefix": prefix}, revision)
+        await key_requests.read_all(api.read, {"key": key, "prefix": prefix}, revision)
     )
 
 
@@ -85,7 +85,7 @@ async def poll(
     transactions.check_key(key)
     try:
         if revision:
-            batch = await key_requests.poll_changes(api.once().send, key, revision, prefix=prefix)
+            batch = await key_requests.poll_changes(api.once().read, key, revision, prefix=prefix)
             if not batch.reset:
                 return Changes(batch.revision, items.name_batch_keys(batch).events)
         current = await _read(api, key, prefix=prefix)

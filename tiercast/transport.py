@@ -4,6 +4,7 @@ A request for keys or leases goes over a direct connection to the coordinator if
 Every attempt to send a change carries the same idempotency key on both paths, so the coordinator makes the change at most once.
 """
 
+import contextlib
 import time
 from collections.abc import Iterator, Mapping
 
@@ -216,6 +217,24 @@ class Transport:
             if call is not None:
                 call.mark_repeated()
             await self.pause()
+
+    async def read(self, ask: api_client.Ask) -> api_client.Answer:
+        """Send a read to a standby if there is one, and otherwise like `send`. The active coordinator also gets every
+        request that fails on the standby, so the errors are always its own.
+        """
+        if self.channel is not None and self.channel.standbys and (request := direct_requests.translate(ask)):
+            with self.channel.using(self.runtime) as is_allowed, contextlib.suppress(OSError):
+                if is_allowed and (
+                    connection := await self.channel.standby(self.runtime, direct.CALL_WAIT_S)
+                ):
+                    exchange = connection.start(request)
+                    try:
+                        response = await connection.receive(exchange, min(ask.timeout_s, self._response_s))
+                    finally:
+                        connection.finish(exchange)
+                    if not response.code:
+                        return to_answer(response)
+        return await self.send(ask)
 
     async def submit(
         self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None

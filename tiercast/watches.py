@@ -21,6 +21,9 @@ class Watch:
         self._on_outage = on_outage
         self._key, self._prefix, self._revision = key, prefix, revision
         self._stream: tuple[direct_connection.Connection, direct_connection.Exchange] | None = None
+        self._is_on_standby = False
+        self._needs_active = False
+        """Whether a standby has rejected this watch, for example because only the active coordinator has its keys."""
 
     async def next(self, api: transport.Transport) -> operations.Changes:
         """Wait for the next batch that has events or is a reset. Temporary errors are retried for ever."""
@@ -58,7 +61,7 @@ class Watch:
 
     async def _open_stream(self, api: transport.Transport, channel: direct.Channel) -> None:
         # During an outage, one thread probes the system instead of every watch.
-        while (connection := await channel.connection(api.runtime, direct.STREAM_WAIT_S)) is None:
+        while (connection := await self._connection(api, channel)) is None:
             if not channel.is_pending(api.runtime):
                 return
             self._on_outage()
@@ -67,6 +70,23 @@ class Watch:
             request := direct_requests.stream(self._key, self._revision, prefix=self._prefix)
         ):
             self._stream = connection, connection.start(request)
+
+    async def _connection(
+        self, api: transport.Transport, channel: direct.Channel
+    ) -> direct_connection.Connection | None:
+        """Return a connection to a standby if possible. The first connection to the active coordinator finds them."""
+        standby = await self._standby(api, direct.STREAM_WAIT_S)
+        active = None if standby else await channel.connection(api.runtime, direct.STREAM_WAIT_S)
+        standby = standby or await self._standby(api, direct.STREAM_WAIT_S)
+        self._is_on_standby = standby is not None
+        return standby or active
+
+    async def _standby(self, api: transport.Transport, wait_s: float) -> direct_connection.Connection | None:
+        return (
+            None
+            if self._needs_active or api.channel is None
+            else await api.channel.standby(api.runtime, wait_s)
+        )
 
     async def _read_stream(
         self,
@@ -85,6 +105,9 @@ class Watch:
             return None
         except errors.TiercastError as error:
             self.close()
+            if self._is_on_standby and not transport.is_temporary(error):
+                self._needs_active = True
+                return None
             if not transport.is_temporary(error):
                 raise transport.to_typed_error(error) from None
             if api_client.code_of(error) == errors.NoCoordinatorError.code:
@@ -99,4 +122,6 @@ class Watch:
             self.close()
             self._revision = 0
             return None
+        if not self._is_on_standby and await self._standby(api, 0.0):  # a standby has come back
+            self.close()
         return operations.Changes(batch.revision, items.name_batch_keys(batch).events)

@@ -108,6 +108,9 @@ class Server:
             self._rechecks.cancel()
         if calls := [task for client in self.sessions for task in client.calls.values()]:
             await asyncio.wait(calls, timeout=CLOSE_S)
+        self.disconnect_all()
+
+    def disconnect_all(self) -> None:
         for client in list(self.sessions):
             client.close(_closed_error())
 

@@ -4,46 +4,50 @@ The operations are linearizable. The keys have a quota, each token has a rate li
 take priority. The permissions for all keys of a request are checked before any part of the request is executed.
 """
 
+import abc
 import contextlib
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable, Sequence
+from typing import Final, Protocol
 
 import anyio
 import msgspec
 
-from coordinator import errors, limits
+from coordinator import effects, errors, limits
 from coordinator.apitypes import kv as kv_types
-from coordinator.mic.keyspace import ack_keys, key_access, transactions
+from coordinator.mic.keyspace import ack_keys, ceilings, key_access, transactions
 from coordinator.mic.kv import acks, replay
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, port
 from coordinator.store import watch as store_watch
+from coordinator.support import rate_limit
 
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions
 
 
-class Access:
+class ReadSpace(Protocol):
+    """The store, and the limits that one coordinator applies to its readers."""
+
+    store: port.Store
+    rates: rate_limit.Buckets
+    pace: rate_limit.RateLimit
+    ceilings: ceilings.Ceilings
+
+
+class ReadAccess(abc.ABC):
     """Checks one key-value request against the caller's rate limit and permissions, and validates its key names."""
 
-    def __init__(self, ctx: context.RequestContext, caller: context.Caller) -> None:
-        """Charge the request to the caller's rate limit. Raises `BusyError` if the limit is exceeded,
-        `NoCoordinatorError` if this coordinator is no longer the leader, and `NeedsRecoveryError` if its store
-        needs recovery.
-        """
-        if not ctx.require_writable().left_s:
-            raise leadership.DeposedError(
-                "this coordinator is no longer the leader",
-                hint="send the request again; the new leader will handle it",
-            )
-        assert ctx.kv is not None, "the leader always has a keyspace"
-        self.space = ctx.kv
-        self.rights = key_access.Rights(caller.person, ctx.master_domain)
+    def __init__(
+        self, space: ReadSpace, caller: context.Caller, master_domain: str, clock: effects.Clock
+    ) -> None:
+        """Charge the request to the caller's rate limit. Raises `BusyError` if the limit is exceeded."""
+        self.space = space
+        self.rights = key_access.Rights(caller.person, master_domain)
         self.holder = caller.name
-        self._token, self._clock = caller.person.token, ctx.clock
-        if not ctx.kv.rates.try_acquire(caller.person.token, ctx.kv.pace, ctx.clock.monotonic()):
+        self._token, self._clock = caller.person.token, clock
+        if not space.rates.try_acquire(caller.person.token, space.pace, clock.monotonic()):
             raise errors.BusyError(
                 f"too many requests with this token (limit {limits.KV_REQUESTS_PER_S:.0f} per second)",
                 hint="combine several operations in one transaction",
@@ -77,6 +81,53 @@ class Access:
             self.rights.check_read(key)
         return key
 
+    async def scan(self, query: store_watch.ScanQuery, revision: int) -> port.Scan:
+        return await self.space.store.scan(
+            query.prefix, limit=query.limit, revision=revision, after=query.after
+        )
+
+    async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
+        """Open a watch that starts at `revision`, or now if that is 0. Return the watch and its first revision."""
+        revision = revision or (await self.space.store.status()).revision + 1
+        return self.space.store.watch(prefix, revision, exact=exact), revision
+
+    @abc.abstractmethod
+    def reporters(self, found: Iterable[bytes]) -> tuple[kv_types.Reporter, ...]:
+        """Describe the servers that have reported any of these keys."""
+
+
+class Access(ReadAccess):
+    """The access on the active coordinator, which can write, and which knows the state of the servers."""
+
+    space: transactions.Keyspace
+
+    def __init__(self, ctx: context.RequestContext, caller: context.Caller) -> None:
+        """Also raises `NoCoordinatorError` if this coordinator is no longer the leader, and `NeedsRecoveryError` if
+        its store needs recovery.
+        """
+        if not ctx.require_writable().left_s:
+            raise leadership.DeposedError(
+                "this coordinator is no longer the leader",
+                hint="send the request again; the new leader will handle it",
+            )
+        assert ctx.kv is not None, "the leader always has a keyspace"
+        super().__init__(ctx.kv, caller, ctx.master_domain, ctx.clock)
+        self._ctx, self._caller = ctx, caller
+
+    async def scan(self, query: store_watch.ScanQuery, revision: int) -> port.Scan:
+        if query.prefix.startswith(ack_keys.PREFIX):
+            return await acks.scan(self._ctx, self._caller, query, revision)
+        return await super().scan(query, revision)
+
+    async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
+        if not prefix.startswith(ack_keys.PREFIX):
+            return await super().watch(prefix, revision, exact=exact)
+        revision = revision or (await acks.current(self._ctx)).revision + 1
+        return acks.Watch(self._ctx, self._caller, prefix, revision), revision
+
+    def reporters(self, found: Iterable[bytes]) -> tuple[kv_types.Reporter, ...]:
+        return backlogs.reporters(self._ctx, found)
+
 
 # --- reading ----------------------------------------------------------------------------------------------------------
 
@@ -88,8 +139,11 @@ async def get(
     keys, `UsageError` for an invalid key, `ConflictError` if the requested revision was compacted, or any error of
     the store.
     """
-    access = Access(ctx, caller)
-    store = access.space.store
+    return await read(Access(ctx, caller), request)
+
+
+async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
+    """Execute `get` on any coordinator."""
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
     prefix = exact or access.prefix(request.key, request.encoding, writes=False)
     after = (
@@ -98,15 +152,12 @@ async def get(
         else b""
     )
     limit = 1 if exact else min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
-    if prefix.startswith(ack_keys.PREFIX):
-        page = await acks.scan(ctx, caller, store_watch.ScanQuery(prefix, limit, after), request.revision)
-    else:
-        page = await store.scan(prefix, limit=limit, revision=request.revision, after=after)
+    page = await access.scan(store_watch.ScanQuery(prefix, limit, after), request.revision)
     access.charge(len(page.items))
     items = [item for item in page.items if not exact or item.key == exact]
     fitting = _count_fitting(items, keys_only=request.keys_only)
     more = (page.more and not exact) or fitting < len(items)
-    reporters = backlogs.reporters(ctx, (item.key for item in items[:fitting])) or msgspec.UNSET
+    reporters = access.reporters(item.key for item in items[:fitting]) or msgspec.UNSET
     return kv_types.Ranged(
         revision=page.revision, items=_items(items[:fitting], request), more=more, reporters=reporters
     )
@@ -141,25 +192,27 @@ async def watch(
     Raises `NotAllowedError` if the caller may not read the keys, `NoSpaceError` if the account has too many
     watches, or any error of the store.
     """
-    with contextlib.closing(Feed(ctx, caller, request)) as feed:
+    return await poll(Access(ctx, caller), request)
+
+
+async def poll(access: ReadAccess, request: kv_types.Watch) -> kv_types.Watched:
+    """Execute `watch` on any coordinator."""
+    with contextlib.closing(Feed(access, request)) as feed:
         return await feed.next(min(max(request.wait_s, 0.0), WAIT_S))
 
 
 class Feed:
     """The changes of one watch, as a sequence of responses. It counts as one of the account's watches until `close`."""
 
-    def __init__(
-        self, ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch, cost: float = 1.0
-    ) -> None:
+    def __init__(self, access: ReadAccess, request: kv_types.Watch, cost: float = 1.0) -> None:
         """`cost` is the work for each response, relative to that of a long poll. Raises the same errors as `watch`."""
-        access = Access(ctx, caller)
-        self._ctx, self._caller, self._encoding, self._cost = ctx, caller, request.encoding, cost
+        self._access, self._encoding, self._cost = access, request.encoding, cost
         self._exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
         self._prefix = self._exact or access.prefix(request.key, request.encoding, writes=False)
         self._next_revision = request.revision
         self._watch: port.Watch | None = None
         self._space = access.space
-        self._space.ceilings.watches.acquire(caller.name)
+        self._space.ceilings.watches.acquire(access.holder)
 
     async def next(self, wait_s: float = WAIT_S) -> kv_types.Watched:
         """Return the next changes, or only the current revision if there are none within `wait_s` seconds."""
@@ -179,7 +232,7 @@ class Feed:
             return kv_types.Watched(revision=self._next_revision - 1)
         size_bytes = min(sum(len(event.item.value) for event in events[:EVENTS]), limits.KV_PAGE_BYTES)
         pace = self._space.ceilings.responses
-        if delay_s := pace.reserve(self._caller.name, size_bytes, anyio.current_time(), self._cost):
+        if delay_s := pace.reserve(self._access.holder, size_bytes, anyio.current_time(), self._cost):
             await anyio.sleep(delay_s)
         response = await _watch_response(events, revision, self._encoding)
         self._next_revision = response.revision + 1
@@ -188,11 +241,10 @@ class Feed:
         return response
 
     async def _open(self) -> port.Watch:
-        if self._prefix.startswith(ack_keys.PREFIX):
-            self._next_revision = self._next_revision or (await acks.current(self._ctx)).revision + 1
-            return acks.Watch(self._ctx, self._caller, self._prefix, self._next_revision)
-        self._next_revision = self._next_revision or (await self._space.store.status()).revision + 1
-        return self._space.store.watch(self._prefix, self._next_revision, exact=bool(self._exact))
+        key_watch, self._next_revision = await self._access.watch(
+            self._prefix, self._next_revision, exact=bool(self._exact)
+        )
+        return key_watch
 
     def pause(self) -> None:
         """Stop collecting changes in memory. The next call of `next` reads them from the store's history."""
@@ -202,7 +254,7 @@ class Feed:
 
     def close(self) -> None:
         self.pause()
-        self._space.ceilings.watches.release(self._caller.name)
+        self._space.ceilings.watches.release(self._access.holder)
 
 
 async def _watch_response(

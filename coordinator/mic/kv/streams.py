@@ -52,7 +52,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
 def open_feed(
     ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch
 ) -> operations.Feed:
-    return operations.Feed(ctx, caller, request, BATCH_COST)
+    return operations.Feed(operations.Access(ctx, caller), request, BATCH_COST)
 
 
 async def wait_for_turn(

@@ -1,50 +1,125 @@
-"""Sets up the direct connections of the active coordinator: its certificate, and the addresses that clients learn."""
+"""Sets up the direct connections of a coordinator: its certificate, and the addresses that clients learn."""
 
 import functools
+import itertools
 import ssl
+from collections.abc import Callable
 
-from coordinator import role
-from coordinator.api.direct import leader, server
+from coordinator import limits, names, role
+from coordinator.api.direct import leader, server, standby
 from coordinator.apitypes import kv
-from coordinator.config import public_addresses
+from coordinator.config import core_params, expansion, model, public_addresses
 from coordinator.mic import service
 from coordinator.mic.kv import streams
+from coordinator.propagation import site_reader
 from coordinator.runtime.roles import etcd_listener
+from coordinator.store import port as store_port
 from coordinator.support import endpoints
 from coordinator.trust import authority, certificates, tls
 
+_Endpoints = tuple[kv.Endpoint, ...]
+
 
 def create(served: service.Mic, context: role.Context, port: int) -> server.Server:
-    """Return the handler for direct connections to the coordinator's `port`."""
-    ctx = served.ctx
+    """Return the active coordinator's handler for direct connections to its `port`."""
+    ctx, turns = served.ctx, itertools.count()
 
-    def list_endpoints() -> tuple[kv.Endpoint, ...]:
-        own = kv.Endpoint(host=context.address, port=port)
-        public = public_addresses.of_server(ctx.state.document.servers.get(context.server))
-        if public is None:
-            return (own,)
-        return own, kv.Endpoint(host=public.host.removesuffix("."), port=public.ports.get("mic", port))
-
-    @functools.lru_cache(maxsize=1)
-    def issue(hosts: tuple[str, ...], _authority_number: int, _period: float) -> ssl.SSLContext:
-        addresses = [host for host in hosts if endpoints.is_address(host)]
-        names = [context.server, *(host for host in hosts if host not in addresses)]
-        key = certificates.new_key()
-        public_key, wall = certificates.public_pem(key), context.clock.wall()
-        result = tls.https_context(
-            authority.issue_https(ctx.deps.authority, public_key, addresses, names, wall), key
+    def own_endpoints() -> _Endpoints:
+        return _endpoints_of(
+            ctx.state.document.servers.get(context.server), context.address, port, active=True
         )
-        result.minimum_version, result.num_tickets = ssl.TLSVersion.TLSv1_3, 0
-        return result
 
-    def current_tls() -> ssl.SSLContext:
-        hosts = tuple(endpoint.host for endpoint in list_endpoints())
-        return issue(hosts, ctx.deps.authority.number, context.clock.wall() // etcd_listener.RENEWED_S)
+    def list_endpoints() -> _Endpoints:
+        if ctx.recovery or not isinstance(ctx.store, store_port.External):
+            return own_endpoints()
+        return own_endpoints() + assign_standbys(ctx.state.expanded, context.server, next(turns))
 
-    handler, state = server.Server(leader.Leader(served), current_tls), ctx.component(streams.DirectService)
+    handler = server.Server(leader.Leader(served), _tls(context, own_endpoints, lambda: ctx.deps.authority))
+    state = ctx.component(streams.DirectService)
     state.list_endpoints, state.connections, state.connection_limit = (
         list_endpoints,
         handler.sessions,
         handler.limit,
     )
     return handler
+
+
+def assign_standbys(expanded: expansion.Expanded, active: names.ServerName, turn: int) -> _Endpoints:
+    """Return the standbys for one client's reads, in an order that changes with each `turn`.
+
+    The active coordinator has all writes, locks and HTTPS requests, so it takes a share of the other reads only if there
+    is just one standby.
+    """
+    standbys = [
+        _endpoints_of(
+            expanded.document.servers.get(one.server),
+            one.address,
+            one.params.get("port", limits.PORT_MIC),
+            active=False,
+        )
+        for one in expanded.by_type.get(core_params.MIC, ())
+        if one.enabled and one.server is not None and one.server != active
+    ]
+    if len(standbys) <= 1:
+        return standbys[0] if standbys and not turn % 2 else ()
+    first = turn % len(standbys)
+    return tuple(itertools.chain(*standbys[first:], *standbys[:first]))
+
+
+class StandbyListener:
+    """The direct connections of a standby coordinator whose store is in etcd."""
+
+    def __init__(
+        self,
+        store: store_port.Store,
+        context: role.Context,
+        port: int,
+        keys: Callable[[], authority.Authority],
+    ) -> None:
+        def own_endpoints() -> _Endpoints:
+            document = site_reader.read(context.view().body, context.server).document
+            return _endpoints_of(document.servers.get(context.server), context.address, port, active=False)
+
+        self._backend = standby.Standby(store, context.clock)
+        self.server = server.Server(self._backend, _tls(context, own_endpoints, keys))
+
+    def set_serving(self, *, is_serving: bool) -> None:
+        """Serve reads, or send all clients back to the active coordinator. An etcd that was unavailable may have been
+        restored from a backup, which only the active coordinator can tell.
+        """
+        self._backend.is_serving = is_serving
+        if not is_serving:
+            self.server.disconnect_all()
+
+
+def _endpoints_of(entry: model.Server | None, address: str, port: int, *, active: bool) -> _Endpoints:
+    own = kv.Endpoint(host=address, port=port, active=active)
+    if (public := public_addresses.of_server(entry)) is None:
+        return (own,)
+    return own, kv.Endpoint(
+        host=public.host.removesuffix("."), port=public.ports.get("mic", port), active=active
+    )
+
+
+def _tls(
+    context: role.Context, own_endpoints: Callable[[], _Endpoints], keys: Callable[[], authority.Authority]
+) -> Callable[[], ssl.SSLContext]:
+    """Return a function that gives the TLS context with a current certificate for the coordinator's addresses."""
+
+    @functools.lru_cache(maxsize=1)
+    def issue(hosts: tuple[str, ...], _authority_number: int, _period: float) -> ssl.SSLContext:
+        addresses = [host for host in hosts if endpoints.is_address(host)]
+        host_names = [context.server, *(host for host in hosts if host not in addresses)]
+        key = certificates.new_key()
+        public_key, wall = certificates.public_pem(key), context.clock.wall()
+        result = tls.https_context(
+            authority.issue_https(keys(), public_key, addresses, host_names, wall), key
+        )
+        result.minimum_version, result.num_tickets = ssl.TLSVersion.TLSv1_3, 0
+        return result
+
+    def current_tls() -> ssl.SSLContext:
+        hosts = tuple(endpoint.host for endpoint in own_endpoints())
+        return issue(hosts, keys().number, context.clock.wall() // etcd_listener.RENEWED_S)
+
+    return current_tls

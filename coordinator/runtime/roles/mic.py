@@ -100,6 +100,7 @@ class MicRole:
         self._former: former_addresses.FormerAddresses | None = None
         self._etcd: etcd_listener.Closable | None = None
         self._direct: direct_server.Server | None = None
+        self._reads: direct_listener.StandbyListener | None = None
         self._waits = role.Report(role.Health.PROGRESSING, "starting", "not active yet")
         self._other = names.ServerId(""), ""
         """The id and name of the server that was the leader at the last check."""
@@ -256,13 +257,21 @@ class MicRole:
         if standby_report.code == "standby":
             self._move.mark_complete()
         await self._stand_by(self._store)
+        if self._reads is not None:
+            self._reads.set_serving(is_serving=standby_report.code == "standby")
 
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:
             standby_driver = driver.Driver(
                 standby.Standby(self._mics.known), self._local_state.driver_env(self._context), _reject_output
             )
-            await self._listen(standby_driver, _reject_join)
+            handlers: _Handlers = {}
+            if isinstance(store, port.External):
+                self._reads = direct_listener.StandbyListener(
+                    store, self._context, self._params.port, lambda: self._authority
+                )
+                self._direct = handlers[direct_server.SERVICE] = self._reads.server
+            await self._listen(standby_driver, _reject_join, handlers)
             standby_driver.start()
             self._etcd = self._start_etcd_proxy(store)
 
@@ -444,7 +453,7 @@ class MicRole:
         leader_driver.start()
 
     async def _listen(
-        self, new_driver: driver.Driver, respond: _Respond, of_leader: _Handlers | None = None
+        self, new_driver: driver.Driver, respond: _Respond, more: _Handlers | None = None
     ) -> None:
         self._driver = new_driver  # `stop` closes it from here on
         join = functools.partial(respond, join_messages.JOIN, permissions.JOIN_ENDPOINT)
@@ -463,7 +472,7 @@ class MicRole:
             streams.STORE: self._move.copies,
             streams.ARTIFACTS: self._artifacts.service,
         }
-        handler = streams.Router(handlers | (of_leader or {}))
+        handler = streams.Router(handlers | (more or {}))
         await new_driver.listen(self._context.address, self._params.port, handler)
         self._former = former_addresses.FormerAddresses(
             lambda address: new_driver.listen(address, self._params.port, handler)
@@ -528,7 +537,7 @@ class MicRole:
         return self._running.mic.ctx
 
     async def _stop_listening(self, reason: str) -> None:
-        direct, self._direct = self._direct, None
+        direct, self._direct, self._reads = self._direct, None, None
         if direct is not None:
             await direct.close()
         etcd, self._etcd = self._etcd, None
