@@ -12,7 +12,7 @@ import ssl
 import threading
 import time
 import weakref
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable
 from typing import Any
 
 from coordinator import errors
@@ -53,6 +53,26 @@ class _Slot:
             self.connection.retire()
 
 
+class _Use:
+    """Marks a thread as busy with a blocking call. A signal handler or a finalizer that interrupts the call must use
+    HTTPS, because it would otherwise wait for the call that it has interrupted.
+    """
+
+    __slots__ = ("_busy_threads", "_is_outermost", "_thread")
+
+    def __init__(self, busy_threads: set[int]) -> None:
+        self._busy_threads, self._thread = busy_threads, threading.get_ident()
+        self._is_outermost = self._thread not in busy_threads
+
+    def __enter__(self) -> bool:
+        self._busy_threads.add(self._thread)
+        return self._is_outermost
+
+    def __exit__(self, *_: object) -> None:
+        if self._is_outermost:
+            self._busy_threads.discard(self._thread)
+
+
 class Channel:
     """The direct connections of one client."""
 
@@ -76,20 +96,9 @@ class Channel:
         if self.standbys is not None:
             self.standbys.close()
 
-    @contextlib.contextmanager
-    def using(self, runtime: runtimes.Runtime) -> Iterator[bool]:
-        """Mark the calling thread as busy, and yield whether it may use a direct connection. A signal handler or a
-        finalizer that interrupts a blocking call may not, because it would wait for the call that it has interrupted.
-        """
-        thread = threading.get_ident()
-        if runtime is not runtimes.BLOCKING or thread in self._busy_threads:
-            yield runtime is not runtimes.BLOCKING
-            return
-        try:
-            self._busy_threads.add(thread)
-            yield True
-        finally:
-            self._busy_threads.discard(thread)
+    def using(self, runtime: runtimes.Runtime) -> "_Use":
+        """Return a context manager that yields whether the caller may use a direct connection."""
+        return _Use(self._busy_threads if runtime is runtimes.BLOCKING else set())
 
     async def connection(
         self, runtime: runtimes.Runtime, wait_s: float

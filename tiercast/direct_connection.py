@@ -11,13 +11,15 @@ Invariants:
 
 import collections
 import contextlib
+import itertools
 import math
 import select
 import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from typing import TypeVarTuple
 
 from coordinator import errors
 from coordinator.apitypes import frames
@@ -27,8 +29,11 @@ from tiercast import direct_requests
 
 CHECK_S = 1.0  # how often a waiting caller checks that the coordinator still responds
 PING_S = 2.5  # of silence before a ping, and again before the coordinator counts as frozen
+FRESH_S = 0.002  # after a response, the connection is used again without a check for its end
 _RECORDS = 64  # read at a time, so that an event loop can run its other tasks
 _RECORD_BYTES = 16 * 1024
+
+_Arguments = TypeVarTuple("_Arguments")
 
 
 class Exchange:
@@ -58,7 +63,7 @@ class Connection:
         self._unsent = bytearray()
         self._exchanges: dict[int, Exchange] = {}
         self._abandoned: collections.deque[Exchange] = collections.deque()
-        self._number = 0
+        self._numbers = itertools.count(1)
         self._pinged_at: float | None = None
         self._is_retired = False
 
@@ -73,20 +78,14 @@ class Connection:
         if ownership.is_foreign(self._socket):
             self.failure = "the connection's file descriptor was closed"
             self._close_sockets()
-        elif not self._exchanges:
-            with self._locked():
-                if not self._exchanges:
-                    self._transfer()
+        elif not self._exchanges and time.monotonic() - self._received_at > FRESH_S:
+            self._with_lock(self._transfer_if_idle)
         return not self.failure
 
     def start(self, request: direct_requests.Request) -> Exchange:
         """Send a request. The caller must pass the result to `finish`."""
-        with self._locked():
-            if not self._exchanges:
-                self._received_at, self._pinged_at = time.monotonic(), None
-            self._number += 1
-            exchange = self._exchanges[self._number] = Exchange(self._number)
-            self._send(frames.Request(exchange.number, *request))
+        exchange = Exchange(next(self._numbers))
+        self._with_lock(self._register, exchange, frames.Request(exchange.number, *request))
         return exchange
 
     async def receive(self, exchange: Exchange, timeout_s: float = math.inf) -> frames.Response:
@@ -103,8 +102,7 @@ class Connection:
         if response.more:
             exchange.consumed_bytes += len(response.body)
             if exchange.consumed_bytes >= frames.WINDOW_BYTES // 2:
-                with self._locked():
-                    self._send(frames.Consumed(exchange.number, exchange.consumed_bytes))
+                self._with_lock(self._send, frames.Consumed(exchange.number, exchange.consumed_bytes))
                 exchange.consumed_bytes = 0
         return response
 
@@ -143,12 +141,11 @@ class Connection:
             with contextlib.suppress(OSError):  # the next reader notices the failure
                 self._write()
 
-    @contextlib.contextmanager
-    def _locked(self) -> Iterator[None]:
-        """Hold the lock. An interruption, such as Ctrl-C, may lose a part of a frame, and so ends the connection."""
+    def _with_lock(self, action: Callable[[*_Arguments], None], *arguments: *_Arguments) -> None:
+        """Run an action. An interruption, such as Ctrl-C, may lose a part of a frame, and so ends the connection."""
         with self._lock:
             try:
-                yield
+                action(*arguments)
             except (OSError, errors.ProtocolError) as error:
                 self._fail(
                     error.message
@@ -162,6 +159,16 @@ class Connection:
             self._clean_up()
 
     # --- with the lock held -------------------------------------------------------------------------------------------
+
+    def _register(self, exchange: Exchange, request: frames.Request) -> None:
+        if not self._exchanges:
+            self._received_at, self._pinged_at = time.monotonic(), None
+        self._exchanges[exchange.number] = exchange
+        self._send(request)
+
+    def _transfer_if_idle(self) -> None:
+        if not self._exchanges:
+            self._transfer()
 
     def _send(self, frame: frames.FromClient) -> None:
         if not self.failure:
@@ -191,6 +198,8 @@ class Connection:
             while (frame := self._parser.take()) is not None:
                 if isinstance(frame, frames.Response):
                     self._deliver(frame)
+            if len(self._exchanges) == 1 and not self._parser and len(data) < _RECORD_BYTES:
+                break  # probably nothing follows, and the next wait would report it
         self._write()
 
     def _deliver(self, response: frames.Response) -> None:
@@ -202,8 +211,9 @@ class Connection:
             if exchange.wake is not None:
                 exchange.wake()
 
-    def _check_silence(self) -> None:
-        """Detect a frozen coordinator, whose kernel still acknowledges packets. Call `_transfer` first."""
+    def _transfer_and_check(self) -> None:
+        """Also detect a frozen coordinator, whose kernel still acknowledges packets."""
+        self._transfer()
         now = time.monotonic()
         if self._pinged_at is not None and now - self._pinged_at > PING_S:
             raise TimeoutError("timed out")
@@ -247,6 +257,9 @@ class ThreadConnection(Connection):
         """A pair of sockets with which other threads interrupt the reader's wait."""
         self._alarm.settimeout(0)
         self._trigger.settimeout(0)
+        self._poller = select.poll()
+        self._poller.register(connected, select.POLLIN)
+        self._poller.register(self._alarm, select.POLLIN)
         self._reader: Exchange | None = None
         """The request whose caller waits for the socket."""
         self._reading_thread = 0
@@ -258,17 +271,19 @@ class ThreadConnection(Connection):
             while not (exchange.responses or self.failure) and (left_s := deadline - time.monotonic()) > 0:
                 self._wait_once(exchange, min(left_s, CHECK_S))
         finally:
-            with self._locked():
-                exchange.wake = None
-                self._sleepers.pop(exchange, None)
-                if self._reader is exchange:
-                    self._reader = None
-                if self.failure:
-                    self._release()
-                elif self._reader is None and self._sleepers:
-                    successor = next(iter(self._sleepers))
-                    assert successor.wake is not None
-                    successor.wake()
+            self._with_lock(self._stop_waiting, exchange)
+
+    def _stop_waiting(self, exchange: Exchange) -> None:
+        exchange.wake = None
+        self._sleepers.pop(exchange, None)
+        if self._reader is exchange:
+            self._reader = None
+        if self.failure:
+            self._release()
+        elif self._reader is None and self._sleepers:
+            successor = next(iter(self._sleepers))
+            assert successor.wake is not None
+            successor.wake()
 
     def _wait_once(self, exchange: Exchange, timeout_s: float) -> None:
         """Wait for the socket, or sleep while another thread does. A sleeper whose time is up reads the socket too,
@@ -286,23 +301,12 @@ class ThreadConnection(Connection):
                 woken = threading.Event()
                 self._sleepers[exchange], exchange.wake = None, woken.set
         if woken is None:
-            is_interrupted = self._poll(timeout_s)
+            self._poller.modify(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
+            if (self._alarm.fileno(), select.POLLIN) in self._poller.poll(1000 * timeout_s):
+                self._alarm.recv(4096)
         elif woken.wait(timeout_s):
             return
-        else:
-            is_interrupted = False
-        with self._locked():
-            if is_interrupted:
-                self._alarm.recv(4096)
-            self._transfer()
-            self._check_silence()
-
-    def _poll(self, timeout_s: float) -> bool:
-        """Wait for the socket, and return whether another thread has interrupted the wait."""
-        poller = select.poll()
-        poller.register(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
-        poller.register(self._alarm, select.POLLIN)
-        return any(descriptor == self._alarm.fileno() for descriptor, _ in poller.poll(1000 * timeout_s))
+        self._with_lock(self._transfer_and_check)
 
     def _interrupt_reader(self) -> None:
         if self._reader is not None and self._reading_thread != threading.get_ident():

@@ -50,16 +50,13 @@ class LoopConnection(direct_connection.Connection):
     def _on_ready(self) -> None:
         self._is_flush_scheduled = False
         if self._loop is not None:
-            with self._locked():
-                self._transfer()
-                self._follow_unsent()
+            self._with_lock(self._transfer)
+            self._follow_unsent()
 
     def _on_check(self) -> None:
         assert self._loop is not None
         self._check = self._loop.call_later(direct_connection.CHECK_S, self._on_check)
-        with self._locked():
-            self._transfer()
-            self._check_silence()
+        self._with_lock(self._transfer_and_check)
 
     def _flush(self) -> None:
         """Send at once if no other task is waiting. Otherwise, combine the requests of this iteration of the loop."""

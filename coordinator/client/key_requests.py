@@ -30,12 +30,15 @@ def _blocking_sender(client: api_client.Client) -> Send:
 
 def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) -> api_client.Ask:
     """Build a GET request to the key-value API with these query parameters."""
-    query = {
-        name: str(value).lower() if isinstance(value, bool) else value for name, value in parameters.items()
-    }
-    return api_client.Ask(
-        path=f"{KV}/{path}?{urllib.parse.urlencode(query)}", patient=patient, parameters=parameters
-    )
+    query = "&".join([f"{name}={_query_value(value)}" for name, value in parameters.items()])
+    return api_client.Ask(path=f"{KV}/{path}?{query}", patient=patient, parameters=parameters)
+
+
+def _query_value(value: object) -> str:
+    """Encode a value like `urllib.parse.urlencode`, which would take a quarter of the client's time for a read."""
+    if isinstance(value, int):
+        return str(value).lower()
+    return "" if value == "" else urllib.parse.quote_plus(value if isinstance(value, bytes) else str(value))
 
 
 def _long_poll(

@@ -11,7 +11,7 @@ FLUSH_BYTES = 64 * 1024
 
 
 class Outgoing:
-    """Combines the frames of one iteration of the event loop into one write. Tasks wait for a turn before they produce
+    """Writes the first frame of an iteration of the event loop at once, and combines the others into one write. Tasks wait for a turn before they produce
     a response, so a client that does not read causes no further work and no growing buffer.
     """
 
@@ -28,7 +28,7 @@ class Outgoing:
 
     def send(self, frame: frames.FromServer) -> None:
         self._unsent += frames.encode(frame)
-        if len(self._unsent) >= FLUSH_BYTES:
+        if not self._is_scheduled or len(self._unsent) >= FLUSH_BYTES:
             self.flush()
         self.schedule()
 
