@@ -39,14 +39,14 @@ _Arguments = TypeVarTuple("_Arguments")
 class Exchange:
     """One request with the responses that its caller has not read yet."""
 
-    __slots__ = ("consumed_bytes", "is_finished", "number", "responses", "wake")
+    __slots__ = ("consumed_bytes", "is_finished", "is_stream", "number", "responses", "wake")
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.responses: collections.deque[frames.Response] = collections.deque()
         self.wake: Callable[[], object] | None = None
         self.consumed_bytes = 0
-        self.is_finished = False
+        self.is_finished = self.is_stream = False
 
 
 class Connection:
@@ -90,9 +90,9 @@ class Connection:
 
     async def receive(self, exchange: Exchange, timeout_s: float = math.inf) -> frames.Response:
         """Return the next response to a request. Raises `OSError` if the connection fails or the time is up."""
-        if self._process != ownership.current_process() or (
-            not exchange.responses and ownership.is_foreign(self._socket)
-        ):
+        if exchange.is_stream and ownership.is_foreign(
+            self._socket
+        ):  # the program has run since the last response
             raise ConnectionError(self.failure or "the connection belongs to another process")
         if not exchange.responses and not self.failure:
             await self._wait(exchange, timeout_s)
@@ -100,6 +100,7 @@ class Connection:
             raise ConnectionError(self.failure) if self.failure else TimeoutError("timed out")
         response = exchange.responses.popleft()
         if response.more:
+            exchange.is_stream = True
             exchange.consumed_bytes += len(response.body)
             if exchange.consumed_bytes >= frames.WINDOW_BYTES // 2:
                 self._with_lock(self._send, frames.Consumed(exchange.number, exchange.consumed_bytes))

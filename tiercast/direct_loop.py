@@ -12,6 +12,8 @@ import ssl
 from coordinator.client.portable import ownership
 from tiercast import direct_connection
 
+COMBINED = 8  # requests in one write, so that the coordinator starts while the program prepares further ones
+
 
 class LoopConnection(direct_connection.Connection):
     """A connection whose callers all run in one event loop at a time."""
@@ -19,7 +21,7 @@ class LoopConnection(direct_connection.Connection):
     def __init__(self, connected: ssl.SSLSocket, url: str) -> None:
         super().__init__(connected, url)
         self._descriptor = connected.fileno()
-        self._waiters = 0
+        self._waiters = self._combined = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         """The loop in which the socket is registered."""
         self._check: asyncio.TimerHandle | None = None
@@ -48,7 +50,7 @@ class LoopConnection(direct_connection.Connection):
                 self._unregister()
 
     def _on_ready(self) -> None:
-        self._is_flush_scheduled = False
+        self._is_flush_scheduled, self._combined = False, 0
         if self._loop is not None:
             self._with_lock(self._transfer)
             self._follow_unsent()
@@ -60,9 +62,10 @@ class LoopConnection(direct_connection.Connection):
 
     def _flush(self) -> None:
         """Send at once if no other task is waiting. Otherwise, combine the requests of this iteration of the loop."""
-        if self._loop is None:
+        self._combined += 1
+        if self._loop is None or not self._combined % COMBINED:
             self._write()
-        elif not self._is_flush_scheduled:
+        if self._loop is not None and not self._is_flush_scheduled:
             self._is_flush_scheduled = True
             self._loop.call_soon(self._on_ready)
 

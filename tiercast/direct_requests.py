@@ -57,7 +57,7 @@ def _translate_read(ask: api_client.Ask) -> Request | None:
 
 def _translate_change(ask: api_client.Ask) -> Request | None:
     key = ask.headers.get("Idempotency-Key", "")
-    if ask.path == _TXN and len(ask.body) + len(key) + len(',"request":""') <= frames.BODY_BYTES:
+    if ask.path == _TXN and len(ask.body) + len(key) <= frames.BODY_BYTES:
         txn = msgspec.structs.replace(msgspec.json.decode(ask.body, type=kv.Txn), request=key)
         return Request(base.Verb.KV_TXN, msgspec.json.encode(txn), key)
     if ask.path == _GRANT:

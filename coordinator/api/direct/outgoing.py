@@ -7,11 +7,12 @@ from collections.abc import Callable
 from coordinator.apitypes import frames
 
 TURNS = 64  # requests and batches of one connection in one iteration of the event loop: a few milliseconds
+COMBINED = 16  # frames in one write, so that the client starts while the coordinator prepares further ones
 FLUSH_BYTES = 64 * 1024
 
 
 class Outgoing:
-    """Writes the first frame of an iteration of the event loop at once, and combines the others into one write. Tasks wait for a turn before they produce
+    """Writes the first frame of an iteration of the event loop at once, and combines the others into few writes. Tasks wait for a turn before they produce
     a response, so a client that does not read causes no further work and no growing buffer.
     """
 
@@ -21,6 +22,7 @@ class Outgoing:
         self._loop = asyncio.get_running_loop()
         self._unsent = bytearray()
         self._queue: collections.deque[asyncio.Future[None]] = collections.deque()
+        self._combined = 0
         self._turns = TURNS
         self._is_scheduled = False
         self.blocked_since: float | None = None
@@ -28,12 +30,13 @@ class Outgoing:
 
     def send(self, frame: frames.FromServer) -> None:
         self._unsent += frames.encode(frame)
-        if not self._is_scheduled or len(self._unsent) >= FLUSH_BYTES:
+        self._combined += 1
+        if not self._is_scheduled or self._combined >= COMBINED or len(self._unsent) >= FLUSH_BYTES:
             self.flush()
         self.schedule()
 
     def flush(self) -> None:
-        data, self._unsent = self._unsent, bytearray()
+        data, self._unsent, self._combined = self._unsent, bytearray(), 0
         if data and not self._transport.is_closing():
             self._transport.write(data)
 
