@@ -65,5 +65,5 @@ def _translate_change(ask: api_client.Ask) -> Request | None:
             base.Verb.KV_GRANT, msgspec.json.encode(msgspec.json.decode(ask.body, type=kv.Grant)), key
         )
     if match := _LEASE_PATH.fullmatch(ask.path):
-        return Request(_LEASE_VERBS[match[2]], msgspec.json.encode(kv.LeaseAsked(lease=int(match[1]))), key)
+        return Request(_LEASE_VERBS[match[2]], msgspec.json.encode({"lease": int(match[1])}), key)
     return None

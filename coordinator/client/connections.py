@@ -238,7 +238,7 @@ def failure_reason(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "timed out"
     if isinstance(error, ErrorPageError):
-        return str(error)
+        return redaction.reason(error)
     if isinstance(error, http_messages.NotHttpError):
         return "the response is not HTTP"
     return redaction.reason(error).lower()

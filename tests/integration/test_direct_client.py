@@ -137,7 +137,7 @@ def test_a_client_and_its_watch_follow_the_coordinator_to_another_port(system):
     assert waits(system) == 1
 
 
-def test_an_older_system_is_not_asked_for_its_endpoints_on_every_call(system, monkeypatch):
+def test_an_older_system_gets_no_request_for_its_endpoints_on_every_call(system, monkeypatch):
     monkeypatch.setattr(direct, "RETRY_S", 600)
     monkeypatch.setattr(direct, "RETRY_MAX_S", 600)
     system.is_older = True

@@ -38,8 +38,8 @@ def requests_for(key):
         V.KV_DELETE: kv.Delete(key=key),
         V.KV_TXN: kv.Txn(success=(kv.Operation(op="put", key=key),)),
         V.KV_GRANT: kv.Grant(ttl_s=60),
-        V.KV_KEEPALIVE: kv.LeaseAsked(lease=999_999),
-        V.KV_REVOKE: kv.LeaseAsked(lease=999_999),
+        V.KV_KEEPALIVE: {"lease": 999_999},
+        V.KV_REVOKE: {"lease": 999_999},
     }
     assert same.keys() == leader.VERBS
     yield from ((verb, body, verb, body) for verb, body in same.items())
@@ -159,8 +159,8 @@ def test_only_connections_without_a_token_count_against_the_limit_of_the_port(sy
     system.listener._unknown._room = 3
     known = system.peer()
     until(lambda: system.listener.connections == 0)
-    strangers = [system.peer(None) for _ in range(4)]
-    assert strangers[0].receive() is None
+    anonymous = [system.peer(None) for _ in range(4)]
+    assert anonymous[0].receive() is None
     assert system.listener.unauthenticated_count <= 3
     known.send(request(1, V.KV_GET, kv.Range(key="a")))
     assert known.receive().code == ""

@@ -13,6 +13,7 @@ import anyio.from_thread
 import msgspec
 
 import tiercast
+from coordinator import limits
 from coordinator.api.direct import server as direct_server
 from coordinator.api.http import server as http_server
 from coordinator.apitypes import frames
@@ -50,7 +51,9 @@ class System:
 
     async def listen(self) -> None:
         """Accept direct connections on a new port, as a new leader does."""
-        self.listener = await serve.serve(HOST, 0, None, None, strangers=self)
+        listener = socket.create_server((HOST, 0))
+        listener.settimeout(0)
+        self.listener = serve.Server(listener, None, None, limits.LINKS, self)
         context = types.SimpleNamespace(address=HOST, server=mic_world.C1, clock=self.world.clock)
         self.direct: direct_server.Server = direct_listener.create(self.mic, context, self.listener.port)
 
