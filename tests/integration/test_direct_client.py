@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 
+import msgspec
 import pytest
 
 import tiercast
@@ -208,6 +209,17 @@ def test_waiters_get_a_lock_in_order_on_either_path_and_keep_their_position_afte
         system.portal.call(drop_connections, system)
     assert order == [0, 1, 2]
     assert holder.get_prefix("lock/") == ()
+
+
+def test_a_waiter_whose_key_was_deleted_keeps_waiting_and_does_not_get_the_lock(system):
+    client, peer = system.client(), system.peer()
+    client.put("lock/1", "")
+    turn = kv.AwaitTurn(queue="lock/", key="lock/2", revision=client.put("lock/2", ""), wait_s=25)
+    client.delete("lock/2")
+    peer.send(frames.Request(1, frames.TURN, msgspec.json.encode(turn)))
+    until(lambda: system.mic.ctx.kv.ceilings.watches.by_account)
+    client.delete("lock/1")
+    assert msgspec.json.decode(peer.receive().body) == {"first": False}
 
 
 def test_a_cancelled_wait_for_a_lock_leaves_the_queue(system):

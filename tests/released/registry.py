@@ -23,7 +23,7 @@ from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
 from coordinator.cli.commands.keys import kv_copy
-from coordinator.client import api_client
+from coordinator.client import api_client, https
 from coordinator.config import active_references, model, receivers, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
@@ -278,6 +278,8 @@ _MSGPACK: dict[str, Any] = {
     "value entity": accounts.EntityRecord,
 }
 _JSON: dict[str, Any] = {
+    "wait in a lock's queue": kv.AwaitTurn,
+    "turn in a lock's queue": kv.Turn,
     "receivers of notifications": receivers.Receivers,
     "job record": job_folder.Record,
     "job request": job_folder.Request,
@@ -377,7 +379,7 @@ PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "answer cfg.show": (api_answers._WithRevision,),
     "answer servers.enroll": (enroll.Enrollment,),
     "answer domains.export": (domains._Export,),
-    "problem": (api_client.Problem,),
+    "problem": (api_client.Problem, https._OwnError),
     "server status": (leave_system._Status,),
 }
 """Types that decode a part of a format; they must accept what a released program sends."""

@@ -2,6 +2,7 @@
 
 import socket
 
+import anyio
 import msgspec
 import pytest
 
@@ -169,6 +170,18 @@ def test_only_connections_without_a_token_count_against_the_limit_of_the_port(sy
 def test_a_connection_that_sends_no_token_is_closed(system, monkeypatch):
     monkeypatch.setattr(limits, "HELLO_S", 1.0)
     assert system.peer(None).receive().code == "timed_out"
+
+
+def test_requests_with_a_revoked_token_do_not_keep_a_connection_open(system):
+    token = system.new_token("eve")
+    peer = system.peer(token)
+    (connection,) = system.direct.sessions
+    revoke(system, token)
+    idle_until = system.portal.call(anyio.current_time) + limits.KV_ETCD_IDLE_S
+    peer.send(request(1, V.KV_GET, kv.Range(key="a")))
+    assert peer.receive().code == "unauthenticated"
+    system.portal.call(connection.close_if_unused, idle_until)
+    assert peer.receive().number == frames.CONNECTION
 
 
 def test_one_token_cannot_use_up_the_connections(system):

@@ -185,7 +185,6 @@ class Session(asyncio.Protocol):
         number = request.number
         if number in self.calls or number in self.waits:
             raise errors.ProtocolError(f"request {number} is still in progress, so its number cannot be used")
-        self._active_at = self._loop.time()
         if request.verb not in _WAITING:
             self._call_bytes += len(request.body)
             self.calls[number] = self._loop.create_task(self._run_call(request))
@@ -228,6 +227,10 @@ class Session(asyncio.Protocol):
             _LOG.crashed("request failed", verb=request.verb)
             text = "the coordinator had an internal error while handling this request"
             response = _error_response(number, errors.TiercastError(text, hint="see the coordinator's log"))
+        if (
+            response.code != errors.UnauthenticatedError.code
+        ):  # a revoked token cannot keep its connection open
+            self._active_at = self._loop.time()
         self._backend.count(request.verb, response.code)
         self._outgoing.send(response)
 

@@ -69,13 +69,12 @@ async def wait_for_turn(
         while True:
             queue = await store.scan(prefix)
             access.charge(len(queue.items))
-            if not any(
-                item.key == own_key and item.create_revision == request.revision for item in queue.items
-            ):
-                break
             ahead = [item for item in queue.items if item.create_revision < request.revision]
             if not ahead:
-                return kv_types.Turn(first=True)
+                own = (own_key, request.revision)
+                return kv_types.Turn(
+                    first=any((item.key, item.create_revision) == own for item in queue.items)
+                )
             last = max(ahead, key=lambda item: item.create_revision).key
             with contextlib.closing(store.watch(last, queue.revision + 1, exact=True)) as watch:
                 del queue, ahead  # a thousand waiters must not each keep a copy of the queue
