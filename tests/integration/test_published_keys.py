@@ -335,6 +335,7 @@ except tiercast.TiercastError as error:
 def test_a_watch_notices_that_the_machine_of_its_web_role_is_silent(system, monkeypatch):
     monkeypatch.setattr(transport, "SILENT_S", 2)
     client = tiercast.Client()
+    client._api.channel = None  # a direct connection would bypass the web role
     revision = client.poll("quiet").revision + 1
     with concurrent.futures.ThreadPoolExecutor() as threads:
         poll = threads.submit(client.poll, "quiet", revision=revision)
