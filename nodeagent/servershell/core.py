@@ -30,7 +30,7 @@ from nodeagent.servershell import acks, events, placement, routing, server_ack
 from nodeagent.servershell.monitoring import status
 from nodeagent.servershell.restarts import running_set, scheduler
 from nodeagent.servershell.upgrades import upgrade
-from nodeagent.servershell.workers import node, node_set, worker_excerpts, worker_links
+from nodeagent.servershell.workers import copy_turns, node, node_set, worker_excerpts, worker_links
 
 Input = hop.Input | events.NodeInput
 Output = (
@@ -109,6 +109,9 @@ class Shell:
         self._workers = worker_links.WorkerLinks(
             me, self.verifier, self.workers, excerpts, lambda: self.admission
         )
+        self._copy_turns = copy_turns.CopyTurns(
+            self._template_of, lambda name: self.revisions.tracker_for(name).keep.replicas
+        )
         self.below = self._workers.publisher
         self.router = routing.Router(self.subscriber, self.peers, self.below, self.workers)
         self.asks = self.router.asks
@@ -160,6 +163,10 @@ class Shell:
         server has no document.
         """
         return self.revisions.expanded(self.admission)
+
+    def _template_of(self, role: names.RoleName) -> str:
+        written = None if (expanded := self.expanded) is None else expanded.document.roles.get(role)
+        return "" if written is None else written.like or ""
 
     def content_of(self, worker: names.NodeName) -> mirror.Content:
         """Return the revision that the application of a worker process runs."""
@@ -480,7 +487,7 @@ class Shell:
             revisions.keys() if step.settled else step.proceeding
         ) - self.workers.assessing_applications
         offers = self._workers.publish(
-            {name: one.content for name, one in revisions.items() if name in proceeding}
+            {name: one.content for name, one in revisions.items() if name in proceeding}, self._copy_turns
         )
         if offers and len(revisions) > 1 and self._ack_due is None:
             self._ack_due = now + ACK_DELAY_S

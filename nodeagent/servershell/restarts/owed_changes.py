@@ -49,6 +49,28 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         return next((one for one in of_partners if one is not None and one.rotates), None)
 
 
+class KeepOfSwitch:
+    """Remembers the `keep` of the switch that is due or has last taken place, for the copies of a role on this server."""
+
+    def __init__(self) -> None:
+        self.replicas = 0
+        self._staged: dict[int, int] = {}
+        """The `keep` of the last staged revision. The target that activates the revision no longer has it."""
+
+    def note_target(self, target: objects.Target, desired: names.Version | None) -> None:
+        """Take `keep` from the stage, because a switch has no conditions while the coordinator releases the servers.
+        `desired` is None if no switch is due.
+        """
+        if target.early is not None and target.prepared is not None:
+            self._staged = {target.prepared.revision: target.early.keep}
+        if desired is not None:
+            self.replicas = self._staged.get(desired.revision, 0)
+
+    def note_conditions(self, owed: objects.Conditions) -> None:
+        """Take `keep` from the conditions of the switch. The revert of an unconfirmed change must not wait."""
+        self.replicas = 0 if owed.overdue else max(self.replicas, owed.keep)
+
+
 def removes_unknown_role(
     documents: site_documents.Documents, running: names.Digest, wanted: names.Digest, own: objects.Admission
 ) -> bool:

@@ -84,6 +84,7 @@ class RevisionTracker:
         """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.KeptRevision | None = None
         self._is_upgrade_staged = False
+        self.keep = owed_changes.KeepOfSwitch()
         self.roles_from = 0
         """See `Kept.roles_from`."""
         self.is_guess = False
@@ -457,6 +458,7 @@ class RevisionTracker:
         if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
             return None
         target = self.view(wanted.target.content)
+        self.keep.note_target(target, None if wanted.digest == self.content.digest else wanted.version)
         is_default = self.documents.is_divided and self.application == applications.DEFAULT
         if is_default and owed_changes.removes_unknown_role(
             self.documents, self.content.digest, wanted.digest, own
@@ -486,6 +488,7 @@ class RevisionTracker:
         )
         if owed is None:
             return None
+        self.keep.note_conditions(owed)
         period = restarts.period(owed, own.site, new.document, active.document)
         if self.opened == (target.generation, wanted.version.revision):
             owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""

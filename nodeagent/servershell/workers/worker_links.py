@@ -10,7 +10,7 @@ from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import authorization, publisher
 from coordinator.propagation.protocol import events, messages, objects
-from nodeagent.servershell.workers import node, node_set, worker_excerpts
+from nodeagent.servershell.workers import copy_turns, node, node_set, worker_excerpts
 
 UNIX_PEER = "process "
 """The prefix of the peer name of a connection over a Unix socket. No server id has this form."""
@@ -41,11 +41,20 @@ class WorkerLinks:
         )
         self.publisher.excerpt_for = self._excerpt_for
 
-    def publish(self, contents: Mapping[str, mirror.Content]) -> tuple[publisher.Output, ...]:
-        """Send the worker processes of these applications their revisions. The other processes keep theirs."""
+    def publish(
+        self, contents: Mapping[str, mirror.Content], turns: copy_turns.CopyTurns
+    ) -> tuple[publisher.Output, ...]:
+        """Send the worker processes of these applications their revisions. The other processes keep theirs, and so do
+        the copies that wait for their `turns`.
+        """
         owners = {name: one.application for name, one in self._workers.nodes.items()}
         is_current = all(self._published.get(name) is content for name, content in contents.items())
-        if not contents or (is_current and owners.items() <= self._owners.items()):
+        is_current = is_current and owners.items() <= self._owners.items()
+        if not contents or (is_current and not turns.waiting):
+            return ()
+        waiting = turns.waiting.keys()
+        turns.advance(self._workers.nodes, contents)
+        if is_current and waiting == turns.waiting.keys():
             return ()
         in_use = {applications.DEFAULT, *contents, *owners.values()}
         self._published = {name: contents.get(name) or self._content_of(name) for name in in_use}
@@ -55,6 +64,7 @@ class WorkerLinks:
             for name, owner in owners.items()
             if self._published[owner] is not default
         }
+        by_worker.update(turns.waiting.items())
         return self.publisher.publish(default, by_worker=by_worker)
 
     def _content_of(self, application: str) -> mirror.Content:
