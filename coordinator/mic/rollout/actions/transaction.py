@@ -323,8 +323,12 @@ class Transaction:
         """If the new document overwrites a value of a waiting release before any server has started that value, note
         in the history that a rollback must not restore the revisions that contain it.
         """
-        for record in self.state.latest_rollout.unfinished:
-            if await owed_releases.is_overwritten_untried(self.ctx, record, self.state.expanded):
+        releases = [(self.ctx, record) for record in self.state.latest_rollout.unfinished]
+        for name in sorted(self.ctx.applications) if self.ctx.track == tracks.JOINT else ():
+            own = tracks.view(self.ctx, name)
+            releases += ((own, record) for record in own.state.latest_rollout.unfinished)
+        for ctx, record in releases:
+            if await owed_releases.is_overwritten_untried(ctx, record, self.state.expanded):
                 for entry in self.state.rollouts.values():
                     if record.is_contained_in(entry.version) and tracks.affects_applications(
                         entry, record.applications

@@ -1,5 +1,6 @@
 """Says which changes an abort or a rollback undoes, and which later changes it keeps."""
 
+import itertools
 from collections.abc import Iterable
 
 import msgspec
@@ -9,6 +10,7 @@ from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
+from coordinator.propagation import convergence
 from coordinator.support import wording
 
 UNDO = "undo"
@@ -27,7 +29,20 @@ def of_abort(
     is_plain_return = record.activated and previous is not None and previous.digest == after.content.digest
     if later:
         text += f"; {'also undoes' if is_plain_return else 'keeps'} {_listing(ctx, later)}"
+    if record.activated and predicted.restarts and (untried := _unfinished_before(ctx, record)):
+        text += f"; starts {_listing(ctx, untried)}, whose own rollout had not finished"
     return _with_note(predicted, text)
+
+
+def _unfinished_before(ctx: context.RequestContext, record: Record) -> list[int]:
+    """Return the changes just before a rollout that were withdrawn or interrupted, and that its abort brings back."""
+    earlier = (
+        one for one in tracks.changes(ctx.state, record.applications) if one.version <= record.previous
+    )
+    unfinished = itertools.takewhile(
+        lambda one: one.was_scheduled is False and one.overtaken == convergence.RolloutState.RUNNING, earlier
+    )
+    return [one.version.revision for one in unfinished if one.version.revision in ctx.state.records]
 
 
 def of_rollback(

@@ -151,3 +151,15 @@ async def test_only_a_later_change_supersedes_an_urgent_change_that_has_passed_a
     assert (teams.versions("shop"), rollout["change"]["state"]) == ("2 2", "done")
     await teams.change(source("3", "1", staged), at_once=True)
     assert not (await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=fix["rollout"]))).get("change")
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+async def test_an_abort_names_the_withdrawn_release_that_it_starts(has_started):
+    teams = await two_teams.Teams().open(source("1", "1"))
+    await teams.change(source("2", "1"), message="shop 2", **two_teams.NIGHT)
+    if has_started:
+        await teams.open_windows("shop")
+    await teams.change(source("3", "1"), urgent=True, confirm_s=600)
+    code, response = await teams.steer("abort", dry_run=True)
+    note = response["forecast"]["notes"][0]["message"]
+    assert (code, "; starts revision" in note and "(shop 2)" in note) == ("", not has_started)
