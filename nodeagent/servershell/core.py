@@ -109,9 +109,7 @@ class Shell:
         self._workers = worker_links.WorkerLinks(
             me, self.verifier, self.workers, excerpts, lambda: self.admission
         )
-        self._copy_turns = copy_turns.CopyTurns(
-            self._template_of, lambda name: self.revisions.tracker_for(name).keep.replicas
-        )
+        self._copy_turns = copy_turns.CopyTurns(self._template_of, self._keep_of)
         self.below = self._workers.publisher
         self.router = routing.Router(self.subscriber, self.peers, self.below, self.workers)
         self.asks = self.router.asks
@@ -163,6 +161,9 @@ class Shell:
         server has no document.
         """
         return self.revisions.expanded(self.admission)
+
+    def _keep_of(self, application: str) -> int:
+        return self.revisions.tracker_for(application).keep.replicas
 
     def _template_of(self, role: names.RoleName) -> str:
         written = None if (expanded := self.expanded) is None else expanded.document.roles.get(role)

@@ -63,7 +63,7 @@ class CopyTurns:
             return None
         role = item.planned.roles[0]
         stem, _, number = role.name.rpartition("-")
-        if not number.isdecimal() or role.type != references.PROCESS or role.contest:
+        if not number.isdecimal() or role.type != references.PROCESS or role.lease:
             return None
         return item.application, self._template_of(role.name), stem
 

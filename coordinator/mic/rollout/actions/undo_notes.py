@@ -40,7 +40,11 @@ def _unfinished_before(ctx: context.RequestContext, record: Record) -> list[int]
         one for one in tracks.changes(ctx.state, record.applications) if one.version <= record.previous
     )
     unfinished = itertools.takewhile(
-        lambda one: one.was_scheduled is False and one.overtaken == convergence.RolloutState.RUNNING, earlier
+        lambda one: (
+            one.was_scheduled is False
+            and history.outcome(ctx, one.version.revision) == convergence.RolloutState.SUPERSEDED
+        ),
+        earlier,
     )
     return [one.version.revision for one in unfinished if one.version.revision in ctx.state.records]
 
