@@ -117,7 +117,9 @@ class Access(ReadAccess):
     async def scan(self, query: store_watch.ScanQuery, revision: int) -> port.Scan:
         if query.prefix.startswith(ack_keys.PREFIX):
             return await acks.scan(self._ctx, self._caller, query, revision)
-        return await super().scan(query, revision)
+        # Reading the caller's token has brought this member up to date, so no second round trip is needed.
+        replica = self.space.replica
+        return await super().scan(query, revision or (0 if replica is None else replica.revision))
 
     async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
         if not prefix.startswith(ack_keys.PREFIX):

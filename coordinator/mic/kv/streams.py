@@ -63,11 +63,12 @@ async def wait_for_turn(
     """
     access = operations.Access(ctx, caller)
     prefix, store = access.prefix(request.queue, "", writes=False), access.space.store
+    replica = access.space.replica  # up to date since the token was read, and then through the watch
     own_key = access.key(request.key, "", writes=False)
     wait_s = min(max(request.wait_s, 0.0), operations.WAIT_S)
     with access.space.ceilings.watches.hold(access.holder), anyio.move_on_after(wait_s):
         while True:
-            queue = await store.scan(prefix)
+            queue = await store.scan(prefix, revision=0 if replica is None else replica.revision)
             access.charge(len(queue.items))
             ahead = [item for item in queue.items if item.create_revision < request.revision]
             if not ahead:
