@@ -1,18 +1,21 @@
 """Writes the headline figures of a results folder into README.md and docs/bench.md.
 
 Usage: `python -m bench.headline FOLDER PAGE...`. In each page, the text between `<!-- figures: NAME -->` and
-`<!-- end of figures -->` is replaced. Each ratio is computed from a single file, and therefore from a single run. If the
-folder lacks a figure, or if the figure was measured on a loaded machine, the text stays and the exit code is 1.
+`<!-- end of figures -->` is replaced, and the README's chart is drawn again. Each ratio is computed from a single file, and
+therefore from a single run. If the folder lacks a figure, or if the figure was measured on a loaded machine, the text
+stays and the exit code is 1.
 """
 
+import contextlib
 import functools
 import pathlib
 import re
 import sys
 import textwrap
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
-from bench import markdown, measures, saved
+from bench import markdown, measures, ratio_chart, saved
 from bench.chain import table as chain_table
 from bench.kv import python_client
 from bench.propagation.report import results
@@ -30,11 +33,9 @@ PEERS = {
     "tree-c": "Bare tree in C",
 }
 BRANCHES = "branches"
-HEADLINE = (
-    *("idle_branch_cpu_us", "idle_branch_memory_bytes", "idle_office_cpu_us", "idle_office_memory_bytes"),
-    *("one_cpu_us", "all_cpu_us", "release_cpu_us", "release_ms", "release_needed_ms"),
-)
-"""The figures that carry over to branches with their own processors."""
+HEADLINE = ("idle_branch_memory_bytes", "all_cpu_us", "idle_office_cpu_us")
+"""The figures of the branches that the README shows. They carry over to branches with their own processors."""
+CHART = "docs/images/performance.svg"
 MEMORY = {
     "agent_bytes": "The server agent",
     "worker_bytes": "Each worker process",
@@ -112,8 +113,8 @@ def _chain(folder: Folder) -> str:
     return _captioned(folder, chain_table.BENCH, chain_table.arranged(folder.figures(chain_table.BENCH)))
 
 
-def _branches(folder: Folder, names: Iterable[str] = chain_table.DAY_TITLES) -> str:
-    return _captioned(folder, BRANCHES, chain_table.of_day(folder.figures(BRANCHES), names))
+def _branches(folder: Folder) -> str:
+    return _captioned(folder, BRANCHES, chain_table.of_day(folder.figures(BRANCHES)))
 
 
 def _captioned(folder: Folder, name: str, table: list[list[str]]) -> str:
@@ -240,8 +241,59 @@ def _lines(folder: Folder) -> str:
     return markdown.table(("Line", "Tiercast", "etcd", "NATS", "Tiercast catches up after an outage"), rows)
 
 
+class _Comparison(NamedTuple):
+    task: str
+    ours: str
+    peer: str
+    theirs: str
+    ratio: float
+
+
+def _compare(folder: Folder) -> Iterator[_Comparison]:
+    """Yield the comparisons of the README. A comparison is left out if one of its systems was not measured."""
+    ours, measured = folder.row(PRODUCT, tls=True), {one.system for one in folder.read(PRODUCT).revisions}
+    for system in filter(measured.__contains__, ("etcd", "zookeeper", "nats")):
+        theirs, task = folder.row(PRODUCT, system), f"A change to {ours.kind.agents:,} servers"
+        yield _Comparison(
+            task, _ms(ours), PEERS[system], _ms(theirs), ours.convergence_ms / theirs.convergence_ms
+        )
+    calls = {(one.case, one.figure): one.value for one in measures.medians(folder.figures("kv-python"))}
+    for name in ("put", "get", "watch", "lock"):
+        own_ms, peer_ms = (
+            calls.get((python_client.describe_case(client, 1), f"{name}_p50_ms"))
+            for client in (python_client.OURS, python_client.FASTEST)
+        )
+        if own_ms and peer_ms:
+            task = f"{python_client.ROWS[name].title}, in Python"
+            yield _Comparison(task, f"{own_ms:.2f} ms", "etcd", f"{peer_ms:.2f} ms", own_ms / peer_ms)
+    branches = measures.medians(folder.figures(BRANCHES))
+    for name in HEADLINE:
+        match [one for one in branches if one.figure == name]:
+            case [own, salt]:
+                own_text, salt_text = map(chain_table.format_figure, (own, salt))
+                yield _Comparison(
+                    chain_table.DAY_TITLES[name], own_text, "Salt", salt_text, own.value / salt.value
+                )
+
+
+def _headline(folder: Folder) -> str:
+    rows = [(one.task, one.ours, f"{one.peer}: {one.theirs}", f"{one.ratio:.2f}") for one in _compare(folder)]
+    full = _paragraph(
+        "In the rows about a change to many servers, the agents share one machine, so they neither check signatures nor "
+        f"write to disk. With both, and with one disk for all agents, the change takes {_ms(folder.row(FULL, tls=True))}."
+    )
+    return f"{markdown.table(('Measurement', 'Tiercast', 'Other system', 'Ratio'), rows)}\n\n{full}"
+
+
+def _draw_chart(folder: Folder, path: pathlib.Path) -> None:
+    with contextlib.suppress(UnusableError):  # the table's block reports the cause
+        chart = ratio_chart.draw([(f"{one.task} ({one.peer})", one.ratio) for one in _compare(folder)])
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(chart, encoding="utf-8")
+
+
 BLOCKS: Mapping[str, Callable[[Folder], str]] = {
-    "headline": functools.partial(_branches, names=HEADLINE),
+    "headline": _headline,
     "branches": _branches,
     "chain": _chain,
     "agents": _agents,
@@ -267,7 +319,10 @@ def update(folder: pathlib.Path, pages: Sequence[pathlib.Path]) -> list[str]:
     problems: list[str] = []
     replace = functools.partial(_replacement, Folder(folder), problems)
     for page in pages:
-        page.write_text(_BLOCK.sub(replace, page.read_text(encoding="utf-8")), encoding="utf-8")
+        text = page.read_text(encoding="utf-8")
+        page.write_text(_BLOCK.sub(replace, text), encoding="utf-8")
+        if f"]({CHART})" in text:
+            _draw_chart(Folder(folder), page.parent / CHART)
     return problems
 
 

@@ -54,8 +54,8 @@ def arranged(figures: Sequence[measures.Measure]) -> list[list[str]]:
         if measure is None:
             return "-"
         if name in COMPARED and column.startswith(TIERCAST) and first and first is not measure:
-            return f"{_words(measure)} ({measure.value / first.value:.2f} times)"
-        return _words(measure)
+            return f"{format_figure(measure)} ({measure.value / first.value:.2f} times)"
+        return format_figure(measure)
 
     rows = [[TITLES[name], *(cell(column, name) for column in cases)] for name in TITLES]
     return [["One changed variable", *cases], *rows]
@@ -81,10 +81,12 @@ def _with_range(median: measures.Measure | None, figures: Sequence[measures.Meas
     if median is None:
         return "-"
     samples = sorted((one for one in figures if one.key == median.key), key=lambda one: one.value)
-    return _words(median) + (f" ({_words(samples[0])} to {_words(samples[-1])})" if len(samples) > 1 else "")
+    return format_figure(median) + (
+        f" ({format_figure(samples[0])} to {format_figure(samples[-1])})" if len(samples) > 1 else ""
+    )
 
 
-def _words(measure: measures.Measure) -> str:
+def format_figure(measure: measures.Measure) -> str:
     if measure.figure.endswith("_bytes"):
         return printing.size(round(measure.value))
     if measure.figure.endswith("_count"):

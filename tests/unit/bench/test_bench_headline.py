@@ -1,6 +1,7 @@
 """The headline figures of the manual are rendered from saved results."""
 
 import pathlib
+import re
 import shutil
 
 import msgspec
@@ -32,6 +33,7 @@ BRANCHES = (
     ("Tiercast, 100 branches", "all_ms", 4000),
     ("Tiercast, 100 branches", "all_cpu_us", 6e6),
     ("Salt, 100 branches", "all_ms", 50_000),
+    ("Salt, 100 branches", "all_cpu_us", 24e6),
 )
 KV = (
     ("tiercast https, puts of 100 bytes, 1 clients", "server_cpu_us_per_put", 1500),
@@ -75,7 +77,12 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert headline.update(tmp_path, pages) == []
     readme, manual = (page.read_text() for page in pages)
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
-    assert "| A change everywhere: CPU time of all machines | 6.0 s | - | - |" in readme
+    assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
+    assert "| A change to 1,000 servers | 58 ms | ZooKeeper: 20 ms | 2.90 |" in readme
+    assert "takes 777 ms" in " ".join(readme.split())
+    assert re.findall(r">([\d.]+)</text>", (tmp_path / headline.CHART).read_text()) == re.findall(
+        r"(?m)\| ([\d.]+) \|$", readme
+    )
     assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
     assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
     assert "777 ms" in manual
