@@ -466,27 +466,29 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.mic.restarts.projection": "Staged=StagedRevision",
     "coordinator.mic.restarts.restart_status": "interrupted=interrupted_servers left_waiting=count_left_waiting scheduled=count_scheduled",
-    "coordinator.mic.rollout.rules.cohorts": "early=encode_early_servers",
-    "coordinator.mic.rollout.planning.conditions": "activated=restart_policy_for_activation opened=without_windows prepared=restart_policy_for_prepare",
     "coordinator.mic.rollout.actions.controller": "carry_out=commit_decision",
-    "coordinator.mic.rollout.rules.decide": "early=encode_early_servers",
     "coordinator.mic.rollout.actions.engine": "pass_rollout=overtake_rollout way_to=plan_migration",
     "coordinator.mic.rollout.actions.transaction": "Transaction.change_window=change_restart_policy Transaction.set_window=set_restart_policy",
+    "coordinator.mic.rollout.planning.conditions": (
+        "activated=restart_policy_for_activation opened=without_windows prepared=restart_policy_for_prepare"
+    ),
+    "coordinator.mic.rollout.planning.replicas": "announced=announced_last_replicas census=list_replicas down=unready_roles",
+    "coordinator.mic.rollout.planning.restart_queue": "remark=replica_note updated=update_restart_policy",
+    "coordinator.mic.rollout.planning.strategy": "affected=affected_servers",
+    "coordinator.mic.rollout.planning.windows": "awaited=awaited_window left_over=servers_still_waiting promoted=promoted_servers",
+    "coordinator.mic.rollout.planning.withdrawn_changes": "by=undone_conditions restored=restore_conditions",
     "coordinator.mic.rollout.reports.forecast": "of=predict_restarts",
     "coordinator.mic.rollout.reports.forecast_notes": "of=for_restarts",
-    "coordinator.mic.rollout.rules.recovered_limits": "window=restart_policy_of with_way_back=with_return_conditions",
-    "coordinator.mic.rollout.planning.replicas": "announced=announced_last_replicas census=list_replicas down=unready_roles",
-    "coordinator.mic.rollout.tracks.request": "RuledOutError=RuleViolationError",
-    "coordinator.mic.rollout.starting": "Built=BuiltChange",
-    "coordinator.mic.rollout.planning.strategy": "affected=affected_servers",
-    "coordinator.mic.rollout.planning.restart_queue": "remark=replica_note updated=update_restart_policy",
-    "coordinator.mic.rollout.tracks.overtaking": "passes=overtakes separated=separate_from_rollout",
     "coordinator.mic.rollout.reports.views": (
         "look=poll_rollout look_at_migration=poll_migration look_at_prepared=describe_prepared "
         "selected=select_rollout"
     ),
-    "coordinator.mic.rollout.planning.windows": "awaited=awaited_window left_over=servers_still_waiting promoted=promoted_servers",
-    "coordinator.mic.rollout.planning.withdrawn_changes": "by=undone_conditions restored=restore_conditions",
+    "coordinator.mic.rollout.rules.cohorts": "early=encode_early_servers",
+    "coordinator.mic.rollout.rules.decide": "early=encode_early_servers",
+    "coordinator.mic.rollout.rules.recovered_limits": "window=restart_policy_of with_way_back=with_return_conditions",
+    "coordinator.mic.rollout.starting": "Built=BuiltChange",
+    "coordinator.mic.rollout.tracks.overtaking": "passes=overtakes separated=separate_from_rollout",
+    "coordinator.mic.rollout.tracks.request": "RuledOutError=RuleViolationError",
     "coordinator.mic.secrets.delivery": "release=payload_for_server",
     "coordinator.mic.secrets.revisions": "distributed=distributed_documents live=live_documents",
     "coordinator.mic.secrets.upkeep": "encrypt_again=reencrypt",
@@ -684,8 +686,8 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.propagation.protocol.messages": "Level.word=label",
     "coordinator.propagation.protocol.objects": (
-        "Early=EarlyServers Fresh=CoordinatorHeartbeat HeldServers.joined=union Hold=HeldServers "
-        "Window=RestartPolicy Application.window=restart_policy"
+        "Application.window=restart_policy Early=EarlyServers Fresh=CoordinatorHeartbeat "
+        "HeldServers.joined=union Hold=HeldServers Window=RestartPolicy"
     ),
     "coordinator.propagation.protocol.port_messages": "Asked=PortCheck Held=PortCheckResult Place=UnavailablePort",
     "coordinator.propagation.protocol.restarts": (
@@ -1034,8 +1036,9 @@ BY_MODULE: dict[str, str] = {
     "coordinator.trust.sealing": "opened=decrypt sealed=encrypt",
     "coordinator.trust.secret_transfer": "Download.take=handle_response Piece=SecretChunk Wanted=SecretQuery read=verify_request",
     "coordinator.trust.signing": (
-        "Keyring.renewed=verify_update Keyring.trusting=from_trusted_bundle "
-        "Signer.unendorsed=unendorsed_key opened=decode_envelope unverified=decode_unverified"
+        "Keyring.proved=verify_envelope Keyring.renewed=verify_update "
+        "Keyring.trusting=from_trusted_bundle Signer.unendorsed=unendorsed_key opened=decode_envelope "
+        "unverified=decode_unverified"
     ),
     "coordinator.trust.tls": (
         "door_context=join_server_context identified=identity_from_der identified_pem=identity_from_pem "

@@ -27,7 +27,9 @@ _READY, _OK = messages.Level.READY, messages.Outcome.OK
 class Believing(signing.Keyring):
     """A keyring that accepts every signature, and checks only the kind and the cluster of an object."""
 
-    def proved(self, envelope: signing.Envelope, kind: str, cluster: names.ClusterId | None = None) -> bytes:
+    def verify_envelope(
+        self, envelope: signing.Envelope, kind: str, cluster: names.ClusterId | None = None
+    ) -> bytes:
         self._check_kind_and_cluster(envelope, kind, cluster)
         return envelope.payload
 

@@ -58,7 +58,7 @@ class _PlainServer(serve.Server):
         self._side = side
         self._server_id = server_id
 
-    async def _greet(self, connected: socket.socket, until: float) -> link.Link:
+    async def _authenticate(self, connected: socket.socket, until: float) -> link.Link:
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout_at(until):
             peer = await _exchange_ids(connected, self._server_id)

@@ -216,7 +216,7 @@ class Server:
                 if self._unauthenticated_handler is not None and await self._is_non_tls(connected, until):
                     await self._unauthenticated_handler.attend(connected, until)
                     return
-                connection = incoming.link = await self._greet(connected, until)
+                connection = incoming.link = await self._authenticate(connected, until)
             except (OSError, errors.IdentityError) as error:  # the handshake failed or timed out
                 _LOG.debug("handshake failed", reason=redaction.reason(error))
                 return
@@ -256,7 +256,7 @@ class Server:
             raise ConnectionAbortedError("the client closed the connection without sending anything")
         return first != TLS_HANDSHAKE
 
-    async def _greet(self, connected: socket.socket, until: float) -> link.Link:
+    async def _authenticate(self, connected: socket.socket, until: float) -> link.Link:
         """Authenticate an incoming connection, by TLS handshake or by the peer credentials of a Unix socket, and
         return its `Link`.
         """

@@ -57,7 +57,7 @@ def verify_offer(
             or record_envelope.cluster != target_envelope.cluster
         ):
             return None
-        content = objects.decode_target(keyring.proved(target_envelope, _TARGET))
+        content = objects.decode_target(keyring.verify_envelope(target_envelope, _TARGET))
         if content.record != digest:
             return None
         metadata = objects.decode_record(record_envelope.payload)
