@@ -30,7 +30,7 @@ def release(protocol: int) -> str:
     return RELEASES[max(1, min(protocol, len(RELEASES)))]
 
 
-class Reader(enum.Flag):
+class AffectedComponents(enum.Flag):
     """The components that must support a feature."""
 
     AGENT = enum.auto()
@@ -53,7 +53,7 @@ class Feature(NamedTuple):
     since: int
     kind: Literal["key", "parameter", "behaviour"]
     name: str
-    readers: Reader
+    readers: AffectedComponents
     matching: str = ""
     """If set, a key or parameter uses the feature only if this regular expression is found in its value as JSON."""
 
@@ -64,25 +64,31 @@ class Feature(NamedTuple):
 
 def keys(since: int, *paths: str, matching: str = "") -> Iterator[Feature]:
     """Describe keys of the document that servers receive, as `Struct.field` of `config.model`."""
-    return (Feature(since, "key", path, Reader.EVERY, matching) for path in paths)
+    return (Feature(since, "key", path, AffectedComponents.EVERY, matching) for path in paths)
 
 
 def parameters(
-    since: int, role_type: str, *paths: str, readers: Reader = Reader.AGENT, matching: str = ""
+    since: int,
+    role_type: str,
+    *paths: str,
+    readers: AffectedComponents = AffectedComponents.AGENT,
+    matching: str = "",
 ) -> Iterator[Feature]:
     """Describe parameters of a role type by their dotted paths, in which `*` stands for any key."""
     return (Feature(since, "parameter", f"{role_type}.{path}", readers, matching) for path in paths)
 
 
-def behaviour(since: int, description: str, readers: Reader = Reader.AGENT) -> Feature:
+def behaviour(
+    since: int, description: str, readers: AffectedComponents = AffectedComponents.AGENT
+) -> Feature:
     """Describe a feature that the document does not show. The code that is about to use the feature checks it with
     `mic.config.known_versions`.
     """
     return Feature(since, "behaviour", description, readers)
 
 
-_SERVED = Reader.AGENT | Reader.COORDINATOR
-_RUN = Reader.AGENT | Reader.WORKER
+_SERVED = AffectedComponents.AGENT | AffectedComponents.COORDINATOR
+_RUN = AffectedComponents.AGENT | AffectedComponents.WORKER
 _ENCODED_SECRET = r"(?<![$%])\{secret_(url|json):"  # noqa: S105 a pattern for placeholders
 _RANGE_TO_SUNDAY = r"(?i)(MON|TUE|WED|THU|FRI|SAT|[1-6])-(SUN|0)\b"
 
@@ -121,11 +127,11 @@ IN_DOCUMENTS: Final = (
     *keys(7, "Document.applications", "Application.templates", "Application.rollout", "Application.window"),
 
     # Secrets and artifacts
-    *parameters(4, "process", "secrets", readers=_SERVED | Reader.RELAY),
-    *parameters(4, "job", "secrets", readers=_SERVED | Reader.RELAY),
+    *parameters(4, "process", "secrets", readers=_SERVED | AffectedComponents.RELAY),
+    *parameters(4, "job", "secrets", readers=_SERVED | AffectedComponents.RELAY),
     # No server receives `generate`, because `secret_references.pin_versions` removes it.
-    *parameters(5, "process", "secrets.*.generate", readers=Reader.COORDINATOR),
-    *parameters(5, "job", "secrets.*.generate", readers=Reader.COORDINATOR),
+    *parameters(5, "process", "secrets.*.generate", readers=AffectedComponents.COORDINATOR),
+    *parameters(5, "job", "secrets.*.generate", readers=AffectedComponents.COORDINATOR),
     *parameters(4, "process", "artifacts", readers=_SERVED),
     *parameters(5, "process", "files", "environment", readers=_RUN, matching=_ENCODED_SECRET),
     *parameters(5, "job", "files", "environment", readers=_RUN, matching=_ENCODED_SECRET),
@@ -149,16 +155,20 @@ REFERENCES: Final = behaviour(2, "a reference to another role")
 STAGES: Final = behaviour(2, "a staged rollout")
 CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
 SITE_FAILOVER: Final = behaviour(4, "a failover without the coordinator")
-SITE_LIMITS: Final = behaviour(4, "an account that is limited to sites", Reader.COORDINATOR)
+SITE_LIMITS: Final = behaviour(4, "an account that is limited to sites", AffectedComponents.COORDINATOR)
 WINDOW: Final = behaviour(4, "a maintenance window")
 WEEKLY_WINDOW: Final = behaviour(5, "a maintenance window with days, with several periods or for one site")
 URGENT_CHANGE: Final = behaviour(5, "an urgent change")
 SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
-UPGRADE: Final = behaviour(5, "an upgrade through the tree", Reader.COORDINATOR)
-NOTIFICATIONS: Final = behaviour(6, "a receiver of notifications", Reader.COORDINATOR)
-RECEIVER_SETTINGS: Final = behaviour(7, "a receiver with a new format or setting", Reader.COORDINATOR)
-UNVERIFIED_MAIL: Final = behaviour(8, "a receiver with `insecure_skip_verify`", Reader.COORDINATOR)
-UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", Reader.COORDINATOR)
+UPGRADE: Final = behaviour(5, "an upgrade through the tree", AffectedComponents.COORDINATOR)
+NOTIFICATIONS: Final = behaviour(6, "a receiver of notifications", AffectedComponents.COORDINATOR)
+RECEIVER_SETTINGS: Final = behaviour(
+    7, "a receiver with a new format or setting", AffectedComponents.COORDINATOR
+)
+UNVERIFIED_MAIL: Final = behaviour(
+    8, "a receiver with `insecure_skip_verify`", AffectedComponents.COORDINATOR
+)
+UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", AffectedComponents.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 LONG_STOP: Final = behaviour(7, "a stop timeout above 40 s")
 HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")
@@ -181,13 +191,13 @@ def newer_parameters(
 ) -> Iterator[tuple[str, Feature]]:
     """Yield the path and the feature of each parameter in `params` that is newer than `protocol`."""
     for path, feature in newer_features("parameter", role_type, protocol):
-        if any(map(feature.is_used_by, _values(params, path.split(".")))):
+        if any(map(feature.is_used_by, _values_at_path(params, path.split(".")))):
             yield path, feature
 
 
-def _values(value: object, path: list[str]) -> Iterator[object]:
+def _values_at_path(value: object, path: list[str]) -> Iterator[object]:
     if not path:
         yield value
     elif isinstance(value, Mapping):
         for key in value if path[0] == "*" else value.keys() & path[:1]:
-            yield from _values(value[key], path[1:])
+            yield from _values_at_path(value[key], path[1:])

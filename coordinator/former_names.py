@@ -294,7 +294,7 @@ BY_MODULE: dict[str, str] = {
         "added=additive_scopes highest=highest_rank reach=can_access reach_key=can_access_key "
         "within=is_subset"
     ),
-    "coordinator.features": "newer=newer_features",
+    "coordinator.features": "Reader=AffectedComponents newer=newer_features",
     "coordinator.hop.ack_batch": "AckBatch.pending=has_pending",
     "coordinator.hop.artifacts.artifact_cache": "ArtifactCache.tidy=remove_unused Depot=ArtifactCache",
     "coordinator.hop.artifacts.install_blocks": "Blocks.starting_at=iter_from",
@@ -723,6 +723,7 @@ BY_MODULE: dict[str, str] = {
         "BodyCache.put_together=assemble"
     ),
     "coordinator.propagation.transfer.prefix_digest": "walk=hash_incrementally",
+    "coordinator.pydantic_params": "read=convert_to_model",
     "coordinator.runtime.authority_keys": "newest=load_newest pin=refresh_pinned_keys rotated=start_rotation",
     "coordinator.runtime.credentials": "LOOK_S=POLL_INTERVAL_S Papers=Credentials follow=watch pass_on=update_upstream",
     "coordinator.runtime.former_addresses": "of=from_document",

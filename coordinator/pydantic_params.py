@@ -32,7 +32,7 @@ def is_model(params: object) -> bool:
     return isinstance(params, type) and hasattr(params, "model_validate_json")
 
 
-def read(model: Any, plain: Mapping[str, Any]) -> Any:  # noqa: ANN401 a class of pydantic, and a value of it
+def convert_to_model(model: Any, plain: Mapping[str, Any]) -> Any:  # noqa: ANN401 a class of pydantic, and a value of it
     """Convert plain data to an instance of the model. Raises `ParamsError` if the data does not match the model.
     Unknown keys are errors unless the model allows them.
     """
@@ -64,14 +64,14 @@ def _faults(exception: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:
     for error in exception.errors(include_url=False, include_context=False, include_input=False):
         path: Path = error["loc"]
         if error["type"] == "missing":
-            yield Fault(_within(plain, path[:-1]), f"the key {path[-1]!r} is missing")
+            yield Fault(_existing_path_components(plain, path[:-1]), f"the key {path[-1]!r} is missing")
         elif error["type"] == "extra_forbidden":
             yield Fault(path, f"unknown key {path[-1]!r}")
         else:
-            yield Fault(_within(plain, path), error["msg"])
+            yield Fault(_existing_path_components(plain, path), error["msg"])
 
 
-def _within(value: Any, path: Path) -> Path:  # noqa: ANN401 any data
+def _existing_path_components(value: Any, path: Path) -> Path:  # noqa: ANN401 any data
     """Remove the components of a pydantic error path that do not exist in the validated data `value`. For example,
     pydantic adds a component that names the member of a union.
     """

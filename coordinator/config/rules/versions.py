@@ -45,7 +45,11 @@ class Use(msgspec.Struct, frozen=True):
 def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int) -> Iterator[Use]:
     """Yield everything in a document that is newer than `protocol`."""
     for key in document_keys.unknown_keys(expanded.document, protocol):
-        yield Use(key, f"the key {key}", features.Feature(protocol + 1, "key", key, features.Reader.EVERY))
+        yield Use(
+            key,
+            f"the key {key}",
+            features.Feature(protocol + 1, "key", key, features.AffectedComponents.EVERY),
+        )
     for name, receiver in receivers.of_document(expanded.document).items():
         if receiver.insecure_skip_verify and protocol < features.UNVERIFIED_MAIL.since:
             yield Use(
@@ -110,17 +114,25 @@ class Users(msgspec.Struct, frozen=True):
         )
 
     def depend_on(
-        self, readers: features.Reader, server: names.ServerName, node: topology.Node | None
+        self, readers: features.AffectedComponents, server: names.ServerName, node: topology.Node | None
     ) -> bool:
         """Return whether a worker process of `server`, or its agent if `node` is None, must support the feature."""
-        if features.Reader.EVERY in readers:
+        if features.AffectedComponents.EVERY in readers:
             return True
         if node is None:
-            return features.Reader.AGENT in readers and server in self.servers
+            return features.AffectedComponents.AGENT in readers and server in self.servers
         return any(
-            (features.Reader.WORKER in readers and one.name in self.roles and server in self.servers)
-            or (features.Reader.RELAY in readers and one.type == core_params.IC and one.site in self.sites)
-            or (features.Reader.COORDINATOR in readers and one.type == core_params.MIC)
+            (
+                features.AffectedComponents.WORKER in readers
+                and one.name in self.roles
+                and server in self.servers
+            )
+            or (
+                features.AffectedComponents.RELAY in readers
+                and one.type == core_params.IC
+                and one.site in self.sites
+            )
+            or (features.AffectedComponents.COORDINATOR in readers and one.type == core_params.MIC)
             for one in node.roles
         )
 
@@ -155,13 +167,13 @@ def _unsupported(
             by_protocol.setdefault(protocol, []).append((server, node))
     result: dict[tuple[str, str], set[names.ServerName]] = {}
     for protocol, readers in by_protocol.items():
-        grouped: dict[tuple[str, str, features.Reader], list[expansion.PlacedRole]] = {}
+        grouped: dict[tuple[str, str, features.AffectedComponents], list[expansion.PlacedRole]] = {}
         for use in uses(expanded, catalogue, protocol):
             roles = grouped.setdefault((use.subject, use.description, use.feature.readers), [])
             roles += [use.role] if use.role else []
         for (subject, description, needed), roles in grouped.items():
             users = Users.from_roles(roles)
-            with_worker = needed | features.Reader.WORKER
+            with_worker = needed | features.AffectedComponents.WORKER
             if servers := {
                 server
                 for server, node in readers
