@@ -6,25 +6,44 @@ one string, which takes less memory than a mapping.
 """
 
 BY_MODULE: dict[str, str] = {
-    "coordinator.api.etcd.client_certificates": "identified=identify_owner",
-    "coordinator.api.etcd.forms": "allowed=check_permissions plain=is_native writes=has_writes",
-    "coordinator.api.etcd.forwarded_writes": "Remainders=PendingResponses carry_out=execute_write",
+    "coordinator.api.etcd.budgets": "Budget=PortMemoryBudget Claim=MessageReservation Share=ConnectionShare",
+    "coordinator.api.etcd.client_certificates": (
+        "ClientCertificateChecker.claimed_token=unverified_token_id "
+        "ClientCertificates=ClientCertificateChecker identified=identify_owner"
+    ),
+    "coordinator.api.etcd.client_hello": "protocols=alpn_protocols record_bytes=first_record_size",
+    "coordinator.api.etcd.forms": "allowed=check_permissions check=validate_transaction plain=can_store_execute writes=has_writes",
+    "coordinator.api.etcd.forwarded_writes": "Leader=UpstreamCoordinator Remainders=UnsentResponseParts carry_out=execute_write",
+    "coordinator.api.etcd.health": "methods=health_service_methods",
+    "coordinator.api.etcd.http2": "Events=StreamCallbacks frame=encode_frame",
+    "coordinator.api.etcd.http2_headers": "Block=HeaderBlock",
     "coordinator.api.etcd.http2_server": (
-        "Exchange.hold=reserve_request Exchange.room=reserve_response Exchange.scanning=scan_slot "
-        "Server.guests=client_connections"
+        "Exchange.admit=admit_long_lived_call Exchange.hold=reserve_request_bytes "
+        "Exchange.release_request=release_request_bytes Exchange.room=reserve_response "
+        "Exchange.scanning=scan_slot Server.guests=client_connections"
     ),
     "coordinator.api.etcd.http_calls": "Call.room=reserve_response",
-    "coordinator.api.etcd.json_messages": "Requests=RequestParser TOLD_CHARACTERS=ERROR_CHARACTERS message=to_message written=encode",
+    "coordinator.api.etcd.json_gateway": "grpc_only=reject_non_grpc_request",
+    "coordinator.api.etcd.json_messages": (
+        "Requests=RequestParser TOLD_CHARACTERS=ERROR_CHARACTERS message=to_message "
+        "read=parse_request_body written=encode"
+    ),
     "coordinator.api.etcd.leases": "listed=list_leases",
-    "coordinator.api.etcd.ranges": "bounded=check_response_size pair=to_key_value ranged=build_response",
+    "coordinator.api.etcd.ranges": "bounded=check_response_size check=validate_range_request pair=to_key_value ranged=build_response",
     "coordinator.api.etcd.refusals": "reason=cancel_reason refused=etcd_error unsupported=unsupported_error",
     "coordinator.api.etcd.replica_port": "Surroundings=RelayCallbacks",
     "coordinator.api.etcd.replica_reads": "Reads=ReplicaReader ReplicaReader.covering=snapshot_for",
     "coordinator.api.etcd.responders": "Responder.room=reserve_response Responder.scanning=scan_slot",
-    "coordinator.api.etcd.service": "Row=MethodSpec Service.behaviour=handler_for number=numeric_id unlimited=no_budget",
+    "coordinator.api.etcd.service": (
+        "Row=MethodSpec Service.behaviour=handler_for header=build_header number=numeric_id "
+        "unlimited=skip_reservation"
+    ),
     "coordinator.api.etcd.snapshot": "Snapshot.look=read_tracked",
-    "coordinator.api.etcd.spans": "Span.of=select Span.within=common_prefix empty=is_empty shown=to_client_key stored=to_store_key",
-    "coordinator.api.etcd.steps": "Answered=StepResult made=from_operation",
+    "coordinator.api.etcd.spans": (
+        "Span.of=select Span.within=common_prefix empty=is_empty shown=to_client_key "
+        "span=from_request_range stored=to_store_key"
+    ),
+    "coordinator.api.etcd.steps": "Answered=StepResult Step=TranslatedOperation header=operation_header made=from_operation",
     "coordinator.api.etcd.transactions": "Taken=SelectedBranch done=execute single=execute_single",
     "coordinator.api.etcd.watches": "encoded=encode_event kind=excluding_filter parts=split_events",
     "coordinator.api.http.answer_cache": (
@@ -34,25 +53,32 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.api.http.connections": (
         "ClientConnections.at_work=mark_busy ClientConnections.begun=mark_request_seen "
-        "GUESTS=CLIENT_CONNECTIONS Guest=ClientConnection Guests=ClientConnections"
+        "ClientConnections.enter=try_add GUESTS=CLIENT_CONNECTIONS Guest=ClientConnection "
+        "Guests=ClientConnections"
     ),
     "coordinator.api.http.event_stream": (
-        "EventBuffer.after=events_after EventBuffer.begin=reset Hub.doubt=recheck_tokens "
-        "Hub.doubts=recheck_count Ring=EventBuffer encoded=encode_event"
+        "EventBuffer.after=events_after EventBuffer.begin=reset EventStreamHub.doubt=recheck_tokens "
+        "EventStreamHub.doubts=recheck_count Hub=EventStreamHub Ring=EventBuffer encoded=encode_event"
     ),
     "coordinator.api.http.forwarding": (
         "Asking=RequestMetadata Forwarder.known=verify_token SaidNoError=CoordinatorError Upward=Forwarder"
     ),
-    "coordinator.api.http.pages": "Pages.answer=respond wanted=accepts_html",
-    "coordinator.api.http.prometheus": "Page.answer=respond",
+    "coordinator.api.http.pages": "Pages=WebUiFiles WebUiFiles.answer=respond wanted=accepts_html",
+    "coordinator.api.http.prometheus": "MetricsEndpoint.answer=respond Page=MetricsEndpoint",
     "coordinator.api.http.request_log": (
         "Library=AiohttpLogger Observed=RequestRecorder RequestRecorder.answered=record_response "
         "RequestRecorder.broke=record_exception"
     ),
     "coordinator.api.http.server": "Also=ExtraListener also=add_listener",
-    "coordinator.api.http.session": "Sessions.link=create_link Sessions.shown=get_session",
-    "coordinator.api.requests.bodies": "Budget.held=reserve UNDER_WAY_BYTES=IN_FLIGHT_BYTES announced=declared_size",
-    "coordinator.api.requests.parameters": "Given=RequestParts decoded=decode_body moment=timestamp word=choice",
+    "coordinator.api.http.session": "Sessions.link=create_login_link Sessions.shown=get_session",
+    "coordinator.api.requests.bodies": (
+        "BodyMemoryBudget.held=reserve Budget=BodyMemoryBudget SlowError=BodyTimeoutError "
+        "UNDER_WAY_BYTES=IN_FLIGHT_BYTES announced=declared_size"
+    ),
+    "coordinator.api.requests.parameters": (
+        "Given=RequestParts SyntaxFormError=MalformedBodyError check_query=check_query_encoding "
+        "decoded=decode_body known_query=validated_query moment=timestamp word=choice"
+    ),
     "coordinator.api.requests.selectors": "in_query=merge_repeated",
     "coordinator.api.responses.headers": "Meaning=ResponseHead meaning=response_head",
     "coordinator.api.responses.problems": "answered=from_response",

@@ -89,15 +89,17 @@ _Known = dict[type[msgspec.Struct], dict[str, Any]]
 
 def document() -> dict[str, Any]:
     """Return the OpenAPI document as dictionaries and lists, ready to be encoded as JSON."""
-    shapes = {shape for route in routes.ROUTES for shape in (_body(route), route.answer)}
+    shapes = {shape for route in routes.ROUTES for shape in (_body_type(route), route.answer)}
     ordered = sorted(shapes | {problems.Document}, key=lambda shape: (shape.__name__, shape.__module__))
     references, components = msgspec.json.schema_components(ordered, ref_template=_REFERENCES)
     components = {_public_name(name): _component(name, item) for name, item in components.items()}
     known: _Known = dict(zip(ordered, map(_simplify_schema, references), strict=True))
     for shape, field in selectors.IN_BODY.items():  # a generated client would send the empty default
         del components[known[shape]["$ref"].rpartition("/")[2]]["properties"][field]["default"]
-    for shape in {_body(route) for route in routes.ROUTES}:
-        _publish_as_numbers(shape, components[known[shape]["$ref"].rpartition("/")[2]].get("properties", {}))
+    for shape in {_body_type(route) for route in routes.ROUTES}:
+        _keep_released_option_types(
+            shape, components[known[shape]["$ref"].rpartition("/")[2]].get("properties", {})
+        )
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)
@@ -109,7 +111,7 @@ def document() -> dict[str, Any]:
             "summary": page.summary,
             "x-tiercast-permission": page.permission.value,
             "parameters": _path_parameters(path),
-            "responses": {str(page.success): success["200"], **_problems(page.problems, known)},
+            "responses": {str(page.success): success["200"], **_error_responses(page.problems, known)},
         }
     return {
         "openapi": "3.1.0",
@@ -123,7 +125,7 @@ def document() -> dict[str, Any]:
     }
 
 
-def _publish_as_numbers(request: type[msgspec.Struct], properties: dict[str, Any]) -> None:
+def _keep_released_option_types(request: type[msgspec.Struct], properties: dict[str, Any]) -> None:
     """Give the rollout options their released types, on which generated clients depend. A client selects the default
     by omitting the option. Only the `keep` of a rollback was released as nullable.
     """
@@ -178,11 +180,14 @@ def _operation(route: routes.Route, known: _Known) -> dict[str, Any]:
         "responses": _responses(route, known),
     }
     if route.body.read:
-        operation["requestBody"] = {"required": True, "content": _content(route, known[_body(route)])}
+        operation["requestBody"] = {
+            "required": True,
+            "content": _request_body_content(route, known[_body_type(route)]),
+        }
     return operation
 
 
-def _body(route: routes.Route) -> type[msgspec.Struct]:
+def _body_type(route: routes.Route) -> type[msgspec.Struct]:
     return route.body_type or route.request
 
 
@@ -212,7 +217,7 @@ def _header_parameters(route: routes.Route) -> list[dict[str, Any]]:
     return [{"name": name, "in": "header", **_HEADERS[name]} for name in header_names]
 
 
-def _content(route: routes.Route, takes: dict[str, Any]) -> dict[str, Any]:
+def _request_body_content(route: routes.Route, takes: dict[str, Any]) -> dict[str, Any]:
     content: dict[str, Any] = {"application/json": {"schema": takes}}
     if route.body is routes.Body.DOCUMENT:
         content["application/yaml"] = {"schema": {"type": "string"}}
@@ -230,10 +235,10 @@ def _responses(route: routes.Route, known: _Known) -> dict[str, Any]:
             **success,
             "description": "The request was a dry run, or there was nothing to change.",
         }
-    return {**responses, **_problems(route.problems, known)}
+    return {**responses, **_error_responses(route.problems, known)}
 
 
-def _problems(problem_codes: Iterable[str], known: _Known) -> dict[str, Any]:
+def _error_responses(problem_codes: Iterable[str], known: _Known) -> dict[str, Any]:
     """Return the OpenAPI descriptions of the error responses for the given error codes, grouped by HTTP status."""
     problem = {problems.MEDIA_TYPE: {"schema": known[problems.Document]}}
     codes: dict[int, list[str]] = {}

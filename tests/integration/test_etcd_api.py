@@ -324,7 +324,7 @@ def test_every_method_has_a_right_that_stands_in_the_table() -> None:
 def test_a_range_never_reaches_out_of_kv(
     key: bytes, end: bytes, within: bytes, has: list[bytes], lacks: list[bytes]
 ) -> None:
-    span = spans.span(key, end)
+    span = spans.from_request_range(key, end)
     assert span.common_prefix == within
     assert [one for one in has if not span.has(one)] == []
     assert [one for one in lacks if span.has(one)] == []

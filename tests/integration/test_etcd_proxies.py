@@ -174,7 +174,7 @@ async def test_json_responses_over_http1_take_turns_at_the_budget_of_the_port(tm
             value = base64.b64encode(bytes(2**19)).decode()
             await post("put", value=value)
             budget = served.listener.http2.responses
-            (slow_reader := budgets.Claim(budgets.Share(budget))).set(2**20)
+            (slow_reader := budgets.MessageReservation(budgets.ConnectionShare(budget))).set(2**20)
             reads = asyncio.gather(*(post("range") for _ in range(3)))
             while len(budget.waiting) < 3:
                 await anyio.sleep(0.01)

@@ -19,7 +19,7 @@ def test_counting_a_range_agrees_with_listing_it(start, end):
 @hypothesis.settings(max_examples=1000)
 @hypothesis.given(KEYS, KEYS, KEYS)
 def test_a_span_passes_the_check_of_a_scope_exactly_if_it_lies_inside(start, end, scope):
-    span, prefix = spans.span(start, end), spans.to_store_key(scope)
+    span, prefix = spans.from_request_range(start, end), spans.to_store_key(scope)
     if not spans.is_empty(span):
         inside = prefix <= span.start and span.end <= commands.prefix_end(prefix)
         assert span.common_prefix.startswith(prefix) == inside

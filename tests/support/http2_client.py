@@ -9,7 +9,7 @@ from google.protobuf import wrappers_pb2
 
 from coordinator import errors
 from coordinator.api.etcd import grpc_server, health, http2, http2_server, json_gateway, listener
-from coordinator.api.etcd.http2 import frame
+from coordinator.api.etcd.http2 import encode_frame
 from tests.support import conditions
 
 TOKEN = "right"
@@ -30,7 +30,8 @@ class Port(listener.Port):
             "/t/Stream": grpc_server.Method(parse, self._stream, self._check, is_stream=True),
         }
         super().__init__(
-            methods | health.methods(lambda _call: asyncio.sleep(0, True)), json_gateway.grpc_only
+            methods | health.health_service_methods(lambda _call: asyncio.sleep(0, True)),
+            json_gateway.reject_non_grpc_request,
         )
 
     async def _check(self, call):
@@ -94,7 +95,7 @@ class Client(asyncio.Transport):
         self.server.connection_made(self)
         self.send(
             http2.PREFACE
-            + frame(http2.SETTINGS, 0, 0, struct.pack(">HI", http2.INITIAL_WINDOW_SIZE, window_bytes))
+            + encode_frame(http2.SETTINGS, 0, 0, struct.pack(">HI", http2.INITIAL_WINDOW_SIZE, window_bytes))
         )
         if window_bytes > http2.WINDOW_BYTES:
             self.grant(0, window_bytes)
@@ -106,14 +107,14 @@ class Client(asyncio.Transport):
     def open(self, path, body=None, *, last=True, **headers):
         number, self._next = self._next, self._next + 2
         block = self.encoder.encode(request_headers(path, **headers))
-        self.send(frame(http2.HEADERS, http2.END_HEADERS, number, block))
+        self.send(encode_frame(http2.HEADERS, http2.END_HEADERS, number, block))
         if body is not None:
-            self.send(frame(http2.DATA, http2.END_STREAM * last, number, body))
+            self.send(encode_frame(http2.DATA, http2.END_STREAM * last, number, body))
         return number
 
     def grant(self, number, size_bytes):
         self.credit[number] = self.credit.get(number, 0) + size_bytes
-        self.send(frame(http2.WINDOW_UPDATE, 0, number, struct.pack(">I", size_bytes)))
+        self.send(encode_frame(http2.WINDOW_UPDATE, 0, number, struct.pack(">I", size_bytes)))
 
     def empty_socket(self, size_bytes=float("inf")):
         self.socket_bytes = size_bytes

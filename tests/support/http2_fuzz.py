@@ -10,7 +10,7 @@ import random
 import struct
 
 from coordinator.api.etcd import http2
-from coordinator.api.etcd.http2 import frame
+from coordinator.api.etcd.http2 import encode_frame
 from tests.support import http2_client
 
 PATHS = ("/t/Read", "/t/Write", "/t/Stream", "/t/Hang", "/t/None", "/grpc.health.v1.Health/Watch")
@@ -44,11 +44,11 @@ class Conversation:
                 client.grant(source.choice((0, *self.streams)), source.choice(SIZES[1:]))
             case 4 if self.streams:
                 self.expected.pop(number := source.choice(self.streams), None)
-                client.send(frame(http2.RST_STREAM, 0, number, bytes(4)))
+                client.send(encode_frame(http2.RST_STREAM, 0, number, bytes(4)))
             case 5:
                 client.empty_socket(source.choice(SIZES))
             case _:
-                client.send(frame(source.choice((http2.PING, 0x42)), 0, 0, bytes(8)))
+                client.send(encode_frame(source.choice((http2.PING, 0x42)), 0, 0, bytes(8)))
 
     def invalid_step(self):
         source, client = self.source, self.client
@@ -75,7 +75,7 @@ class Conversation:
         payload = payloads.get(
             kind, struct.pack(">I", source.choice(NUMBERS)) + bytes(source.choice((0, 0, 0, 1, 4)))
         )
-        data = frame(kind, source.choice((0, 0, 1, 4, 5, source.randrange(64))), number, payload)
+        data = encode_frame(kind, source.choice((0, 0, 1, 4, 5, source.randrange(64))), number, payload)
         data = self._damaged(data) if source.random() < 0.3 else data
         cut = source.randrange(len(data))
         client.send(data[:cut])

@@ -25,7 +25,7 @@ async def status(call: service.Call) -> Any:
     leader.
     """
     store_status = await call.ctx.store.status()
-    header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
+    header = await service.build_header(call.ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.StatusResponse(
         header=header,
         version=VERSION,
@@ -41,7 +41,7 @@ async def status(call: service.Call) -> Any:
 async def alarm(call: service.Call) -> Any:
     """List the alarms of the store. Alarms cannot be raised or cleared through this API."""
     store_status = await call.ctx.store.status()
-    header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
+    header = await service.build_header(call.ctx, rpc_pb2.ResponseHeader)
     kinds = {_ALARMS[word] for alarm in store_status.alarms for word in _ALARMS if word in alarm.upper()}
     wanted = call.request.alarm
     result = [
@@ -56,7 +56,7 @@ async def defragment(call: service.Call) -> Any:
     """Respond to etcd's `Defragment` request without doing anything, because the store frees unused space
     automatically.
     """
-    return rpc_pb2.DefragmentResponse(header=await service.header(call.ctx, rpc_pb2.ResponseHeader))
+    return rpc_pb2.DefragmentResponse(header=await service.build_header(call.ctx, rpc_pb2.ResponseHeader))
 
 
 async def member_list(call: service.Call) -> Any:
@@ -76,7 +76,7 @@ async def member_list(call: service.Call) -> Any:
                 clientURLs=[f"https://{endpoints.Endpoint(instance.address, port)}"] if port else [],
             )
         )
-    header = await service.header(ctx, rpc_pb2.ResponseHeader)
+    header = await service.build_header(ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.MemberListResponse(header=header, members=members)
 
 
@@ -94,5 +94,5 @@ async def authenticate(call: service.Call) -> Any:
         raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED) from error
     if request.name not in {account.name, account.qualified_name(ctx.master_domain)}:
         raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED)
-    header = await service.header(ctx, rpc_pb2.ResponseHeader)
+    header = await service.build_header(ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.AuthenticateResponse(header=header, token=request.password)

@@ -13,13 +13,13 @@ FREE_BYTES: Final = 64 * 1024  # for each connection, even if the port's budget 
 OVERDRAFT: Final = 2  # times the budgets, for the responses to writes, which cannot be built again
 
 
-class Budget:
+class PortMemoryBudget:
     """The budget of a port, for either requests or responses."""
 
     def __init__(self, port_bytes: int, connection_bytes: int) -> None:
         self.port_bytes, self.connection_bytes = port_bytes, connection_bytes
         self.held_bytes = 0
-        self.waiting: dict[Claim, tuple[int, Callable[[], None]]] = {}
+        self.waiting: dict[MessageReservation, tuple[int, Callable[[], None]]] = {}
         """The claims that wait for room, oldest first, each with the size that it needs and its callback."""
 
     @property
@@ -28,10 +28,10 @@ class Budget:
         return bool(self.waiting) and self.held_bytes > self.port_bytes // 2 - self.connection_bytes // 2
 
 
-class Share:
+class ConnectionShare:
     """The part of a budget that one connection holds."""
 
-    def __init__(self, budget: Budget) -> None:
+    def __init__(self, budget: PortMemoryBudget) -> None:
         self.budget = budget
         self.held_bytes = 0
 
@@ -48,12 +48,12 @@ class Share:
         )
 
 
-class Claim:
+class MessageReservation:
     """The bytes that one call holds for its current message."""
 
     __slots__ = ("_share", "size_bytes")
 
-    def __init__(self, share: Share) -> None:
+    def __init__(self, share: ConnectionShare) -> None:
         self._share = share
         self.size_bytes = 0
 

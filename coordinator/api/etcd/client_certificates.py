@@ -23,7 +23,7 @@ AUTH_PROPERTY: Final = "x509_pem_cert"
 PARSED: Final = 4096  # certificates in the cache
 
 
-class ClientCertificates:
+class ClientCertificateChecker:
     """Checks the client certificates of etcd API callers. If `required` is false, certificates are ignored and a
     token alone authenticates the caller.
     """
@@ -42,11 +42,11 @@ class ClientCertificates:
         certificate. Raises `IdentityError` if the certificate belongs to another cluster, and `NotAllowedError`
         if its server or token is no longer valid.
         """
-        if identifier := self.claimed_token(context):
+        if identifier := self.unverified_token_id(context):
             await self.check_token(identifier)
         return identifier
 
-    def claimed_token(self, context: Any) -> str:
+    def unverified_token_id(self, context: Any) -> str:
         """Return the ID of the token that the caller's certificate represents, or an empty string for a server's
         certificate. Unlike `token_id`, this method does not check that the token is still valid.
         """
@@ -105,7 +105,7 @@ def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
     """Raise `NotAllowedError` unless the CA that issued a client certificate is one of the trusted `roots`. `owner`
     names the certificate's owner in the message.
     """
-    if issuer not in _issuers(roots):
+    if issuer not in _trusted_ca_ids(roots):
         raise errors.NotAllowedError(
             f"the certificate of {owner} was issued by a retired CA, which is no longer trusted"
         )
@@ -127,7 +127,7 @@ def identify_owner(
 
 
 @functools.lru_cache(maxsize=4)
-def _issuers(roots: tuple[bytes, ...]) -> frozenset[str]:
+def _trusted_ca_ids(roots: tuple[bytes, ...]) -> frozenset[str]:
     """Return the IDs of the trusted CAs, given their certificates (`roots`). The coordinator issues every
     certificate itself, so it knows all valid CAs.
     """

@@ -10,7 +10,7 @@ RECORD_HEAD_BYTES: Final = 5
 _HANDSHAKE, _CLIENT_HELLO, _ALPN = 22, 1, 16
 
 
-def record_bytes(head: bytes) -> int:
+def first_record_size(head: bytes) -> int:
     """Return the size in bytes of the first TLS record of a connection, or 0 if the data is not a TLS handshake.
     `head` is the first `RECORD_HEAD_BYTES` bytes that the client sent.
     """
@@ -19,15 +19,15 @@ def record_bytes(head: bytes) -> int:
     return RECORD_HEAD_BYTES + int.from_bytes(head[3:5], "big")
 
 
-def protocols(record: bytes) -> tuple[bytes, ...]:
+def alpn_protocols(record: bytes) -> tuple[bytes, ...]:
     """Return the protocols that the client offers in ALPN, in its order of preference."""
     try:
-        return _protocols(_Reader(record[RECORD_HEAD_BYTES:]))
+        return _parse_alpn_protocols(_Reader(record[RECORD_HEAD_BYTES:]))
     except IndexError:
         return ()
 
 
-def _protocols(hello: "_Reader") -> tuple[bytes, ...]:
+def _parse_alpn_protocols(hello: "_Reader") -> tuple[bytes, ...]:
     if hello.read_int(1) != _CLIENT_HELLO:
         return ()
     hello.skip(3 + 2 + 32)  # its length, the version, the random

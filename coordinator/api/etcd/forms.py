@@ -29,7 +29,7 @@ TARGETS: Final[dict[int, tuple[commands.Target, str]]] = {
 _INVALID: Final = grpc.StatusCode.INVALID_ARGUMENT
 
 
-def check(request: Any) -> None:
+def validate_transaction(request: Any) -> None:
     """Check the limits and the form of a transaction. Raises `EtcdError` if the transaction is malformed or too
     large.
     """
@@ -55,7 +55,7 @@ def _check_structure(request: Any, max_operations: int) -> None:
             case "request_txn":
                 _check_structure(item.request_txn, max_operations - count)
             case "request_range":
-                ranges.check(item.request_range)
+                ranges.validate_range_request(item.request_range)
             case "request_put":
                 _check_put(item.request_put)
             case "request_delete_range":
@@ -82,7 +82,7 @@ def _changed_keys(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Spa
     would be changed more than once.
     """
     deleted = [
-        spans.span(item.request_delete_range.key, item.request_delete_range.range_end)
+        spans.from_request_range(item.request_delete_range.key, item.request_delete_range.range_end)
         for item in operations
         if item.WhichOneof("request") == "request_delete_range"
     ]
@@ -99,7 +99,7 @@ def _changed_keys(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Spa
         deleted += success_deletes + failure_deletes
     for operation in operations:
         if operation.WhichOneof("request") == "request_put":
-            key = spans.span(operation.request_put.key, b"").start
+            key = spans.from_request_range(operation.request_put.key, b"").start
             _reject_duplicates({key}, puts, deleted)
             puts.add(key)
     return puts, deleted
@@ -115,36 +115,38 @@ def check_permissions(rights: key_access.Rights, request: Any) -> None:
     otherwise.
     """
     for item in request.compare:
-        rights.check_read(spans.span(item.key, item.range_end).common_prefix)
+        rights.check_read(spans.from_request_range(item.key, item.range_end).common_prefix)
     for item in (*request.success, *request.failure):
         match item.WhichOneof("request"):
             case "request_txn":
                 check_permissions(rights, item.request_txn)
             case "request_range":
                 rights.check_read(
-                    spans.span(item.request_range.key, item.request_range.range_end).common_prefix
+                    spans.from_request_range(
+                        item.request_range.key, item.request_range.range_end
+                    ).common_prefix
                 )
             case "request_put":
-                rights.check_write(spans.span(item.request_put.key, b"").start)
+                rights.check_write(spans.from_request_range(item.request_put.key, b"").start)
             case _:
                 delete = item.request_delete_range
-                rights.check_write(spans.span(delete.key, delete.range_end).common_prefix)
+                rights.check_write(spans.from_request_range(delete.key, delete.range_end).common_prefix)
 
 
-def _operations(request: Any) -> Iterator[Any]:
+def _flatten_operations(request: Any) -> Iterator[Any]:
     for item in (*request.success, *request.failure):
         if item.WhichOneof("request") == "request_txn":
-            yield from _operations(item.request_txn)
+            yield from _flatten_operations(item.request_txn)
         else:
             yield item
 
 
 def has_writes(request: Any) -> bool:
     """Return whether any branch of the transaction can change a key."""
-    return any(item.WhichOneof("request") != "request_range" for item in _operations(request))
+    return any(item.WhichOneof("request") != "request_range" for item in _flatten_operations(request))
 
 
-def is_native(request: Any) -> bool:
+def can_store_execute(request: Any) -> bool:
     """Return whether the store can execute an etcd transaction directly. The store cannot execute conditions on
     ranges, nested transactions, reads of older revisions, or puts that keep the old value or lease.
     """

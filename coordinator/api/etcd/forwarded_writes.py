@@ -45,7 +45,7 @@ _FAILURES = {
 }
 
 
-class Leader(msgspec.Struct, frozen=True):
+class UpstreamCoordinator(msgspec.Struct, frozen=True):
     """The coordinator to which a site relay is connected."""
 
     protocol: int
@@ -58,7 +58,7 @@ class Forwarder:
     def __init__(
         self,
         upward: parent_requests.PendingRequests,
-        leader: Callable[[], Leader | None],
+        leader: Callable[[], UpstreamCoordinator | None],
         tls: Callable[[], listener.Tls],
     ) -> None:
         """Create the forwarder. `leader` returns None while the relay is offline. `tls` returns the certificate for
@@ -77,7 +77,7 @@ class Forwarder:
             raise refusals.etcd_error(_CODE.INVALID_ARGUMENT, refusals.TOO_LARGE)
         if leader is not None and leader.protocol < operations.KV_WRITE.since:
             return row.gives.FromString(await self._send_to_etcd_port(leader, row, data, context))
-        is_large = len(data) > limits.ASK_WAITING_BYTES // 2 or _returns_values(request)
+        is_large = len(data) > limits.ASK_WAITING_BYTES // 2 or _may_return_values(request)
         write = messages.Write(row.method, data, context.token, context.peer(), context.time_remaining())
         result = await self._send(write, is_large=is_large)
         parts = [result.response]
@@ -105,7 +105,7 @@ class Forwarder:
         return result
 
     async def _send_to_etcd_port(
-        self, leader: Leader, row: service.MethodSpec, data: bytes, context: Any
+        self, leader: UpstreamCoordinator, row: service.MethodSpec, data: bytes, context: Any
     ) -> bytes:
         """Send a write to a coordinator of release 0.3.0 or older, which accepts writes only on its etcd port. Each
         write has its own connection, so that no connection outlives the leader.
@@ -133,15 +133,15 @@ class Forwarder:
                 raise refusals.etcd_error(_CODE.UNAVAILABLE, _NO_RESPONSE) from error
 
 
-def _returns_values(request: Any) -> bool:
+def _may_return_values(request: Any) -> bool:
     """Return whether the response to a write, or to one operation of a transaction, may contain values."""
     if hasattr(request, "success"):
         steps = (step for step in (*request.success, *request.failure) if step.WhichOneof("request"))
-        return any(_returns_values(getattr(step, step.WhichOneof("request"))) for step in steps)
+        return any(_may_return_values(getattr(step, step.WhichOneof("request"))) for step in steps)
     return bool(getattr(request, "prev_kv", True))
 
 
-class PendingResponses:
+class UnsentResponseParts:
     """Keeps the unsent parts of large responses on the coordinator. If the parts exceed the port's budget, the
     response that has waited longest for its relay is dropped.
     """
@@ -166,7 +166,7 @@ class PendingResponses:
 
 
 async def execute_write(
-    served: mic_service.Mic, remainders: PendingResponses, write: messages.Write
+    served: mic_service.Mic, remainders: UnsentResponseParts, write: messages.Write
 ) -> messages.Written:
     """On the coordinator, authorize and perform a write that a site relay has forwarded."""
     if write.rest:

@@ -87,7 +87,7 @@ class Call(http2_server.Exchange):
     async def __anext__(self) -> Any:
         if self._method.authorize is not None:
             self.connection.trust()  # a handler reads its requests only after it has authorized the caller
-        self.release_request()
+        self.release_request_bytes()
         request = await self._read()
         if request is None:
             raise StopAsyncIteration
@@ -128,7 +128,7 @@ class Call(http2_server.Exchange):
             raise refusals.etcd_error(_CODE.UNIMPLEMENTED, "tiercast: this method is not supported")
         if method.is_stream:
             if method.authorize is None:
-                await self.admit(None)
+                await self.admit_long_lived_call(None)
             await method.handle(self, self)
             await self.drain()
         else:
@@ -176,11 +176,11 @@ class Call(http2_server.Exchange):
         """Decompress a request message. A message that turns out to be large needs an authorized caller."""
         encoding = self.stream.headers.get(b"grpc-encoding", b"")
         if len(plain := _decompress(data, encoding, budgets.SMALL_BYTES)) > budgets.SMALL_BYTES:
-            await self.reserve_request(max(len(data), http2.WINDOW_BYTES + 1), self._method.authorize)
+            await self.reserve_request_bytes(max(len(data), http2.WINDOW_BYTES + 1), self._method.authorize)
             plain = _decompress(data, encoding, REQUEST_BYTES)
             if len(plain) > REQUEST_BYTES:
                 raise _too_large()
-            await self.reserve_request(len(plain), self._method.authorize)
+            await self.reserve_request_bytes(len(plain), self._method.authorize)
         return plain
 
 

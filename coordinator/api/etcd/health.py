@@ -18,7 +18,7 @@ POLL_S: Final = 2.0
 _PATH: Final = "/grpc.health.v1.Health"
 
 
-def methods(is_serving: Callable[[Any], Awaitable[bool]]) -> dict[str, grpc_server.Method]:
+def health_service_methods(is_serving: Callable[[Any], Awaitable[bool]]) -> dict[str, grpc_server.Method]:
     """Return the methods of the health service by path. `is_serving` takes a call and returns whether the port can
     serve keys. It raises `TiercastError` if the caller's certificate is not accepted.
     """

@@ -111,7 +111,7 @@ class Stream:
         self.receive_window = WINDOW_BYTES
 
 
-class Events(Protocol):
+class StreamCallbacks(Protocol):
     """The callbacks through which an HTTP/2 connection reports what happens on its streams. A callback must not
     block.
     """
@@ -128,7 +128,7 @@ class Events(Protocol):
         """Handle a stream that either side has reset. Nothing more may be sent on the stream."""
 
 
-def frame(kind: int, flags: int, stream: int, payload: bytes | bytearray | memoryview = b"") -> bytes:
+def encode_frame(kind: int, flags: int, stream: int, payload: bytes | bytearray | memoryview = b"") -> bytes:
     """Encode an HTTP/2 frame."""
     return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
 
@@ -138,10 +138,10 @@ class Connection:
     must write the result of `take_output` to the client.
     """
 
-    def __init__(self, events: Events, max_streams: int) -> None:
+    def __init__(self, events: StreamCallbacks, max_streams: int) -> None:
         settings = _SETTING.pack(MAX_CONCURRENT_STREAMS, max_streams)
         settings += _SETTING.pack(MAX_HEADER_LIST_SIZE, http2_headers.HEADER_BYTES)
-        self.output = bytearray(frame(SETTINGS, 0, 0, settings))
+        self.output = bytearray(encode_frame(SETTINGS, 0, 0, settings))
         """The frames that are sent next, ahead of the data that waits in the streams."""
         self.is_established = False
         """Whether the client has sent the connection preface, including its settings."""
@@ -182,7 +182,7 @@ class Connection:
         while self._ready and self._send_window > 0 and len(self.output) < end:
             _, stream = self._ready.popitem(last=False)
             if (size := min(len(stream.unsent), FRAME_BYTES, self._send_window, stream.send_window)) > 0:
-                self._send_frame(stream, stream.unsent[:size])
+                self._send_data_frame(stream, stream.unsent[:size])
                 stream.unsent = stream.unsent[size:] or _NOTHING
             if stream.unsent:
                 self._schedule(stream)
@@ -193,7 +193,7 @@ class Connection:
 
     def send_headers(self, stream: Stream, block: bytes) -> None:
         """Send the headers of a response."""
-        self._send_block(stream, block, END_HEADERS)
+        self._send_header_block(stream, block, END_HEADERS)
 
     def respond(self, stream: Stream, headers: bytes, data: bytes, trailers: bytes) -> bool:
         """Send a whole response and close the stream, if that is possible without waiting. Otherwise, send nothing and
@@ -223,7 +223,7 @@ class Connection:
         elif len(self.output) < BURST_BYTES and len(data) <= min(
             FRAME_BYTES, self._send_window, stream.send_window
         ):
-            self._send_frame(stream, data)
+            self._send_data_frame(stream, data)
         elif data:
             stream.unsent = memoryview(data)
             self._schedule(stream)
@@ -236,9 +236,9 @@ class Connection:
         """
         assert not stream.unsent
         if block:
-            self._send_block(stream, block, END_HEADERS | END_STREAM)
+            self._send_header_block(stream, block, END_HEADERS | END_STREAM)
         else:
-            self.output += frame(DATA, END_STREAM, stream.number)
+            self.output += encode_frame(DATA, END_STREAM, stream.number)
         del self._streams[stream.number]
         if stream.ended:
             self._completed.append(stream.number)
@@ -247,9 +247,9 @@ class Connection:
 
     def reset(self, number: int, code: Code) -> None:
         """Reset a stream, and discard its unsent data."""
-        self.output += frame(RST_STREAM, 0, number, _NUMBER.pack(code))
+        self.output += encode_frame(RST_STREAM, 0, number, _NUMBER.pack(code))
         self._abandoned.append(number)
-        self._discard(number)
+        self._discard_stream(number)
 
     def expect(self, stream: Stream, size_bytes: int) -> None:
         """Enlarge a stream's flow-control window if necessary, so that the receive buffer `stream.received` can
@@ -263,32 +263,32 @@ class Connection:
 
     def go_away(self, code: Code = Code.NO_ERROR) -> None:
         """Tell the client to send its next requests on another connection."""
-        self.output += frame(GOAWAY, 0, 0, _NUMBER.pack(self._last_stream) + _NUMBER.pack(code))
+        self.output += encode_frame(GOAWAY, 0, 0, _NUMBER.pack(self._last_stream) + _NUMBER.pack(code))
 
-    def _send_block(self, stream: Stream, block: bytes, flags: int) -> None:
+    def _send_header_block(self, stream: Stream, block: bytes, flags: int) -> None:
         assert len(block) < FRAME_BYTES
-        self.output += frame(HEADERS, flags, stream.number, self._header_prefix + block)
+        self.output += encode_frame(HEADERS, flags, stream.number, self._header_prefix + block)
         self._header_prefix = b""
 
-    def _send_frame(self, stream: Stream, data: bytes | memoryview) -> None:
+    def _send_data_frame(self, stream: Stream, data: bytes | memoryview) -> None:
         size = len(data)
         self._send_window -= size
         stream.send_window -= size
         self.sent_bytes += size
-        self.output += frame(DATA, 0, stream.number, data)
+        self.output += encode_frame(DATA, 0, stream.number, data)
 
     def _schedule(self, stream: Stream) -> None:
         if stream.unsent and stream.send_window > 0:
             self._ready[stream.number] = stream
 
-    def _discard(self, number: int) -> None:
+    def _discard_stream(self, number: int) -> None:
         if (stream := self._streams.pop(number, None)) is not None:
             self._ready.pop(number, None)
             stream.unsent = _NOTHING
             self._events.reset(stream)
 
     def _grant(self, number: int, size_bytes: int) -> None:
-        self.output += frame(WINDOW_UPDATE, 0, number, _NUMBER.pack(size_bytes))
+        self.output += encode_frame(WINDOW_UPDATE, 0, number, _NUMBER.pack(size_bytes))
 
     # Receiving.
 
@@ -362,7 +362,7 @@ class Connection:
             payload = _without_padding(payload)
         if flags & PRIORITY:
             _require(len(payload) >= _PRIORITY_BYTES, Code.FRAME_SIZE_ERROR)
-            _require(_first_number(payload) != number)
+            _require(_read_uint31(payload) != number)
             payload = payload[_PRIORITY_BYTES:]
         if not flags & END_HEADERS:
             self._unfinished = number, flags, payload
@@ -383,7 +383,7 @@ class Connection:
         else:
             self.reset(number, Code.PROTOCOL_ERROR)
 
-    def _open(self, number: int, block: http2_headers.Block, *, is_last: bool) -> None:
+    def _open(self, number: int, block: http2_headers.HeaderBlock, *, is_last: bool) -> None:
         self._last_stream = number
         stream = Stream(number, block.headers, self._initial_window) if block.is_request else None
         if stream is None or (is_last and stream.missing_bytes):
@@ -406,12 +406,12 @@ class Connection:
         """Check a priority, and ignore it. An error ends the connection, because its stream may not exist yet."""
         _require(number != 0)
         _require(len(payload) == _PRIORITY_BYTES, Code.FRAME_SIZE_ERROR)
-        _require(_first_number(payload) != number)
+        _require(_read_uint31(payload) != number)
 
     def _on_reset(self, _flags: int, number: int, payload: bytes) -> None:
         _require(len(payload) == _NUMBER.size, Code.FRAME_SIZE_ERROR)
         if self._stream(number) is not None:
-            self._discard(number)
+            self._discard_stream(number)
 
     def _on_settings(self, flags: int, number: int, payload: bytes) -> None:
         _require(number == 0)
@@ -432,13 +432,13 @@ class Connection:
             _require(stream.send_window <= _MAX_NUMBER, Code.FLOW_CONTROL_ERROR)
             self._schedule(stream)
         self._initial_window = window
-        self.output += frame(SETTINGS, ACK, 0)
+        self.output += encode_frame(SETTINGS, ACK, 0)
 
     def _on_ping(self, flags: int, number: int, payload: bytes) -> None:
         _require(number == 0)
         _require(len(payload) == _PING_BYTES, Code.FRAME_SIZE_ERROR)
         if not flags & ACK:
-            self.output += frame(PING, ACK, 0, payload)
+            self.output += encode_frame(PING, ACK, 0, payload)
 
     def _on_go_away(self, _flags: int, number: int, payload: bytes) -> None:
         _require(number == 0)
@@ -479,7 +479,7 @@ _HANDLERS: Final[Mapping[int, Callable[[Connection, int, int, bytes], None]]] = 
 }
 
 
-def _first_number(payload: bytes) -> int:
+def _read_uint31(payload: bytes) -> int:
     """Return the 31-bit number at the start of a frame's payload."""
     return int(_NUMBER.unpack_from(payload)[0]) & _MAX_NUMBER
 

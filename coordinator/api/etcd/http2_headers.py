@@ -23,7 +23,7 @@ _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
 Headers = Mapping[bytes, bytes]
 
 
-class Block(NamedTuple):
+class HeaderBlock(NamedTuple):
     """A decoded header block."""
 
     headers: Headers
@@ -50,9 +50,9 @@ class Decoder:
 
     def __init__(self) -> None:
         self._decoder = hpack.Decoder(max_header_list_size=HEADER_BYTES)
-        self._cache: dict[bytes, Block] = {}
+        self._cache: dict[bytes, HeaderBlock] = {}
 
-    def decode(self, block: bytes) -> Block | None:
+    def decode(self, block: bytes) -> HeaderBlock | None:
         """Decode a header block. Return None if the block is too large or cannot be decompressed."""
         if (cached := self._cache.get(block)) is not None:
             return cached
@@ -70,7 +70,7 @@ class Decoder:
         return decoded
 
 
-def _validate_block(fields: Sequence[tuple[bytes, bytes]]) -> Block:
+def _validate_block(fields: Sequence[tuple[bytes, bytes]]) -> HeaderBlock:
     """Check a block's headers. All names, and all values, are searched at once, because that is faster."""
     headers = dict(reversed(fields))
     names, values = zip(*fields, strict=True) if fields else ((), ())
@@ -83,7 +83,7 @@ def _validate_block(fields: Sequence[tuple[bytes, bytes]]) -> Block:
         and tuple(map(bytes.strip, values)) == values
         and all(_is_allowed(name, value, headers) for name, value in fields if name in _RESTRICTED)
     )
-    return Block(headers, is_valid and all(map(headers.get, _REQUIRED)), is_valid and not pseudo)
+    return HeaderBlock(headers, is_valid and all(map(headers.get, _REQUIRED)), is_valid and not pseudo)
 
 
 def _is_allowed(name: bytes, value: bytes, headers: Headers) -> bool:

@@ -51,8 +51,8 @@ class Server:
         """Create the server. `begin` chooses the protocol of a new request, and returns the object that serves it."""
         self.begin = begin
         self.client_connections = guests
-        self.requests = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_REQUEST_BYTES)
-        self.responses = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_RESPONSE_BYTES)
+        self.requests = budgets.PortMemoryBudget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_REQUEST_BYTES)
+        self.responses = budgets.PortMemoryBudget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_RESPONSE_BYTES)
         self.scans = asyncio.Semaphore(SCANS)
         self.connections: set[Connection] = set()
         self.calls: dict[Exchange, asyncio.Task[None]] = {}
@@ -99,12 +99,15 @@ class Server:
 
 
 class Connection(asyncio.Protocol):
-    """One client's connection after its TLS handshake. It implements `http2.Events`."""
+    """One client's connection after its TLS handshake. It implements `http2.StreamCallbacks`."""
 
     def __init__(self, server: Server, guest: connections.ClientConnection) -> None:
         self.http2 = http2.Connection(self, limits.KV_ETCD_CONNECTION_STREAMS)
         self.server = server
-        self.requests, self.responses = budgets.Share(server.requests), budgets.Share(server.responses)
+        self.requests, self.responses = (
+            budgets.ConnectionShare(server.requests),
+            budgets.ConnectionShare(server.responses),
+        )
         self.scans = asyncio.Semaphore(SCANS // 2)
         self.is_trusted = False
         """Whether a call on this connection has been authorized."""
@@ -262,7 +265,7 @@ class Exchange(responders.Responder):
         self.is_stream = False
         """Whether the call can have many requests and responses."""
         self.has_responded = self._is_over = self._is_authorized = False
-        self._request = budgets.Claim(connection.requests)
+        self._request = budgets.MessageReservation(connection.requests)
         self._task: asyncio.Task[Any] | None = None
         self.waiters: list[asyncio.Future[None]] = []
 
@@ -328,15 +331,15 @@ class Exchange(responders.Responder):
         """
         stream = self.stream
         if size_bytes > budgets.SMALL_BYTES:
-            await self.reserve_request(size_bytes, authorize)
+            await self.reserve_request_bytes(size_bytes, authorize)
         if len(stream.received) < size_bytes and not stream.ended:
-            await self.admit(authorize)
+            await self.admit_long_lived_call(authorize)
             patience = None if may_idle else lambda: limits.KV_ETCD_STALL_S
             if not await self._wait(lambda: self._request_progress(size_bytes), patience):
                 raise errors.TimedOutError("the rest of the request did not arrive")
         return len(stream.received) >= size_bytes
 
-    async def reserve_request(self, size_bytes: int, authorize: Authorize | None) -> None:
+    async def reserve_request_bytes(self, size_bytes: int, authorize: Authorize | None) -> None:
         """Count a large request message towards the budget. Raises `TiercastError` if the request is denied or
         exceeds the budget.
         """
@@ -347,11 +350,11 @@ class Exchange(responders.Responder):
         if not self._request.resize(size_bytes):
             raise errors.BusyError("too many large requests are in progress")
 
-    def release_request(self) -> None:
+    def release_request_bytes(self) -> None:
         """Stop counting the last request message of a stream towards the budget."""
         self._request.release()
 
-    async def admit(self, authorize: Authorize | None) -> None:
+    async def admit_long_lived_call(self, authorize: Authorize | None) -> None:
         """Allow the call to stay open for a long time. Raises `TiercastError` if a client without credentials
         already has too many such calls.
         """
@@ -431,7 +434,7 @@ class Exchange(responders.Responder):
         """Wait until all response data is on its way. If the client stops reading, reset the stream and raise
         `ConnectionError`.
         """
-        if not await self._wait(self._response_progress, self._reader_patience_s):
+        if not await self._wait(self._response_progress, self._slow_reader_timeout_s):
             self.reset(http2.Code.INTERNAL_ERROR)  # etcd's Go client resumes a watch after this code
             raise ConnectionResetError
 
@@ -461,7 +464,7 @@ class Exchange(responders.Responder):
     def _stall_s(self) -> float:
         return limits.KV_ETCD_WATCH_STALL_S if self.is_stream else limits.KV_ETCD_STALL_S
 
-    def _reader_patience_s(self) -> float:
+    def _slow_reader_timeout_s(self) -> float:
         is_blocking_others = (
             self.response_claim.size_bytes > budgets.FREE_BYTES
             and self.connection.server.responses.is_contended

@@ -76,10 +76,10 @@ class _Http1Call(responders.Responder):
         self,
         request: web.Request,
         server: http2_server.Server,
-        budget: bodies.Budget,
+        budget: bodies.BodyMemoryBudget,
         held: contextlib.ExitStack,
     ) -> None:
-        super().__init__(budgets.Share(server.responses))
+        super().__init__(budgets.ConnectionShare(server.responses))
         held.callback(self.response_claim.release)
         self._server = server
         self._request, self._budget, self._held = request, budget, held
@@ -103,14 +103,14 @@ class _Http1Call(responders.Responder):
             await authorize(self)
         self._held.enter_context(self._budget.reserve(size_bytes))
         body = await bodies.read(self._request, _BODY)
-        self._keep_connection()
+        self._mark_connection_busy()
         return body
 
     def chunks(self) -> AsyncIterator[bytes]:
-        self._keep_connection()
+        self._mark_connection_busy()
         return self._request.content.iter_any()
 
-    def _keep_connection(self) -> None:
+    def _mark_connection_busy(self) -> None:
         self._held.enter_context(self._server.client_connections.mark_busy(self._request.protocol))
 
     def scan_slot(self) -> contextlib.AbstractAsyncContextManager[object]:
@@ -146,7 +146,7 @@ def application(serve: Serve, server: http2_server.Server) -> web.Application:
     """Create the application that passes every HTTP/1.1 request to `serve`. The requests share the limits on
     connections and responses with the HTTP/2 `server` of the same port.
     """
-    budget = bodies.Budget()
+    budget = bodies.BodyMemoryBudget()
 
     async def handle(request: web.Request) -> web.StreamResponse:
         server.client_connections.mark_request_seen(request.protocol)

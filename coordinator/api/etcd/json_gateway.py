@@ -112,7 +112,7 @@ class _RefusedError(Exception):
         self.http = http.HTTPStatus(http_status or _HTTP.get(status, 500))
 
 
-class _Context:
+class _GrpcContextAdapter:
     """Wraps an HTTP request so that a gRPC handler can use it as its context object."""
 
     def __init__(self, call: http_calls.Call) -> None:
@@ -140,39 +140,41 @@ class Gateway:
         try:
             await self._route(call)
         except _RefusedError as refused:
-            await _refuse(call, refused)
+            await _send_error(call, refused)
         except errors.TiercastError as error:
-            await _refuse(call, _RefusedError(*refusals.status_and_message(error)))
+            await _send_error(call, _RefusedError(*refusals.status_and_message(error)))
         except ConnectionError:
             pass  # the client is gone
         except Exception:  # noqa: BLE001 the handler has written it into the log; never a stack trace to a client
-            await _refuse(call, _RefusedError(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
+            await _send_error(call, _RefusedError(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
 
     async def _route(self, call: http_calls.Call) -> None:
         verb, path = call.target
         if path in _METHODS and verb == "POST":
             await self._respond(_METHODS[path], call)
         elif path in _PAGES and verb in {"GET", "HEAD"}:
-            await call.respond(http.HTTPStatus.OK, *await _PAGES[path](self._served, _Context(call)))
+            await call.respond(
+                http.HTTPStatus.OK, *await _PAGES[path](self._served, _GrpcContextAdapter(call))
+            )
         else:
             is_known = path in _METHODS or path in _PAGES
-            raise _no_route(
+            raise _no_route_error(
                 call, http.HTTPStatus.METHOD_NOT_ALLOWED if is_known else http.HTTPStatus.NOT_FOUND
             )
 
     async def _respond(self, method: str, call: http_calls.Call) -> None:
         """Handle a JSON request by calling the handler of the gRPC method `method`, such as `KV/Range`."""
-        row, context = self._rows.get(method), _Context(call)
+        row, context = self._rows.get(method), _GrpcContextAdapter(call)
         if row is None:
             name, _, verb = method.partition("/")
             raise refusals.unsupported_error(verb, not_served.COMMANDS[f"etcdserverpb.{name}"][verb])
         handle, authorize = self._served.handler_for(row), self._served.authorizer(row)
         if row.stream is not None:
             call.is_stream = True
-            await handle(_requests(row, call), context)
+            await handle(_stream_requests(row, call), context)
             return
         body = await call.read_body(None if authorize is None else lambda _call: authorize(context))
-        request = json_messages.read(body, row.takes)
+        request = json_messages.parse_request_body(body, row.takes)
 
         async def make(request: Any, _call: object) -> bytes:
             return await _encode(await handle(request, context))
@@ -180,12 +182,12 @@ class Gateway:
         await call.respond(http.HTTPStatus.OK, JSON, await call.build(make, bytes, request, row.only_reads))
 
 
-async def grpc_only(call: http_calls.Call) -> None:
+async def reject_non_grpc_request(call: http_calls.Call) -> None:
     """Reject an HTTP request to a port that has no JSON API."""
-    await _refuse(call, _no_route(call, http.HTTPStatus.NOT_FOUND, "; this port serves only gRPC"))
+    await _send_error(call, _no_route_error(call, http.HTTPStatus.NOT_FOUND, "; this port serves only gRPC"))
 
 
-def _no_route(call: http_calls.Call, status: http.HTTPStatus, note: str = "") -> _RefusedError:
+def _no_route_error(call: http_calls.Call, status: http.HTTPStatus, note: str = "") -> _RefusedError:
     if grpc_server.is_grpc(call.header("content-type").encode(errors="replace")):
         message = "tiercast: gRPC requires HTTP/2; configure the proxy to use HTTP/2 for this port"
         return _RefusedError(_CODE.UNIMPLEMENTED, message, http.HTTPStatus.HTTP_VERSION_NOT_SUPPORTED)
@@ -203,7 +205,7 @@ async def _encode(answer: Any) -> bytes:
     return await anyio.to_thread.run_sync(json_messages.encode, answer)
 
 
-async def _requests(row: service.MethodSpec, call: http_calls.Call) -> AsyncIterator[Any]:
+async def _stream_requests(row: service.MethodSpec, call: http_calls.Call) -> AsyncIterator[Any]:
     """Yield each request of a stream as soon as it has arrived."""
     splitter = json_messages.RequestParser(row.takes)
     async for chunk in call.chunks():
@@ -213,7 +215,7 @@ async def _requests(row: service.MethodSpec, call: http_calls.Call) -> AsyncIter
         yield item
 
 
-async def _refuse(call: http_calls.Call, refused: _RefusedError) -> None:
+async def _send_error(call: http_calls.Call, refused: _RefusedError) -> None:
     """Send an error as the response, or as the last message of a stream."""
     if call.is_stream:
         error = {

@@ -24,7 +24,7 @@ class UnreadableError(errors.UsageError):
     """The body is not valid JSON, or does not match the request's type."""
 
 
-def read(body: bytes, make: Any) -> Any:
+def parse_request_body(body: bytes, make: Any) -> Any:
     """Parse a complete JSON request body into a protobuf message of the class `make`. An empty body gives an empty
     message. Raises `UnreadableError` if the body is not a valid message.
     """
@@ -107,7 +107,7 @@ def _check(data: dict[str, object], kind: Any) -> None:
             if field.type == descriptor.FieldDescriptor.TYPE_BYTES:
                 _check_base64(name, item)
             elif field.enum_type is not None:
-                _check_word(name, item, field.enum_type.values_by_name)
+                _check_enum_name(name, item, field.enum_type.values_by_name)
             elif field.message_type is not None and isinstance(item, dict):
                 _check(item, field.message_type)
 
@@ -119,7 +119,7 @@ def _check_base64(name: str, value: object) -> None:
         raise UnreadableError(f"the field {name} is not base64") from None
 
 
-def _check_word(name: str, value: object, known: Iterable[str]) -> None:
+def _check_enum_name(name: str, value: object, known: Iterable[str]) -> None:
     """Reject an unknown name for an enumeration value. Numeric values are checked by protobuf."""
     if isinstance(value, str) and value not in known:
         raise UnreadableError(f"{name} must be one of {', '.join(known)}, not {value[:40]!r}")

@@ -23,9 +23,9 @@ async def range_(call: service.Call) -> Any:
     invalid, the caller lacks permission, or the store cannot be read.
     """
     request = call.request
-    ranges.check(request)
+    ranges.validate_range_request(request)
     access = operations.Access(call.ctx, call.caller)
-    wanted = spans.span(request.key, request.range_end)
+    wanted = spans.from_request_range(request.key, request.range_end)
     access.rights.check_read(wanted.common_prefix)
     limit = ranges.scan_limit(request)
     if request.revision > 0 or spans.is_empty(wanted):
@@ -53,7 +53,7 @@ async def put(call: service.Call) -> Any:
         or len(request.value) > PLAIN_PUT_BYTES
     ):
         return await transactions.execute_single(call, rpc_pb2.RequestOp(request_put=request))
-    key = spans.span(request.key, b"").start
+    key = spans.from_request_range(request.key, b"").start
     access = operations.Access(call.ctx, call.caller)
     access.rights.check_write(key)
     branches = keyspace.Branches(success=(commands.Put(key, request.value, request.lease),))
@@ -88,4 +88,4 @@ async def compact(call: service.Call) -> Any:
             raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
     elif not access.space.compactions.compact(prefixes, revision):
         raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
-    return rpc_pb2.CompactionResponse(header=await service.header(call.ctx, rpc_pb2.ResponseHeader))
+    return rpc_pb2.CompactionResponse(header=await service.build_header(call.ctx, rpc_pb2.ResponseHeader))

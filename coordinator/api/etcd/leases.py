@@ -22,13 +22,13 @@ async def grant(call: service.Call) -> Any:
         raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.TTL_TOO_LARGE)
     ttl_s = max(float(call.request.TTL), limits.KV_LEASE_MIN_S)
     lease = await leases.grant(call.ctx, call.caller, kv.Grant(ttl_s=ttl_s))
-    header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
+    header = await service.build_header(call.ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.LeaseGrantResponse(header=header, ID=lease.lease, TTL=int(lease.ttl_s))
 
 
 async def revoke(call: service.Call) -> Any:
     await leases.revoke(call.ctx, call.caller, kv.LeaseAsked(lease=call.request.ID))
-    return rpc_pb2.LeaseRevokeResponse(header=await service.header(call.ctx, rpc_pb2.ResponseHeader))
+    return rpc_pb2.LeaseRevokeResponse(header=await service.build_header(call.ctx, rpc_pb2.ResponseHeader))
 
 
 async def keep_alive(
@@ -47,13 +47,13 @@ async def keep_alive(
             ttl_s = int(lease.ttl_s)
         except errors.NotFoundError:
             ttl_s = 0
-        header = await service.header(ctx, rpc_pb2.ResponseHeader)
+        header = await service.build_header(ctx, rpc_pb2.ResponseHeader)
         await write(rpc_pb2.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl_s))
 
 
 async def time_to_live(call: service.Call) -> Any:
     lease = await leases.find(call.ctx, call.caller, call.request.ID)
-    header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
+    header = await service.build_header(call.ctx, rpc_pb2.ResponseHeader)
     if lease is None:
         return rpc_pb2.LeaseTimeToLiveResponse(header=header, ID=call.request.ID, TTL=-1)
     names = []
@@ -71,6 +71,6 @@ async def time_to_live(call: service.Call) -> Any:
 async def list_leases(call: service.Call) -> Any:
     listing = await leases.list_leases(call.ctx, call.caller, kv.Nothing())
     return rpc_pb2.LeaseLeasesResponse(
-        header=await service.header(call.ctx, rpc_pb2.ResponseHeader),
+        header=await service.build_header(call.ctx, rpc_pb2.ResponseHeader),
         leases=[rpc_pb2.LeaseStatus(ID=lease.lease) for lease in listing.leases],
     )

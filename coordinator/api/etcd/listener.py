@@ -74,7 +74,7 @@ class Tls(msgspec.Struct, frozen=True):
     roots: bytes
 
 
-class _Switch:
+class _HttpVersionSwitch:
     """Chooses between HTTP/2 and HTTP/1.1 for each connection to the etcd port. Every client that offers HTTP/2 gets
     it. The TLS contexts are rebuilt only when the certificate, the key or the trusted CAs change.
     """
@@ -88,8 +88,8 @@ class _Switch:
     async def serve_other(
         self, connected: socket.socket, client_connection: connections.ClientConnection
     ) -> bool:
-        size = client_hello.record_bytes(await tcp.peek(connected, client_hello.RECORD_HEAD_BYTES))
-        if not size or b"h2" not in client_hello.protocols(await tcp.peek(connected, size)):
+        size = client_hello.first_record_size(await tcp.peek(connected, client_hello.RECORD_HEAD_BYTES))
+        if not size or b"h2" not in client_hello.alpn_protocols(await tcp.peek(connected, size)):
             return False
         await self._server.serve(connected, self.context("h2"), client_connection)
         return True
@@ -136,7 +136,7 @@ class Port:
         """Start listening, and return the port number. The callback `given` supplies the current TLS settings for
         each new connection. Raises `InUseError` if the port cannot be opened.
         """
-        switch = _Switch(self.http2, given, certificates=self._certificates)
+        switch = _HttpVersionSwitch(self.http2, given, certificates=self._certificates)
         app = http_calls.application(self._serve_http, self.http2)
         try:
             self._http = await http_server.serve(app, address, port, None, switch)

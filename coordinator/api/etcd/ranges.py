@@ -36,7 +36,7 @@ def to_key_value(item: port.KeyValue, *, keys_only: bool = False) -> Any:
     )
 
 
-def check(request: Any) -> None:
+def validate_range_request(request: Any) -> None:
     """Check that a range request has a key and supported sort options. Raises `EtcdError` otherwise."""
     if not request.key:
         raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
@@ -66,7 +66,7 @@ def build_response(items: Sequence[port.KeyValue], request: Any, omitted: int = 
     count = len(items) + omitted
     if request.count_only:
         return rpc_pb2.RangeResponse(count=count)
-    matching = [item for item in items if _revisions_fit(item, request)]
+    matching = [item for item in items if _matches_revision_filters(item, request)]
     if not _in_key_order(request):
         descending = request.sort_order == rpc_pb2.RangeRequest.DESCEND
         matching.sort(key=_SORTS[request.sort_target], reverse=descending)
@@ -96,7 +96,7 @@ def _in_key_order(request: Any) -> bool:
     return by_key and request.sort_order != rpc_pb2.RangeRequest.DESCEND
 
 
-def _revisions_fit(item: port.KeyValue, request: Any) -> bool:
+def _matches_revision_filters(item: port.KeyValue, request: Any) -> bool:
     return (
         (not request.min_mod_revision or item.mod_revision >= request.min_mod_revision)
         and (not request.max_mod_revision or item.mod_revision <= request.max_mod_revision)

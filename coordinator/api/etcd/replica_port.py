@@ -64,21 +64,21 @@ class Port:
             "Alarm": self._alarm,
             "MemberList": self._member_list,
             "Authenticate": self._authenticate,
-            **dict.fromkeys(_LEASES, _no_leases),
+            **dict.fromkeys(_LEASES, _reject_lease_request),
         }
-        methods = health.methods(self._is_serving)
+        methods = health.health_service_methods(self._is_serving)
         for row in listener.ROWS:
             is_write = row.method in forwarded_writes.METHODS
             act = functools.partial(surroundings.writes.forward, row) if is_write else local.get(row.method)
             if act is not None:
                 methods[f"/{row.service}/{row.method}"] = grpc_server.Method(
                     row.takes.FromString,
-                    functools.partial(self._call_guarded, act),
+                    functools.partial(self._call_authorized, act),
                     self._check,
                     is_stream=row.stream is not None,
                     only_reads=row.only_reads,
                 )
-        self._server = listener.Port(methods, json_gateway.grpc_only)
+        self._server = listener.Port(methods, json_gateway.reject_non_grpc_request)
 
     async def listen(self) -> None:
         """Start listening. Raises `InUseError` if the port cannot be opened."""
@@ -98,7 +98,7 @@ class Port:
         self._authorize(context)
         return self._reads.copy.current is not None
 
-    async def _call_guarded(
+    async def _call_authorized(
         self, act: Callable[[Any, Any], Awaitable[Any]], request: Any, context: Any
     ) -> Any:
         self._authorize(context)
@@ -148,5 +148,5 @@ class Port:
         return rpc_pb2.AuthenticateResponse(header=self._reads.header(), token=request.password)
 
 
-async def _no_leases(_request: Any, _context: Any) -> None:
+async def _reject_lease_request(_request: Any, _context: Any) -> None:
     raise refusals.etcd_error(grpc.StatusCode.UNIMPLEMENTED, _NO_LEASES)

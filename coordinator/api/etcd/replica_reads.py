@@ -25,7 +25,7 @@ from coordinator.propagation.keys import grants, hash_tree, snapshot
 from coordinator.propagation.keys import history as key_history
 from coordinator.store import commands, port
 
-_HEALTH_PROBE = spans.span(b"health", b"")
+_HEALTH_PROBE = spans.from_request_range(b"health", b"")
 """The key that `etcdctl endpoint health` reads. etcdctl reports success if the read works or permission is denied."""
 
 
@@ -82,8 +82,8 @@ class ReplicaReader:
         """Read a key or a range of keys. Raises `EtcdError` if the keys or the requested revision are not
         available on this relay.
         """
-        ranges.check(request)
-        wanted = spans.span(request.key, request.range_end)
+        ranges.validate_range_request(request)
+        wanted = spans.from_request_range(request.key, request.range_end)
         current, positions = self.snapshot_for(wanted), self.copy.span(*wanted.bounds)
         if 0 < request.revision != current.revision:
             entries, omitted = self._entries_at_revision(wanted, current, request.revision), 0
@@ -128,7 +128,7 @@ class WatchStream:
     """
 
     def __init__(
-        self, reads: ReplicaReader, write: service.Write, room: service.Room = service.no_budget
+        self, reads: ReplicaReader, write: service.Write, room: service.Room = service.skip_reservation
     ) -> None:
         self._reads, self._write, self._room = reads, write, room
         self._open: dict[int, _Watch] = {}
@@ -175,7 +175,7 @@ class WatchStream:
 
     async def _create(self, request: Any) -> None:
         try:
-            wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
+            wanted = spans.from_request_range(request.key or spans.FROM_KEY, request.range_end)
             current, number = self._reads.snapshot_for(wanted), self._assign_watch_id(request.watch_id)
         except errors.TiercastError as error:
             reason = refusals.cancel_reason(error)

@@ -17,8 +17,8 @@ _DROPPED: Final = (
 class Responder(abc.ABC):
     """The part of a call that counts its responses towards the budget."""
 
-    def __init__(self, share: budgets.Share) -> None:
-        self.response_claim = budgets.Claim(share)
+    def __init__(self, share: budgets.ConnectionShare) -> None:
+        self.response_claim = budgets.MessageReservation(share)
 
     @abc.abstractmethod
     async def reserve_response(self, size_bytes: int) -> None:

@@ -60,7 +60,7 @@ Stream = Callable[
 ]
 
 
-async def no_budget(_size_bytes: int) -> None:
+async def skip_reservation(_size_bytes: int) -> None:
     """Return immediately. This is the `Room` of a stream that has no budget."""
 
 
@@ -94,7 +94,7 @@ class Service:
         """The time at which each set of credentials was last verified. Streams with the same credentials share one
         check.
         """
-        self.certificates = client_certificates.ClientCertificates(served.ctx, required=certificates)
+        self.certificates = client_certificates.ClientCertificateChecker(served.ctx, required=certificates)
 
     def grpc_methods(self, rows: tuple[MethodSpec, ...]) -> dict[str, grpc_server.Method]:
         """Return the gRPC methods by path. The result includes the unsupported methods, which fail with an error
@@ -113,7 +113,7 @@ class Service:
         for name, commands in not_served.COMMANDS.items():
             for method, command in commands.items():
                 methods[f"/{name}/{method}"] = self._unsupported_method(method, command)
-        return methods | health.methods(self.is_serving)
+        return methods | health.health_service_methods(self.is_serving)
 
     async def is_serving(self, context: Any) -> bool:
         """Return whether the store is available. The caller needs a valid certificate, but no token."""
@@ -137,14 +137,14 @@ class Service:
         request (or a stream of requests), and the gRPC context.
         """
         if row.stream is not None:
-            return self._streaming(row, row.stream)
+            return self._streaming_handler(row, row.stream)
         assert row.unary is not None, "a row is one or the other"
-        return self._unary(row, row.unary)
+        return self._unary_handler(row, row.unary)
 
     async def check(self, row: MethodSpec, context: Any) -> None:
         """Abort a gRPC call unless the caller has permission for the method that `row` describes."""
         try:
-            await self._run_authorized(row, context, _return_caller)
+            await self._run_authorized(row, context, _return_context_and_caller)
         except errors.TiercastError as error:
             await context.abort(*refusals.status_and_message(error))
 
@@ -155,7 +155,7 @@ class Service:
 
         return grpc_server.Method(bytes, lambda _request, context: refuse(context), refuse)
 
-    def _unary(self, row: MethodSpec, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
+    def _unary_handler(self, row: MethodSpec, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
         async def answer(request: Any, context: Any) -> Any:
             try:
                 return await self._run_authorized(
@@ -169,10 +169,10 @@ class Service:
 
         return answer
 
-    def _streaming(self, row: MethodSpec, act: Stream) -> Callable[[Any, Any], Awaitable[None]]:
+    def _streaming_handler(self, row: MethodSpec, act: Stream) -> Callable[[Any, Any], Awaitable[None]]:
         async def answer(requests_of: Any, context: Any) -> None:
             try:
-                ctx, caller = await self._run_authorized(row, context, _return_caller)
+                ctx, caller = await self._run_authorized(row, context, _return_context_and_caller)
                 with (
                     contextlib.nullcontext() if ctx.kv is None else ctx.kv.ceilings.streams.hold(caller.name)
                 ):
@@ -205,7 +205,7 @@ class Service:
             if now - self._verified.get(credentials, -math.inf) < AGAIN_S * SHARED_CHECK:
                 continue
             try:
-                await self._run_authorized(row, context, _return_caller)
+                await self._run_authorized(row, context, _return_context_and_caller)
                 if len(self._verified) >= limits.KV_ETCD_STREAMS:
                     self._verified.clear()
                 self._verified[credentials] = now
@@ -227,7 +227,7 @@ class Service:
         if row.verb is None and (self.certificates.required or row.method == AUTHENTICATE):
             await self.certificates.token_id(context)
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
-        token, token_id = context.token, self.certificates.claimed_token(context)
+        token, token_id = context.token, self.certificates.unverified_token_id(context)
         if token_id and token and tokens.identifier(token) != token_id:
             await self.certificates.check_token(token_id)  # otherwise `run_authorized` checks this very token
         try:
@@ -255,7 +255,7 @@ def first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     return error
 
 
-async def _return_caller(
+async def _return_context_and_caller(
     ctx: request_context.RequestContext, caller: request_context.Caller
 ) -> tuple[request_context.RequestContext, request_context.Caller]:
     return ctx, caller
@@ -267,7 +267,7 @@ def numeric_id(name: str) -> int:
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:7], "big")
 
 
-async def header(ctx: request_context.RequestContext, make: Any, revision: int = 0) -> Any:
+async def build_header(ctx: request_context.RequestContext, make: Any, revision: int = 0) -> Any:
     """Build the header of a response. If `revision` is 0, the header has the store's current revision."""
     return await fill_header(ctx, make(), revision)
 

@@ -63,7 +63,7 @@ def to_client_key(key: bytes) -> bytes:
     return key.removeprefix(keys.KV)
 
 
-def span(key: bytes, range_end: bytes) -> Span:
+def from_request_range(key: bytes, range_end: bytes) -> Span:
     """Return the key range that `key` and `range_end` of a request describe. Raises `EtcdError` if the range is
     invalid.
     """

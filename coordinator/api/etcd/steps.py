@@ -1,7 +1,7 @@
 """Translates one operation of an etcd transaction into store commands, and translates the commands' results into
 etcd's response.
 
-This module does not check permissions. The caller must check them before it creates a `Step`.
+This module does not check permissions. The caller must check them before it creates a `TranslatedOperation`.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,14 +22,14 @@ class StepResult(msgspec.Struct, frozen=True):
     revision: int
 
 
-class Step(msgspec.Struct, frozen=True):
+class TranslatedOperation(msgspec.Struct, frozen=True):
     operations: tuple[commands.Operation, ...]
     reply: Callable[[StepResult], Any]
     """Builds etcd's response to the operation (`ResponseOp`) from the store's results."""
 
 
-async def from_operation(item: Any, view: snapshot.Snapshot | None) -> Step:
-    """Translate one operation of an etcd transaction into a `Step`, which holds the store commands and builds the
+async def from_operation(item: Any, view: snapshot.Snapshot | None) -> TranslatedOperation:
+    """Translate one operation of an etcd transaction into a `TranslatedOperation`, which holds the store commands and builds the
     response.
 
     `view` is a snapshot for operations that must read keys first, and may be None for other operations. Raises
@@ -37,15 +37,15 @@ async def from_operation(item: Any, view: snapshot.Snapshot | None) -> Step:
     """
     match item.WhichOneof("request"):
         case "request_put":
-            return await _put(item.request_put, view)
+            return await _translate_put(item.request_put, view)
         case "request_delete_range":
-            return _delete(item.request_delete_range)
+            return _translate_delete(item.request_delete_range)
         case _:
-            return await _range(item.request_range, view)
+            return await _translate_range(item.request_range, view)
 
 
-async def _put(request: Any, view: snapshot.Snapshot | None) -> Step:
-    wanted = spans.span(request.key, b"")
+async def _translate_put(request: Any, view: snapshot.Snapshot | None) -> TranslatedOperation:
+    wanted = spans.from_request_range(request.key, b"")
     value, lease = request.value, request.lease
     if request.ignore_value or request.ignore_lease:
         assert view is not None, "what is to stay is read first"
@@ -59,15 +59,17 @@ async def _put(request: Any, view: snapshot.Snapshot | None) -> Step:
     def reply(answered: StepResult) -> Any:
         before = items(answered.responses[0]) if request.prev_kv else ()
         response = rpc_pb2.PutResponse(
-            header=header(answered), prev_kv=ranges.to_key_value(before[0]) if before else None
+            header=operation_header(answered), prev_kv=ranges.to_key_value(before[0]) if before else None
         )
         return rpc_pb2.ResponseOp(response_put=response)
 
-    return Step((commands.read(wanted.start), command) if request.prev_kv else (command,), reply)
+    return TranslatedOperation(
+        (commands.read(wanted.start), command) if request.prev_kv else (command,), reply
+    )
 
 
-def _delete(request: Any) -> Step:
-    wanted = spans.span(request.key, request.range_end)
+def _translate_delete(request: Any) -> TranslatedOperation:
+    wanted = spans.from_request_range(request.key, request.range_end)
     reads = (commands.Range(wanted.start, wanted.end),) if request.prev_kv else ()
 
     def reply(answered: StepResult) -> Any:
@@ -75,24 +77,26 @@ def _delete(request: Any) -> Step:
         assert isinstance(deletion, port.Deleted)
         before = items(answered.responses[0]) if reads and answered.responses else ()
         response = rpc_pb2.DeleteRangeResponse(
-            header=header(answered), deleted=deletion.count, prev_kvs=map(ranges.to_key_value, before)
+            header=operation_header(answered),
+            deleted=deletion.count,
+            prev_kvs=map(ranges.to_key_value, before),
         )
         return rpc_pb2.ResponseOp(response_delete_range=response)
 
     if spans.is_empty(wanted):
-        return Step((), reply)
-    return Step((*reads, commands.Delete(wanted.start, wanted.end)), reply)
+        return TranslatedOperation((), reply)
+    return TranslatedOperation((*reads, commands.Delete(wanted.start, wanted.end)), reply)
 
 
-async def _range(request: Any, view: snapshot.Snapshot | None) -> Step:
-    wanted = spans.span(request.key, request.range_end)
+async def _translate_range(request: Any, view: snapshot.Snapshot | None) -> TranslatedOperation:
+    wanted = spans.from_request_range(request.key, request.range_end)
     if request.revision > 0:
         assert view is not None, "what was is read first"
         older = await view.read(wanted, request.revision)
-        return Step((), lambda answered: _range_response(older, request, answered))
+        return TranslatedOperation((), lambda answered: _range_response(older, request, answered))
     if spans.is_empty(wanted):
-        return Step((), lambda answered: _range_response((), request, answered))
-    return Step(
+        return TranslatedOperation((), lambda answered: _range_response((), request, answered))
+    return TranslatedOperation(
         (commands.Range(wanted.start, wanted.end),),
         lambda answered: _range_response(items(answered.responses[0]), request, answered),
     )
@@ -100,11 +104,11 @@ async def _range(request: Any, view: snapshot.Snapshot | None) -> Step:
 
 def _range_response(items: Sequence[port.KeyValue], request: Any, answered: StepResult) -> Any:
     response = ranges.build_response(items, request)
-    response.header.CopyFrom(header(answered))
+    response.header.CopyFrom(operation_header(answered))
     return rpc_pb2.ResponseOp(response_range=response)
 
 
-def header(answered: StepResult) -> Any:
+def operation_header(answered: StepResult) -> Any:
     """Build the header for the response to one operation within a transaction. As in etcd, this header contains
     only the revision.
     """

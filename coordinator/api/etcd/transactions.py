@@ -31,9 +31,9 @@ class SelectedBranch(msgspec.Struct, frozen=True):
     """
 
     succeeded: bool
-    parts: tuple["steps.Step | SelectedBranch", ...]
+    parts: tuple["steps.TranslatedOperation | SelectedBranch", ...]
 
-    def steps(self) -> Iterator[steps.Step]:
+    def steps(self) -> Iterator[steps.TranslatedOperation]:
         for part in self.parts:
             if isinstance(part, SelectedBranch):
                 yield from part.steps()
@@ -65,13 +65,13 @@ async def execute(call: service.Call, request: Any) -> Any:
     """Validate, authorize and execute an etcd transaction, and return its response. Only the revision is set in the
     response's header, so the caller must fill in the other header fields. Raises the same errors as `txn`.
     """
-    forms.check(request)
+    forms.validate_transaction(request)
     access = kv_operations.Access(call.ctx, call.caller)
     forms.check_permissions(access.rights, request)
     if not forms.has_writes(request):
         return await _execute_read_only(access, request)
     one_branch = not request.compare and not request.failure
-    if forms.is_native(request) and (one_branch or await _all_leases_exist(access, request)):
+    if forms.can_store_execute(request) and (one_branch or await _all_leases_exist(access, request)):
         return await _execute_in_store(access, request)
     return await _execute_on_snapshot(access, request)
 
@@ -85,15 +85,15 @@ async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
         for succeeded, operations in ((True, request.success), (False, request.failure))
     ]
     success, failure = (_operations(branch) for branch in branches)
-    store_txn = transactions.Branches(tuple(map(_compare, request.compare)), success, failure)
+    store_txn = transactions.Branches(tuple(map(_to_store_compare, request.compare)), success, failure)
     await _check_limits(access, store_txn)
     result = await access.space.commit(store_txn)
     return _build_response(branches[0 if result.succeeded else 1], result)
 
 
-def _compare(item: Any) -> commands.Compare:
+def _to_store_compare(item: Any) -> commands.Compare:
     target, field = forms.TARGETS[item.target]
-    key = spans.span(item.key, b"").start
+    key = spans.from_request_range(item.key, b"").start
     return commands.Compare(key, target, forms.RELATIONS[item.result], getattr(item, field))
 
 
@@ -141,11 +141,11 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> SelectedBranc
     holds = True
     for entry in request.compare:
         target, field = forms.TARGETS[entry.target]
-        wanted, relation = spans.span(entry.key, entry.range_end), forms.RELATIONS[entry.result]
+        wanted, relation = spans.from_request_range(entry.key, entry.range_end), forms.RELATIONS[entry.result]
         compare = commands.Compare(wanted.start, target, relation, getattr(entry, field))
         result = await view.read_tracked(wanted)
         holds = holds and all(mvcc.evaluate_compare(item, compare) for item in (result or (None,)))
-    parts: list[steps.Step | SelectedBranch] = []
+    parts: list[steps.TranslatedOperation | SelectedBranch] = []
     for entry in request.success if holds else request.failure:
         is_nested = entry.WhichOneof("request") == "request_txn"
         parts.append(
@@ -231,7 +231,7 @@ class _ResponseBuilder:
         header = rpc_pb2.ResponseHeader()
         return rpc_pb2.TxnResponse(header=header, succeeded=taken.succeeded, responses=parts)
 
-    def _part(self, part: steps.Step | SelectedBranch) -> Any:
+    def _part(self, part: steps.TranslatedOperation | SelectedBranch) -> Any:
         if isinstance(part, SelectedBranch):
             return rpc_pb2.ResponseOp(response_txn=self.build(part))
         responses = [next(self._responses) for _ in part.operations]

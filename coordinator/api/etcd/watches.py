@@ -69,7 +69,7 @@ class _Watch:
             return self.sent
         return max(self.sent, self.following.revision)
 
-    def idle_marker(self) -> tuple[int, int]:
+    def idle_revision_span(self) -> tuple[int, int]:
         return self.quiet_since, self.covered_revision
 
     @property
@@ -137,7 +137,7 @@ class _Watches:
 
     async def _current_revision(self) -> int:
         """Return the store's current revision."""
-        self._header = await service.header(self._ctx, rpc_pb2.ResponseHeader)
+        self._header = await service.build_header(self._ctx, rpc_pb2.ResponseHeader)
         return int(self._header.revision)
 
     async def _send_locked(self, revision: int, **fields: Any) -> None:
@@ -166,7 +166,7 @@ class _Watches:
         current_revision = await self._current_revision()
         try:
             number = self._assign_watch_id(request.watch_id)
-            wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
+            wanted = spans.from_request_range(request.key or spans.FROM_KEY, request.range_end)
             self._access.rights.check_read(wanted.common_prefix)
             self._access.space.ceilings.watches.acquire(self._access.holder)
             self._counted += 1
@@ -228,7 +228,7 @@ class _Watches:
 
     async def _follow(self, followed: _Watch) -> None:
         quiet = self._access.space.quiet
-        quiet.begin(followed.range, followed, followed.idle_marker)
+        quiet.begin(followed.range, followed, followed.idle_revision_span)
         try:
             with followed.scope:
                 while await self._send_next_batch(followed):
@@ -307,7 +307,7 @@ class _Watches:
         cancelled.
         """
         oldest = batch.oldest or batch.revision + 1
-        reached = await self._unchanged_until(followed, oldest)
+        reached = await self._skippable_revision(followed, oldest)
         if reached < oldest - 1:
             await self._send_locked(0, watch_id=followed.number, canceled=True, compact_revision=oldest)
             return False
@@ -317,7 +317,7 @@ class _Watches:
         followed.following = self._watch_store(followed.span, reached + 1)
         return True
 
-    async def _unchanged_until(self, followed: _Watch, oldest: int) -> int:
+    async def _skippable_revision(self, followed: _Watch, oldest: int) -> int:
         """Return the revision to which a watch can skip ahead without missing an event.
 
         The watched keys are known to be unchanged between the last revision sent to the client and the returned
@@ -349,7 +349,7 @@ async def watch(
     caller: context.Caller,
     requests: AsyncIterator[Any],
     write: service.Write,
-    room: service.Room = service.no_budget,
+    room: service.Room = service.skip_reservation,
 ) -> None:
     """Serve the `Watch` stream until the client disconnects."""
     async with anyio.create_task_group() as tasks:

@@ -82,14 +82,14 @@ class ResponseCache:
 
     def put(self, token: str, verb: str, question: bytes, data: bytes, now: float) -> None:
         """Cache a response from the coordinator."""
-        caller = _caller(token)
+        caller = _token_hash(token)
         self._callers[caller, verb] = now
         self._callers.move_to_end((caller, verb))
         while len(self._callers) > CALLERS:
             self._callers.popitem(last=False)
         if len(data) > ANSWER_BYTES:
             return
-        version = _version(data)
+        version = _parse_config_version(data)
         if version != names.NO_VERSION:
             self._newest = version
         key = _key(caller, verb, question)
@@ -107,7 +107,7 @@ class ResponseCache:
         """
         if code not in REFUSALS:
             return
-        caller = _caller(token)
+        caller = _token_hash(token)
         unauthenticated = code == errors.UnauthenticatedError.code
         for key in [
             item for item in self._callers if item[0] == caller and (unauthenticated or item[1] == verb)
@@ -121,7 +121,7 @@ class ResponseCache:
 
     def get(self, token: str, verb: str, question: bytes, now: float) -> CachedResponse | None:
         """Return the cached response for this caller, or None if there is none."""
-        caller = _caller(token)
+        caller = _token_hash(token)
         if now - self._callers.get((caller, verb), now - AGE_S) >= AGE_S:
             return None
         entry = self._answers.get(_key(caller, verb, question))
@@ -163,14 +163,14 @@ def request_key(request: msgspec.Struct | None) -> bytes:
     return msgspec.json.encode({key: plain[key] for key in plain if key not in {"index", "wait_s"}})
 
 
-def _version(data: bytes) -> names.Version:
+def _parse_config_version(data: bytes) -> names.Version:
     try:
         return msgspec.json.decode(data, type=_Versioned).version
     except (msgspec.DecodeError, UnicodeDecodeError):
         return names.NO_VERSION
 
 
-def _caller(token: str) -> bytes:
+def _token_hash(token: str) -> bytes:
     return hashlib.sha256(token.encode(errors="replace")).digest()
 
 

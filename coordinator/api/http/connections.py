@@ -126,7 +126,7 @@ class ClientConnections:
     def __len__(self) -> int:
         return len(self._all)
 
-    def enter(self, guest: ClientConnection) -> bool:
+    def try_add(self, guest: ClientConnection) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
         while len(self._all) - min(len(self._polling), self._long_polls) >= self._limit:
             if not self._idle.evict_one(guest.source):
@@ -288,7 +288,7 @@ class _Acceptor:
         server = self._runner.server
         assert server is not None
         client = ClientConnection(server(), connected, connection_limit.client_key(address))
-        if not self._clients.enter(client):
+        if not self._clients.try_add(client):
             connected.close()
             return
         task = self._loop.create_task(self._serve_connection(connected, client))

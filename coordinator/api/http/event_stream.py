@@ -102,7 +102,7 @@ def _parse_event_id(last: str) -> tuple[str, int]:
     return term, int(number) if number.isdecimal() and len(number) <= 15 else -1
 
 
-class Hub:
+class EventStreamHub:
     """Admits the clients of the event stream, and assigns each client to the feed that matches its rights."""
 
     def __init__(self, clock: effects.Clock, meters: metrics.Metrics) -> None:
@@ -133,7 +133,7 @@ class Hub:
             response = web.StreamResponse(headers={**headers, "X-Accel-Buffering": "no"})
             response.content_type = CONTENT_TYPE
             await response.prepare(request)
-            await _Viewer(self, self._feeds[first.output_hidden], response, ask).follow(first)
+            await _StreamClient(self, self._feeds[first.output_hidden], response, ask).follow(first)
             if request.transport is not None and response.keep_alive is False:
                 request.transport.abort()  # discard what it has not read
             return response
@@ -231,12 +231,12 @@ class _Feed:
             self._ring.add(view.events)
 
 
-class _Viewer:
+class _StreamClient:
     """One client of the event stream. Records the last event that was sent to the client, and when the client's
     token was last checked.
     """
 
-    def __init__(self, hub: Hub, feed: _Feed, response: web.StreamResponse, ask: Ask) -> None:
+    def __init__(self, hub: EventStreamHub, feed: _Feed, response: web.StreamResponse, ask: Ask) -> None:
         self._hub = hub
         self._feed = feed
         self._response = response
@@ -262,7 +262,7 @@ class _Viewer:
     async def _send_new(self) -> None:
         data, last = self._feed.events_after(self._last)
         if data is None:
-            await self._ask_again()
+            await self._fetch_missed_events()
         elif data:
             self._last = last
             await self._write(data)
@@ -277,9 +277,9 @@ class _Viewer:
         # another token may end during the question
         while due or self._hub.recheck_count != self._recheck_count:
             due, self._recheck_count = False, self._hub.recheck_count
-            await self._ask_again()
+            await self._fetch_missed_events()
 
-    async def _ask_again(self) -> None:
+    async def _fetch_missed_events(self) -> None:
         """Fetch the events that this client has missed, using the client's own token so that the coordinator also
         verifies the token. If the coordinator is unreachable, the client stays connected.
         """

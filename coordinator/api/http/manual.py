@@ -14,7 +14,7 @@ POLICY = (
 )
 
 
-async def redirect(_request: web.Request) -> web.StreamResponse:
+async def add_trailing_slash(_request: web.Request) -> web.StreamResponse:
     """Add the slash that the manual's relative links need."""
     return web.Response(status=web.HTTPPermanentRedirect.status_code, headers={hdrs.LOCATION: PREFIX})
 

@@ -40,7 +40,7 @@ _File = tuple[str, str, bytes, bytes]
 """A file's media type, ETag, content and gzip-compressed content."""
 
 
-class Pages:
+class WebUiFiles:
     """All files of the web UI, read once at start-up."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class Pages:
             item.name: _read(item.name, item.read_bytes())
             for item in folder.iterdir()
             if pathlib.PurePath(item.name).suffix in _TYPES
-        } | {TABLES: _read(TABLES, _tables())}
+        } | {TABLES: _read(TABLES, _ui_constant_tables())}
 
     def respond(self, request: web.Request, name: str) -> web.Response:
         """Serve one file of the web UI. Raises `HTTPNotFound` if there is no such file."""
@@ -69,7 +69,7 @@ class Pages:
         return web.Response(body=body, content_type=kind, charset="utf-8", headers=headers)
 
 
-def _tables() -> bytes:
+def _ui_constant_tables() -> bytes:
     tables = {
         "ORDER": states.WORST_FIRST,
         "SERVER_STATES": states.OF_SERVERS,

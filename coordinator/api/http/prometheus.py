@@ -25,7 +25,7 @@ _REFUSED = frozenset({errors.UnauthenticatedError.code, errors.NotAllowedError.c
 _View = TypeVar("_View", bound=msgspec.Struct)
 
 
-class Page:
+class MetricsEndpoint:
     """The metrics endpoint of one web server."""
 
     def __init__(self, upward: forwarding.Forwarder, meters: metrics.Metrics) -> None:
@@ -40,16 +40,16 @@ class Page:
         asking = forwarding.RequestMetadata(token, request.remote or "", request_id)
         if "server" in request.query or "machines" in request.query:
             query = {key: request.query.getall(key) for key in request.query}
-            given = parameters.known_query(query, _ROUTE.query)
+            given = parameters.validated_query(query, _ROUTE.query)
             selectors.merge_repeated(query, "")
             if "machines" in given and given != {"machines": "true"}:
                 raise errors.UsageError(
                     "the parameter machines must be true, and cannot be combined with server"
                 )
             wanted = views.Metrics(server=given.get("server", ""), machines="machines" in given)
-            return _text(metrics.text(await self._fetch_metrics(asking, wanted)))
+            return _metrics_response(metrics.text(await self._fetch_metrics(asking, wanted)))
         if not token:
-            return _text(self._meters.text())
+            return _metrics_response(self._meters.text())
         families: tuple[measurements.Family, ...] = ()
         try:
             families = await self._fetch_metrics(asking, views.Metrics())
@@ -59,7 +59,7 @@ class Page:
         up = measurements.value(
             "system_up", "Whether the coordinator responded with the system metrics", bool(families)
         )
-        return _text(self._meters.text() + metrics.text((up, *families)))
+        return _metrics_response(self._meters.text() + metrics.text((up, *families)))
 
     async def targets(self, request: web.Request, request_id: str) -> web.Response:
         """Return the servers of the active revision, grouped by site, in the format of Prometheus' HTTP service
@@ -95,5 +95,5 @@ class Page:
         return msgspec.json.decode(answer.data, type=kind)
 
 
-def _text(body: bytes) -> web.Response:
+def _metrics_response(body: bytes) -> web.Response:
     return web.Response(body=body, headers={hdrs.CONTENT_TYPE: metrics.CONTENT_TYPE})

@@ -91,7 +91,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     meters.gauge("http_long_polls", "Pending long polls").set_function(lambda: forwarder.waiting)
     meters.gauge("http_long_polls_limit", "Limit of long polls").set_function(lambda: forwarder.capacity)
     front = _Handlers(forwarder, random, request_log.RequestRecorder(meters), clients)
-    app = web.Application(middlewares=[front.guard], client_max_size=limits.HTTP_BODY_BYTES)
+    app = web.Application(middlewares=[front.request_middleware], client_max_size=limits.HTTP_BODY_BYTES)
     app[connections.CLIENT_CONNECTIONS], app[FORWARDER] = clients, forwarder
     app.on_cleanup.append(clients.finish_closing)
     app.on_response_prepare.append(_add_security_headers)
@@ -100,21 +100,21 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
             continue
         respond = functools.partial(front.respond, route)
         app.router.add_route(route.method, route.path, respond, expect_handler=_defer_continue)
-    web_ui = pages.Pages()
+    web_ui = pages.WebUiFiles()
     app.router.add_get("/", functools.partial(_serve_index, web_ui, index_page.text()))
-    app.router.add_get("/pages/{name}", functools.partial(_page, web_ui))
-    app.router.add_get("/docs", manual.redirect)
+    app.router.add_get("/pages/{name}", functools.partial(_serve_ui_file, web_ui))
+    app.router.add_get("/docs", manual.add_trailing_slash)
     app.router.add_get("/docs/{page:.*}", manual.Manual(manual.FOLDER).respond)
     if admin:
         sessions = session.Sessions(forwarder, random)
-        app.router.add_get(sso.CALLBACK, functools.partial(_callback, web_ui))
+        app.router.add_get(sso.CALLBACK, functools.partial(_serve_sso_callback, web_ui))
         app.router.add_get("/session", functools.partial(_with_request_id, sessions.get_session))
         app.router.add_post("/session", functools.partial(_with_request_id, sessions.login))
         app.router.add_delete("/session", functools.partial(_with_request_id, sessions.logout))
-        app.router.add_post("/session/link", functools.partial(_with_request_id, sessions.create_link))
-    app.router.add_get("/livez", _live)
-    app.router.add_get("/readyz", functools.partial(_ready, ready))
-    metrics_page = prometheus.Page(forwarder, meters)
+        app.router.add_post("/session/link", functools.partial(_with_request_id, sessions.create_login_link))
+    app.router.add_get("/livez", _serve_liveness)
+    app.router.add_get("/readyz", functools.partial(_serve_readiness, ready))
+    metrics_page = prometheus.MetricsEndpoint(forwarder, meters)
     app.router.add_get("/metrics", functools.partial(_with_request_id, metrics_page.respond))
     app.router.add_get("/metrics/servers", functools.partial(_with_request_id, metrics_page.targets))
     app.router.add_get(
@@ -190,12 +190,12 @@ class _Handlers:
         self._random = random
         self._observed = observed
         self._clients = clients
-        self._budget = bodies.Budget()
-        self._hub = event_stream.Hub(upward.clock, observed.meters)
+        self._budget = bodies.BodyMemoryBudget()
+        self._hub = event_stream.EventStreamHub(upward.clock, observed.meters)
         upward.on_ending = self._hub.recheck_tokens
 
     @web.middleware
-    async def guard(self, request: web.Request, handler: _Respond) -> web.StreamResponse:
+    async def request_middleware(self, request: web.Request, handler: _Respond) -> web.StreamResponse:
         """Call an HTTP handler, add a request ID to the response, convert exceptions to problem documents, and log
         the request.
         """
@@ -272,7 +272,7 @@ class _Handlers:
 
 
 async def _read_request(route: routes.Route, request: web.Request) -> parameters.RequestParts:
-    parameters.check_query(request.rel_url.raw_query_string)
+    parameters.check_query_encoding(request.rel_url.raw_query_string)
     user_agent = request.headers.get(hdrs.USER_AGENT, "")
     query = {key: request.query.getall(key) for key in request.query}
     if (request.charset or "utf-8").lower() not in {"utf-8", "utf8"}:
@@ -282,7 +282,7 @@ async def _read_request(route: routes.Route, request: web.Request) -> parameters
         )
     given = parameters.RequestParts(
         path=dict(request.match_info),
-        query=parameters.known_query(selectors.merge_repeated(query, user_agent), route.query),
+        query=parameters.validated_query(selectors.merge_repeated(query, user_agent), route.query),
         body=await bodies.read(request, route.body) if request.body_exists else b"",
         media_type=request.content_type if hdrs.CONTENT_TYPE in request.headers else "",
         if_match=request.headers.get(hdrs.IF_MATCH, ""),
@@ -359,16 +359,16 @@ async def _add_security_headers(_request: web.Request, response: web.StreamRespo
     headers[hdrs.SERVER] = _HEADERS[hdrs.SERVER]
 
 
-async def _serve_index(web_ui: pages.Pages, text: str, request: web.Request) -> web.Response:
+async def _serve_index(web_ui: pages.WebUiFiles, text: str, request: web.Request) -> web.Response:
     """Serve the web UI to a browser, and plain text to other clients."""
     return web_ui.respond(request, pages.INDEX) if pages.accepts_html(request) else web.Response(text=text)
 
 
-async def _page(web_ui: pages.Pages, request: web.Request) -> web.Response:
+async def _serve_ui_file(web_ui: pages.WebUiFiles, request: web.Request) -> web.Response:
     return web_ui.respond(request, request.match_info["name"])
 
 
-async def _callback(web_ui: pages.Pages, request: web.Request) -> web.Response:
+async def _serve_sso_callback(web_ui: pages.WebUiFiles, request: web.Request) -> web.Response:
     """Serve the web UI at the URL to which the identity provider redirects, so that the UI can finish the single
     sign-on login. The URL contains an authorization code, so the browser must not cache the response.
     """
@@ -383,11 +383,11 @@ async def _with_request_id(
     return await act(request, request[_ID])
 
 
-async def _live(_request: web.Request) -> web.Response:
+async def _serve_liveness(_request: web.Request) -> web.Response:
     return web.Response(text="ok\n")
 
 
-async def _ready(ready: Callable[[], bool], request: web.Request) -> web.Response:
+async def _serve_readiness(ready: Callable[[], bool], request: web.Request) -> web.Response:
     if ready():
         return web.Response(text="ok\n")
     return _problem(problems.from_response("no_coordinator", b""), request[_ID])

@@ -122,25 +122,27 @@ class Sessions:
         from_here = request.headers.get("Sec-Fetch-Site", "none") in _HERE
         if request.content_type != parameters.JSON or not from_here:
             raise errors.NotAllowedError("logins are only accepted from this server's own web UI")
-        arguments, cipher = await _login(request), _cipher(request)
+        arguments, cipher = await _parse_login_body(request), _cipher(request)
         if arguments.code:
-            return _session_response(self._cookie(cipher, _LENT + self._redeem_link(arguments.code)), 0.0)
+            return _session_response(
+                self._encrypt_cookie(cipher, _LENT + self._redeem_link(arguments.code)), 0.0
+            )
         verb = base.Verb.LOGIN if arguments.sso is None else base.Verb.SSO_FINISH
         password = people.Login(name=arguments.name, domain=arguments.domain, password=arguments.password)
         issued = await self._forward(
             verb, request, ("", request_id), arguments.sso or password, people.Issued
         )
         left_s = issued.expires - self._upward.clock.wall()
-        return _session_response(self._cookie(cipher, _OWN + issued.token), left_s)
+        return _session_response(self._encrypt_cookie(cipher, _OWN + issued.token), left_s)
 
-    def _cookie(self, cipher: aead.AESGCM | None, content: str) -> str:
+    def _encrypt_cookie(self, cipher: aead.AESGCM | None, content: str) -> str:
         if cipher is None:
             return content
         nonce = bytes.fromhex(self._random.token(_NONCE_BYTES))
         encrypted = nonce + cipher.encrypt(nonce, content.encode(), None)
         return base64.urlsafe_b64encode(encrypted).decode().rstrip("=")
 
-    async def create_link(self, request: web.Request, request_id: str) -> web.Response:
+    async def create_login_link(self, request: web.Request, request_id: str) -> web.Response:
         """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`
         if the caller is not authenticated.
         """
@@ -150,7 +152,7 @@ class Sessions:
         self._links[code] = self._upward.clock.monotonic() + LINK_S, caller_token
         if len(self._links) > LINKS:
             self._links.popitem(last=False)
-        return _json(sessions.Link(code, LINK_S), 201)
+        return _json_response(sessions.Link(code, LINK_S), 201)
 
     async def get_session(self, request: web.Request, request_id: str) -> web.Response:
         """Return the current session and its account. Raises `TiercastError` if there is no valid session."""
@@ -158,7 +160,7 @@ class Sessions:
         account = await self._forward(
             base.Verb.WHOAMI, request, (cookie_token, request_id), kv.Nothing(), base.Who
         )
-        return _json(sessions.Session(account, _csrf_token(cookie_token)))
+        return _json_response(sessions.Session(account, _csrf_token(cookie_token)))
 
     async def logout(self, request: web.Request, request_id: str) -> web.Response:
         """End a browser session and revoke its token. If the session came from a `tiercast web` login link, the
@@ -204,7 +206,7 @@ class Sessions:
         return msgspec.json.decode(result.data, type=answer)
 
 
-async def _login(request: web.Request) -> sessions.Login:
+async def _parse_login_body(request: web.Request) -> sessions.Login:
     body = await bodies.read(request, routes.Body.SMALL)
     try:
         return msgspec.json.decode(body, type=sessions.Login)
@@ -215,7 +217,7 @@ async def _login(request: web.Request) -> sessions.Login:
         ) from None
 
 
-def _json(answer: msgspec.Struct, status: int = 200) -> web.Response:
+def _json_response(answer: msgspec.Struct, status: int = 200) -> web.Response:
     return web.Response(body=msgspec.json.encode(answer), status=status, content_type=parameters.JSON)
 
 

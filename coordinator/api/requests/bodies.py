@@ -23,13 +23,13 @@ READ_S = 60.0  # the largest document over 5 Mbit/s
 CHUNK_BYTES = 256 * 1024
 
 
-class SlowError(errors.TiercastError):
+class BodyTimeoutError(errors.TiercastError):
     """The body did not arrive in time."""
 
     code = "slow"
 
 
-class Budget:
+class BodyMemoryBudget:
     """Limits the total size of the request bodies that are in memory at the same time."""
 
     def __init__(self, size_bytes: int = IN_FLIGHT_BYTES) -> None:
@@ -69,7 +69,7 @@ def declared_size(request: web.Request, body: routes.Body) -> int:
 
 
 async def read(request: web.Request, body: routes.Body) -> bytes:
-    """Read the whole request body. Raises `TooLargeError` if it exceeds the limit, and `SlowError` if it does not
+    """Read the whole request body. Raises `TooLargeError` if it exceeds the limit, and `BodyTimeoutError` if it does not
     arrive in time.
     """
     parts: list[bytes] = []
@@ -90,7 +90,7 @@ async def read(request: web.Request, body: routes.Body) -> bytes:
                     raise _too_large(size, body.size_bytes)
                 parts.append(chunk)
     except TimeoutError:
-        raise SlowError(
+        raise BodyTimeoutError(
             f"the request body did not arrive in time: received {size} bytes in {READ_S:.0f} s"
         ) from None
     return b"".join(parts)

@@ -27,11 +27,11 @@ _ETAG = re.compile(r'(?:W/)?"(\d{1,15})\.(\d{1,15})"', re.ASCII)
 
 def request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     """Combine the path, query and body into one request for the coordinator."""
-    decoded = _SPECIAL.get(route.request, _default_request)(route, given)
+    decoded = _SPECIAL.get(route.request, _build_generic_request)(route, given)
     for name, field in _fields(route.request).items():
         value = getattr(decoded, name)
         if isinstance(value, base.Source) and (field.required or value != base.Source()):
-            _exactly_one(value)
+            _require_one_source(value)
     return _with_idempotency_key(given, _with_if_match(given, decoded))
 
 
@@ -40,19 +40,19 @@ def _fields(kind: type[msgspec.Struct]) -> dict[str, msgspec.structs.FieldInfo]:
     return {field.name: field for field in msgspec.structs.fields(kind)}
 
 
-def _default_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
+def _build_generic_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     result: dict[str, Any] = {
-        _field(route, key): _in_path(route, given, key) for key in route.path_parameters
+        _field_name_for(route, key): _parse_path_parameter(route, given, key) for key in route.path_parameters
     }
     if not route.body.read:
-        result |= _in_query(route, given)
+        result |= _fields_from_query(route, given)
     elif (file := _document(route, given)) is not None:
         takes_files = "files" in _fields(route.request)
         result |= {"files": (file,)} if takes_files else {"source": base.Source(files=(file,))}
-        result |= _in_query(route, given)
+        result |= _fields_from_query(route, given)
     else:
         body = parameters.decode_body(
-            given, route.body_type or route.request, may_be_empty=_may_be_empty(route)
+            given, route.body_type or route.request, may_be_empty=_accepts_empty_body(route)
         )
         if route.body_type is None:
             return msgspec.structs.replace(body, **result)
@@ -71,7 +71,7 @@ def _document(route: routes.Route, given: parameters.RequestParts) -> base.File 
     return parameters.document(given) if takes_one else None
 
 
-def _may_be_empty(route: routes.Route) -> bool:
+def _accepts_empty_body(route: routes.Route) -> bool:
     """Return whether a route accepts a request without a body. A route that takes key values, such as a
     transaction, always needs a body.
     """
@@ -79,12 +79,12 @@ def _may_be_empty(route: routes.Route) -> bool:
     return route.body is not routes.Body.VALUES and not any(field.required for field in fields)
 
 
-def _field(route: routes.Route, key: str) -> str:
+def _field_name_for(route: routes.Route, key: str) -> str:
     return route.aliases.get(key, "wait_s" if key == "wait" else key)
 
 
-def _in_path(route: routes.Route, given: parameters.RequestParts, key: str) -> str | int:
-    if _fields(route.request)[_field(route, key)].type is not int:
+def _parse_path_parameter(route: routes.Route, given: parameters.RequestParts, key: str) -> str | int:
+    if _fields(route.request)[_field_name_for(route, key)].type is not int:
         return parameters.name(given, key)
     text = given.path[key]
     if not (parameters.NUMBER.fullmatch(text) or (key == "lease" and _is_lease_id(text))):
@@ -99,20 +99,24 @@ def _is_lease_id(text: str) -> bool:
     return bool(_LEASE_ID.fullmatch(text)) and int(text) < 2**63
 
 
-def _in_query(route: routes.Route, given: parameters.RequestParts) -> dict[str, Any]:
+def _fields_from_query(route: routes.Route, given: parameters.RequestParts) -> dict[str, Any]:
     """Convert the query parameters to fields of the coordinator request. Parameters that are not fields of the
     request, such as the file name of a document, are skipped.
     """
     fields = _fields(route.request)
-    known = {key: fields[_field(route, key)] for key in given.query if _field(route, key) in fields}
-    result = {field.name: _value(given, key, field.type) for key, field in known.items()}
+    known = {
+        key: fields[_field_name_for(route, key)]
+        for key in given.query
+        if _field_name_for(route, key) in fields
+    }
+    result = {field.name: _parse_query_value(given, key, field.type) for key, field in known.items()}
     if route.page:
         result |= {"limit": max(1, min(result.get("limit", fields["limit"].default), route.page))}
-        _cursor(result.get("after", ""))
+        _validate_cursor(result.get("after", ""))
     return result
 
 
-def _cursor(after: Any) -> str:  # noqa: ANN401 of the history it is a number
+def _validate_cursor(after: Any) -> str:  # noqa: ANN401 of the history it is a number
     if len(str(after)) > CURSOR_CHARACTERS:
         raise errors.UsageError(
             "the value of `after` is not a valid cursor",
@@ -121,13 +125,13 @@ def _cursor(after: Any) -> str:  # noqa: ANN401 of the history it is a number
     return str(after)
 
 
-def _value(given: parameters.RequestParts, key: str, kind: Any) -> Any:  # noqa: ANN401 a type, and a value of it
+def _parse_query_value(given: parameters.RequestParts, key: str, kind: Any) -> Any:  # noqa: ANN401 a type, and a value of it
     if typing.get_origin(kind) is typing.Literal:
         return parameters.choice(given, key, typing.get_args(kind))
     return _READ[kind](given, key)
 
 
-def _wait_or_moment(given: parameters.RequestParts, key: str) -> float:
+def _parse_wait_or_timestamp(given: parameters.RequestParts, key: str) -> float:
     if key == "wait":
         return min(durations.seconds(given.query[key]), limits.HTTP_WAIT_S)
     return parameters.timestamp(given, key)
@@ -137,28 +141,30 @@ _READ: dict[Any, Callable[[parameters.RequestParts, str], Any]] = {
     str: lambda given, key: given.query[key],
     bool: parameters.flag,
     int: parameters.number,
-    float: _wait_or_moment,
+    float: _parse_wait_or_timestamp,
 }
 
 
 # --- special cases ------------------------------------------------------------------------------------------------------
 
 
-def _rollout(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
+def _build_rollout_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     """Build the coordinator request that asks for the state of a rollout. The request also asks for the server
     counts of each site, unless the query contains `by_site=false`.
     """
-    return _default_request(route, msgspec.structs.replace(given, query={"by_site": "true", **given.query}))
+    return _build_generic_request(
+        route, msgspec.structs.replace(given, query={"by_site": "true", **given.query})
+    )
 
 
 def _events(_route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     """Build the request for the event stream. The event to resume after comes from the `Last-Event-ID` header.
     Clients that cannot send headers can use the query parameter `after` instead.
     """
-    return views.Events(after=given.last_event or _cursor(given.query.get("after", "")))
+    return views.Events(after=given.last_event or _validate_cursor(given.query.get("after", "")))
 
 
-def _show(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
+def _build_revision_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
     which, document = given.path["revision"], route.path.endswith("/document")
     if which == "active":
         return base.Show(document=document)
@@ -173,8 +179,8 @@ def _show(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct
 
 
 _SPECIAL: dict[type[msgspec.Struct], Callable[[routes.Route, parameters.RequestParts], msgspec.Struct]] = {
-    base.WaitRollout: _rollout,
-    base.Show: _show,
+    base.WaitRollout: _build_rollout_request,
+    base.Show: _build_revision_request,
     views.Events: _events,
 }
 
@@ -182,7 +188,7 @@ _SPECIAL: dict[type[msgspec.Struct], Callable[[routes.Route, parameters.RequestP
 # --- shared by several requests -----------------------------------------------------------------------------------------
 
 
-def _exactly_one(source: base.Source) -> None:
+def _require_one_source(source: base.Source) -> None:
     count = sum(map(bool, (source.files, source.draft, source.revision)))
     if count != 1:
         raise errors.UsageError(

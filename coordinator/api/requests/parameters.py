@@ -36,7 +36,7 @@ class MediaTypeError(errors.TiercastError):
     code = "media_type"
 
 
-class SyntaxFormError(errors.TiercastError):
+class MalformedBodyError(errors.TiercastError):
     """The body cannot be parsed, or has the wrong structure."""
 
     code = "syntax"
@@ -103,9 +103,9 @@ def decode_body(given: RequestParts, kind: type[_Request], *, may_be_empty: bool
         raise _syntax_error(error) from None
 
 
-def _syntax_error(error: Exception) -> SyntaxFormError:
+def _syntax_error(error: Exception) -> MalformedBodyError:
     text = "the JSON is nested too deeply" if isinstance(error, RecursionError) else redaction.reason(error)
-    return SyntaxFormError(
+    return MalformedBodyError(
         f"invalid request body: {text[:300]}", hint="see /api/openapi.json for the expected format"
     )
 
@@ -114,7 +114,7 @@ def _text(body: bytes) -> str:
     try:
         return decoding.document(body)
     except decoding.NotTextError as error:
-        raise SyntaxFormError(f"the request body is {error.message}", hint=error.hint) from None
+        raise MalformedBodyError(f"the request body is {error.message}", hint=error.hint) from None
 
 
 def number(given: RequestParts, key: str) -> int:
@@ -158,18 +158,18 @@ def name(given: RequestParts, key: str) -> str:
     return text
 
 
-def check_query(raw: str) -> None:
+def check_query_encoding(raw: str) -> None:
     """Reject percent-escapes that are not valid UTF-8, which would otherwise be read as literal text."""
     try:
         urllib.parse.unquote_to_bytes(raw).decode()
     except UnicodeDecodeError:
-        raise SyntaxFormError(
+        raise MalformedBodyError(
             "a query parameter is not valid UTF-8",
             hint="percent-encode text as UTF-8, for example %C3%A9 for é",
         ) from None
 
 
-def known_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[str, str]:
+def validated_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[str, str]:
     """Return the query parameters. Duplicate and unknown parameters are rejected, so that a misspelt one is never
     ignored.
     """
@@ -186,7 +186,7 @@ def known_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[
             )
     result = {key: values[0] for key, values in given.items()}
     if any("\ud800" <= character <= "\udfff" for value in result.values() for character in value):
-        raise SyntaxFormError("a query parameter is not valid UTF-8")
+        raise MalformedBodyError("a query parameter is not valid UTF-8")
     return result
 
 

@@ -36,7 +36,7 @@ def response_head(route: routes.Route, body: bytes) -> ResponseHead:
     wrong type.
     """
     if route.answer is base.Applied:
-        return _applied(msgspec.json.decode(body, type=base.Applied))
+        return _apply_response_head(msgspec.json.decode(body, type=base.Applied))
     if route.answer is base.Uploaded:
         draft = msgspec.json.decode(body, type=_WithDraft).draft
         return ResponseHead(route.success, {"Location": f"{routes.CFG}/revisions/{draft}"})
@@ -47,7 +47,7 @@ def response_head(route: routes.Route, body: bytes) -> ResponseHead:
     return ResponseHead(route.success, {})
 
 
-def _applied(applied: base.Applied) -> ResponseHead:
+def _apply_response_head(applied: base.Applied) -> ResponseHead:
     """Return the HTTP status and headers for the result of an apply. The status is 202 if a rollout has started,
     and 200 for a dry run or if nothing changed.
     """

@@ -118,7 +118,7 @@ class RelayEtcd:
         )
         return listener.Tls(*pair, b"".join(own.roots))
 
-    def _leader(self) -> "forwarded_writes.Leader | None":
+    def _leader(self) -> "forwarded_writes.UpstreamCoordinator | None":
         from coordinator.api.etcd import forwarded_writes  # noqa: PLC0415 gRPC is an extra
 
         view, uplink = self._context.view(), self._uplink()
@@ -127,7 +127,7 @@ class RelayEtcd:
         served = (
             etcd_relay.etcd_endpoints(site_reader.read(view.body, self._context.server)) if view.body else {}
         )
-        return forwarded_writes.Leader(uplink.protocol, served.get(uplink.parent.server))
+        return forwarded_writes.UpstreamCoordinator(uplink.protocol, served.get(uplink.parent.server))
 
     def _authorize(self, keys: relay_keys.RelayKeys, pem: bytes, token: str) -> grants.Prefixes:
         """Accept a client of the etcd port if it is a server of this site or has a valid token that `etcd_tokens`

@@ -55,7 +55,7 @@ async def listen(
         )
         return None
     served.write_keys = functools.partial(
-        forwarded_writes.execute_write, served, forwarded_writes.PendingResponses()
+        forwarded_writes.execute_write, served, forwarded_writes.UnsentResponseParts()
     )
     issued: list[tuple[object, float, bytes, bytes]] = []
 

@@ -168,9 +168,13 @@ def test_a_page_of_the_history_is_bounded() -> None:
             "usage",
             "not a duration",
         ),
-        (lambda: parameters.check_query("key=app/%FF&prefix"), "syntax", "is not valid UTF-8"),
-        (lambda: parameters.known_query({"sit": ["a"]}, ("site",)), "usage", "unknown parameter 'sit'"),
-        (lambda: parameters.known_query({"site": ["a", "b"]}, ("site",)), "usage", "site is given 2 times"),
+        (lambda: parameters.check_query_encoding("key=app/%FF&prefix"), "syntax", "is not valid UTF-8"),
+        (lambda: parameters.validated_query({"sit": ["a"]}, ("site",)), "usage", "unknown parameter 'sit'"),
+        (
+            lambda: parameters.validated_query({"site": ["a", "b"]}, ("site",)),
+            "usage",
+            "site is given 2 times",
+        ),
     ],
 )
 def test_a_malformed_form_is_rejected_with_the_cause(form: Any, code: str, expected_text: str) -> None:
@@ -182,13 +186,13 @@ def test_a_malformed_form_is_rejected_with_the_cause(form: Any, code: str, expec
 
 def test_a_misspelt_parameter_is_shown_its_neighbour() -> None:
     with pytest.raises(errors.UsageError) as caught:
-        parameters.known_query({"not_convergd": ["true"]}, ("site", "not_converged"))
+        parameters.validated_query({"not_convergd": ["true"]}, ("site", "not_converged"))
     assert caught.value.hint == "did you mean 'not_converged'?"
 
 
 def test_json_nested_without_end_is_refused() -> None:
     bomb = b'{"files":' + b"[" * 100_000
-    with pytest.raises(parameters.SyntaxFormError):
+    with pytest.raises(parameters.MalformedBodyError):
         built("UPLOAD", parameters.RequestParts(media_type=parameters.JSON, body=bomb))
 
 

@@ -25,7 +25,7 @@ class Relay:
         self.upward = parent_requests.PendingRequests(
             lambda number, _verb, data: self.sent.update({number: data})
         )
-        leader = forwarded_writes.Leader(operations.KV_WRITE.since, None)
+        leader = forwarded_writes.UpstreamCoordinator(operations.KV_WRITE.since, None)
         self.forwarder = forwarded_writes.Forwarder(self.upward, lambda: leader, None)
 
     async def put(self, size_bytes=1):
@@ -81,7 +81,7 @@ async def test_a_failure_says_whether_the_write_may_have_been_made(code, written
 
 @pytest.mark.parametrize("is_cut", [False, True])
 async def test_a_large_response_arrives_part_by_part(is_cut):
-    relay, remainders = Relay(), forwarded_writes.PendingResponses()
+    relay, remainders = Relay(), forwarded_writes.UnsentResponseParts()
     response = rpc_pb2.PutResponse()
     response.prev_kv.value = bytes(range(256)) * (limits.KV_ETCD_ANSWER_BYTES // 256)
 
@@ -109,7 +109,7 @@ async def test_a_large_response_arrives_part_by_part(is_cut):
 
 def test_responses_that_no_relay_fetches_are_dropped_oldest_first(monkeypatch):
     monkeypatch.setattr(limits, "KV_ETCD_PORT_BYTES", 15)
-    remainders = forwarded_writes.PendingResponses()
+    remainders = forwarded_writes.UnsentResponseParts()
     older, newer = (remainders.first_part(bytes(limits.KV_FORWARDED_BYTES + 10)) for _ in range(2))
     assert "was carried out" in remainders.next_part(older.rest).message
     assert remainders.next_part(newer.rest) == messages.Written(bytes(10))

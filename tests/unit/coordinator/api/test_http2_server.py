@@ -47,7 +47,7 @@ async def test_a_client_that_only_sends_pings_and_never_reads_is_no_longer_read(
     client = http2_client.Client(port)
     client.socket_bytes = 0
     await settle()
-    client.send(http2.frame(http2.PING, 0, 0, bytes(8)) * 10_000)
+    client.send(http2.encode_frame(http2.PING, 0, 0, bytes(8)) * 10_000)
     assert not client.is_read
     client.empty_socket()
     assert client.is_read

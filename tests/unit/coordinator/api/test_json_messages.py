@@ -17,8 +17,8 @@ def test_fields_are_read_under_both_of_their_names_and_numbers_also_as_strings()
         wanted = rpc_pb2.RangeRequest(
             key=b"a", range_end=b"b", limit=3, sort_order=rpc_pb2.RangeRequest.DESCEND
         )
-        assert json_messages.read(body, rpc_pb2.RangeRequest) == wanted
-    assert json_messages.read(b" ", rpc_pb2.RangeRequest) == rpc_pb2.RangeRequest()
+        assert json_messages.parse_request_body(body, rpc_pb2.RangeRequest) == wanted
+    assert json_messages.parse_request_body(b" ", rpc_pb2.RangeRequest) == rpc_pb2.RangeRequest()
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_fields_are_read_under_both_of_their_names_and_numbers_also_as_strings()
 )
 def test_what_does_not_fit_is_refused_by_its_name(body: str, expected_text: str) -> None:
     with pytest.raises(json_messages.UnreadableError) as refused:
-        json_messages.read(body.encode(), rpc_pb2.TxnRequest)
+        json_messages.parse_request_body(body.encode(), rpc_pb2.TxnRequest)
     assert expected_text in refused.value.message
 
 
