@@ -52,7 +52,7 @@ def transaction(txn: commands.Txn) -> bytes:
     return commands.encode(txn)  # while transactions have only their first fields, which a test checks
 
 
-def domain_export(file: people.Carried) -> bytes:
+def serialize_domain_export(file: people.Carried) -> bytes:
     """Serialise an exported domain for computing its digest. The export's own `digest` field is left empty."""
     return msgspec.json.encode(_plain(msgspec.structs.replace(file, digest="")), order="sorted")
 

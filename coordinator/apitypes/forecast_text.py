@@ -32,7 +32,7 @@ def append_forecast(page: str, prediction: forecast.Forecast | None, *, full: bo
 
 
 def _lines(prediction: forecast.Forecast, *, full: bool) -> Iterator[str]:
-    if policy := _policy(prediction.policy):
+    if policy := _format_policy(prediction.policy):
         yield f"policy: {policy}"
     yield from restart_lines(prediction, full=full)
     if (started := prediction.early) is not None:
@@ -78,7 +78,7 @@ def format_early_start(started: forecast.Early) -> str:
     return f"waiting changes at {wording.count(started.sites, 'other site')} ({wording.count(started.servers, 'server')})"
 
 
-def _policy(settings: Sequence[forecast.Setting]) -> str:
+def _format_policy(settings: Sequence[forecast.Setting]) -> str:
     """List the settings that somebody has chosen, and the defaults that are in force because of them."""
     values = {one.name: one.value for one in settings}
     is_watched = bool(values.get("stages")) or values.get("auto_revert") == "true"

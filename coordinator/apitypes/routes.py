@@ -137,10 +137,10 @@ class Route(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if self.query == _OF_REQUEST:
-            result = self._parameters() if self.method == "GET" else ()
+            result = self._query_parameter_names() if self.method == "GET" else ()
             msgspec.structs.force_setattr(self, "query", result)
 
-    def _parameters(self) -> tuple[str, ...]:
+    def _query_parameter_names(self) -> tuple[str, ...]:
         alias_by_field = {field: name for name, field in self.aliases.items()} | {"wait_s": "wait"}
         names = [alias_by_field.get(field, field) for field in self.request.__struct_fields__]
         return tuple(name for name in names if name not in self.path_parameters)

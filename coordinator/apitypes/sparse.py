@@ -15,16 +15,16 @@ SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
 
 def encode(request: msgspec.Struct) -> bytes:
     """Encode a request as JSON, omitting the fields that have their default value."""
-    return msgspec.json.encode(_sparse(request))
+    return msgspec.json.encode(_omit_defaults(request))
 
 
-def _sparse(value: Any) -> Any:  # noqa: ANN401 whatever JSON can hold
+def _omit_defaults(value: Any) -> Any:  # noqa: ANN401 whatever JSON can hold
     if isinstance(value, msgspec.Struct) and not value.__struct_config__.array_like:
         return _fields(value)
     if isinstance(value, tuple | list):
-        return [_sparse(item) for item in value]
+        return [_omit_defaults(item) for item in value]
     if isinstance(value, dict):
-        return {key: _sparse(item) for key, item in value.items()}
+        return {key: _omit_defaults(item) for key, item in value.items()}
     return value
 
 
@@ -39,7 +39,7 @@ def _fields(request: msgspec.Struct) -> dict[str, Any]:
     result = {} if config.tag_field is None else {config.tag_field: config.tag}
     for field, value in zip(_declared_fields(type(request)), msgspec.structs.astuple(request), strict=True):
         if value is not field.default and not is_default(field, value):
-            result[field.encode_name] = value if type(value) in SCALARS else _sparse(value)
+            result[field.encode_name] = value if type(value) in SCALARS else _omit_defaults(value)
     return result
 
 

@@ -34,7 +34,7 @@ _TEXTS = {
 }
 
 
-def recognise(detail: str) -> Unsupported | None:
+def parse_error_detail(detail: str) -> Unsupported | None:
     """Work out from the `detail` text of an error which path, operation or field the receiver does not support.
     Return None if the error has another cause.
     """

@@ -52,7 +52,7 @@ def unknown_field(error: errors.TiercastError) -> str | None:
     """If the error says that an older coordinator does not know a request field, return the field's name. For any
     other error, return None.
     """
-    cause = unsupported.recognise(error.message) if isinstance(error, ProblemError) else None
+    cause = unsupported.parse_error_detail(error.message) if isinstance(error, ProblemError) else None
     return cause.name if cause is not None and cause.code is unsupported.Code.FIELD else None
 
 
@@ -142,7 +142,7 @@ def _explain_unknown_path(problem: Problem) -> Problem:
     became part of the path, or the system is older than this `tiercast` command. Other errors are returned
     unchanged.
     """
-    cause = unsupported.recognise(problem.detail)
+    cause = unsupported.parse_error_detail(problem.detail)
     if problem.code != errors.NotFoundError.code or cause is None or cause.code is not unsupported.Code.PATH:
         return problem
     if "//" in cause.name or cause.name.endswith("/"):

@@ -68,7 +68,7 @@ def _explain_unsupported(problem: base.Problem) -> base.Problem:
 
     The web role has already validated the request, so an older coordinator is the only possible cause.
     """
-    cause = unsupported.recognise(problem.detail)
+    cause = unsupported.parse_error_detail(problem.detail)
     if cause is None:
         return problem
     if cause.code is unsupported.Code.OPERATION:

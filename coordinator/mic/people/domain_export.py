@@ -25,7 +25,7 @@ NAMED = 20  # conflicts listed in one sentence
 
 def digest(file: apitypes_people.Carried) -> str:
     """Return the digest of an export file, computed over all fields except the digest field."""
-    return hashlib.sha256(digests.domain_export(file)).hexdigest()
+    return hashlib.sha256(digests.serialize_domain_export(file)).hexdigest()
 
 
 async def export(

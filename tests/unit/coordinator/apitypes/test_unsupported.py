@@ -21,4 +21,4 @@ from coordinator.apitypes.unsupported import Code, Unsupported
     ],
 )
 def test_an_error_text_is_recognised(detail, expected):
-    assert unsupported.recognise(detail) == expected
+    assert unsupported.parse_error_detail(detail) == expected
