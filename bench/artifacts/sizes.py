@@ -73,7 +73,7 @@ def unpacked(path: pathlib.Path, folder: pathlib.Path) -> sources.Source:
     """Copy a folder, or unpack an archive, into a new folder."""
     with tempfile.TemporaryDirectory(dir=folder.parent) as name:
         scratch = pathlib.Path(name)
-        source = sources.read(path) if path.is_dir() else archives.read(path, scratch)
+        source = sources.read(path) if path.is_dir() else archives.unpack(path, scratch)
         with (scratch / "pack").open("wb") as output:
             pack.write(output, source)
         digest = manifest.digest(manifest.encode(source.entries))

@@ -248,7 +248,7 @@ class World:
         self.shells.clear()
         cleanup.sweep(self.root)
         with contextlib.suppress(OSError):
-            store.unprotect(self.root)
+            store.make_folders_writable(self.root)
         shutil.rmtree(self.root, ignore_errors=True)
         if self.root.exists():
             raise observe.UnseenError(f"the temporary directory {self.root} could not be removed")

@@ -36,7 +36,7 @@ class Rank(NamedTuple):
     """The Unix time from which the site may start the release, or 0 if it may do so now."""
 
 
-class Slots:
+class ConcurrencyTuner:
     """Searches for the number of transfers that fills the uplink."""
 
     def __init__(self, now: float) -> None:
@@ -51,14 +51,14 @@ class Slots:
 
     def measure(self, bytes_per_s: float, limit: float | None, *, has_waiting: bool, now: float) -> None:
         """Adjust the number of slots to the total rate of one round. `limit` is the configured limit of that rate."""
-        if limit is not None and bytes_per_s >= FULL * limit and not self._is_due(now):
+        if limit is not None and bytes_per_s >= FULL * limit and not self._is_search_due(now):
             self._best_bytes_per_s = bytes_per_s
             self._settle(self.count)
         elif self._is_searching:
             self._search(bytes_per_s, has_waiting=has_waiting)
         elif not has_waiting:
             self._odd_rates = []
-        elif self._is_due(now):
+        elif self._is_search_due(now):
             self._review_at = now + REVIEW_S
             self._begin(max(MIN_SLOTS, self.count // 4), 0.0)
         elif self._best_bytes_per_s / GAIN < bytes_per_s < self._best_bytes_per_s * GAIN:
@@ -70,7 +70,7 @@ class Slots:
         if limit is not None:
             self.count = min(self.count, _max_transfers(limit))
 
-    def _is_due(self, now: float) -> bool:
+    def _is_search_due(self, now: float) -> bool:
         return not self._is_searching and now >= self._review_at
 
     def _begin(self, count: int, bytes_per_s: float) -> None:
@@ -106,7 +106,7 @@ class Queue(Generic[_Transfer]):
         self.served: tuple[_Transfer, ...] = ()
         self._ranks: dict[_Transfer, Rank] = {}
         """The rank of each transfer, in the order of arrival."""
-        self._slots = Slots(now)
+        self._slots = ConcurrencyTuner(now)
         self._round_began = now
         self._sent_bytes = 0
         self._unproven_bytes: dict[_Transfer, int] = {}

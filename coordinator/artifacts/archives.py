@@ -50,11 +50,11 @@ _DAMAGE = (
 )
 
 
-class _FormError(errors.UsageError):
+class _UnreadableArchiveError(errors.UsageError):
     """The archive cannot be read, for a reason that the user can be told. The message continues the archive's name."""
 
 
-def read(
+def unpack(
     path: pathlib.Path, scratch: pathlib.Path, progress: sources.Progress = sources.no_progress
 ) -> sources.Source:
     """Unpack an archive, which may be a pipe, into the empty folder `scratch`. Raises `UsageError` if the archive is
@@ -65,10 +65,10 @@ def read(
     if not stat.S_ISREG(mode) and not stat.S_ISFIFO(mode):
         raise errors.UsageError(f"{path} is not a file, so it cannot be unpacked", hint="leave out --unpack")
     with path.open("rb") as file:
-        return read_stream(file, str(path), scratch, progress)
+        return unpack_stream(file, str(path), scratch, progress)
 
 
-def read_stream(
+def unpack_stream(
     file: IO[bytes], name: str, scratch: pathlib.Path, progress: sources.Progress = sources.no_progress
 ) -> sources.Source:
     """Unpack an archive from an open file, like `read`. A pipe is first copied, because a zip is read from its end."""
@@ -77,13 +77,13 @@ def read_stream(
             while data := file.read(_READ_BYTES):
                 manifest.check_size(0, copy.tell())
                 copy.write(data)
-            return read_stream(copy, name, scratch, progress)
+            return unpack_stream(copy, name, scratch, progress)
     size = file.seek(0, os.SEEK_END)
     members = _Members(scratch, size, lambda: progress(file.tell(), size))
     hint = "--unpack reads zip files, wheels, and tar files with gzip, bzip2, xz, zstd or no compression"
     try:
         _read_members(file, members)
-    except _FormError as error:
+    except _UnreadableArchiveError as error:
         raise errors.UsageError(
             f"{name} {error.message}", hint=f"{hint}; you can also unpack it and upload the folder"
         ) from error
@@ -105,7 +105,7 @@ def _read_members(file: IO[bytes], members: "_Members") -> None:
     file.seek(0)
     head = file.read(decompression.HEAD_BYTES)
     if unsupported := decompression.unsupported_format(head):
-        raise _FormError(f"has the format {unsupported}, which is not supported")
+        raise _UnreadableArchiveError(f"has the format {unsupported}, which is not supported")
     is_zip = not decompression.is_plain_tar(head) and (
         head.startswith(_ZIP_MAGIC) or (head.startswith(_BEFORE_ZIP) and zipfile.is_zipfile(file))
     )
@@ -128,7 +128,7 @@ class _Members:
         self._count = 0
         self._total_bytes = 0
 
-    def announce(self, name: bytes, size: int) -> bytes:
+    def validate_member(self, name: bytes, size: int) -> bytes:
         """Check an archive member's path and size against the limits before its content is read. Return the
         normalised path, which is empty for the top folder.
         """
@@ -201,20 +201,22 @@ def _read_tar(stream: IO[bytes], members: _Members) -> None:
         budgeted.left = limits.ARCHIVE_RATIO_FROM_BYTES
         while padding := archive.fileobj.read(_READ_BYTES):
             if padding.strip(b"\0"):
-                raise _FormError(
+                raise _UnreadableArchiveError(
                     "is damaged or consists of several tar archives: data follows the end of the archive"
                 )
         if budgeted.position < archive.offset + tarfile.BLOCKSIZE:
-            raise _FormError("is incomplete, or was written without the end marker of a tar archive")
+            raise _UnreadableArchiveError(
+                "is incomplete, or was written without the end marker of a tar archive"
+            )
 
 
 def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: _Members) -> None:
     if member.type == _TAR_LABEL:
-        members.announce(b"", max(0, member.size))
+        members.validate_member(b"", max(0, member.size))
         return
     if member.type == _TAR_CONTINUED:
-        raise _FormError("is one volume of a multi-volume tar archive, which is not supported")
-    path = members.announce(member.name.encode(errors="surrogateescape"), max(0, member.size))
+        raise _UnreadableArchiveError("is one volume of a multi-volume tar archive, which is not supported")
+    path = members.validate_member(member.name.encode(errors="surrogateescape"), max(0, member.size))
     target = member.linkname.encode(errors="surrogateescape")
     if member.isdir() or member.type == _TAR_DUMPED_FOLDER:
         members.add(Entry(path, Kind.FOLDER, member.mode & manifest.PERMISSIONS))
@@ -237,7 +239,8 @@ def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: 
 def _read_zip(file: IO[bytes], members: _Members) -> None:
     with zipfile.ZipFile(file) as archive:
         listed = [
-            (member, members.announce(_zip_name(member), member.file_size)) for member in archive.infolist()
+            (member, members.validate_member(_zip_name(member), member.file_size))
+            for member in archive.infolist()
         ]
         for member, path in listed:
             if member.flag_bits & _ZIP_ENCRYPTED:
@@ -246,7 +249,9 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
                     hint="unpack the archive yourself and upload the folder",
                 )
             if method := _ZIP_METHODS.get(member.compress_type):
-                raise _FormError(f"uses the zip compression method {method}, which is not supported")
+                raise _UnreadableArchiveError(
+                    f"uses the zip compression method {method}, which is not supported"
+                )
             mode = member.external_attr >> 16 if member.create_system == _ZIP_UNIX else 0
             if stat.S_ISDIR(mode) or _zip_name(member).endswith(b"/"):
                 members.add(Entry(path, Kind.FOLDER, mode & manifest.PERMISSIONS or manifest.FOLDER_MODE))

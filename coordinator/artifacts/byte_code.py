@@ -26,7 +26,7 @@ _CHECKED_HASH = 0b11
 _LARGEST_BYTES = 64 * 1024 * 1024  # both files are read into memory
 
 
-def with_hashes(source: sources.Source, scratch: pathlib.Path) -> sources.Source:
+def convert_to_hash_based(source: sources.Source, scratch: pathlib.Path) -> sources.Source:
     """Return the artifact with its up-to-date byte code converted. The converted files are written to `scratch`. Raises
     `OSError` if a file cannot be read or written.
     """

@@ -55,7 +55,7 @@ def verify(artifacts: store.Store, digest: str) -> Summary:
     """
     try:
         source = load(artifacts, digest)
-        _compare(source)
+        _check_against_manifest(source)
     except errors.DamagedError:
         artifacts.mark(digest, verified=False)
         raise
@@ -64,15 +64,15 @@ def verify(artifacts: store.Store, digest: str) -> Summary:
     return summary(source.entries)
 
 
-def _compare(source: sources.Source) -> None:
+def _check_against_manifest(source: sources.Source) -> None:
     for entry in source.entries:
-        if not matches(source, entry):
+        if not matches_manifest_entry(source, entry):
             raise errors.DamagedError(
                 f"the artifact's file {manifest.quote_path(entry.path)} is missing or has been modified"
             )
 
 
-def matches(source: sources.Source, entry: Entry) -> bool:
+def matches_manifest_entry(source: sources.Source, entry: Entry) -> bool:
     """Return whether a stored file, folder or link is as the manifest describes it."""
     file_path = source.locate(entry)
     try:
@@ -96,7 +96,7 @@ def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.
     `DamagedBaseError` is raised.
     """
     try:
-        pack.check(artifacts.pack(digest, base))
+        pack.verify_checksum(artifacts.pack(digest, base))
     except (FileNotFoundError, pack.DamagedPackError):
         artifacts.pack(digest, base).unlink(missing_ok=True)
     else:
@@ -134,7 +134,7 @@ def import_pack(
     """Unpack a pack into the store, or use it to repair the stored copy of the artifact. Raises
     `DamagedPackError`, `DamagedBaseError`, `NoSpaceError`, and the errors of `manifest.check`.
     """
-    pack.check(path)
+    pack.verify_checksum(path)
     scratch, base_digest = artifacts.new_scratch(), ""
     try:
         with path.open("rb") as file:
@@ -162,7 +162,7 @@ def import_release(artifacts: store.Store, folder: pathlib.Path) -> None:
     """Add an installed release to the store, with hard links where possible. Raises `DamagedError` if a file of the
     release has been modified.
     """
-    source, description = release.in_folder(folder)
+    source, description = release.load_from_folder(folder)
     digest = manifest.digest(manifest.encode(source.entries))
     if (artifacts.folder(digest) / store.MANIFEST).exists():
         return
@@ -175,8 +175,8 @@ def import_release(artifacts: store.Store, folder: pathlib.Path) -> None:
             if entry.kind is Kind.FOLDER:
                 os.mkdir(target.locate(entry))  # noqa: PTH102 paths are bytes
             else:
-                _reuse(source, entry, (entry, target.locate(entry)), _link_or_copy)
-        _compare(target)
+                _reuse_existing_file(source, entry, (entry, target.locate(entry)), _link_or_copy)
+        _check_against_manifest(target)
         _put_in_place(artifacts, digest, description.name, scratch, source.entries)
     finally:
         store.remove_tree(scratch)
@@ -224,18 +224,18 @@ def _write_files(
         elif entry.kind is Kind.LINK:
             os.symlink(entry.content, file_path)  # noqa: PTH211 as above
         elif entry.size and entry.content in written:
-            _reuse(target, written[entry.content], (entry, file_path), duplicate)
+            _reuse_existing_file(target, written[entry.content], (entry, file_path), duplicate)
         elif entry.size and base is not None and entry.content in in_base:
             _check_base(base, in_base[entry.content])
-            _reuse(base, in_base[entry.content], (entry, file_path), duplicate)
+            _reuse_existing_file(base, in_base[entry.content], (entry, file_path), duplicate)
         elif entry.size and known and entry.content in known:
-            _reuse(*known[entry.content], (entry, file_path), duplicate)
+            _reuse_existing_file(*known[entry.content], (entry, file_path), duplicate)
         else:
-            _receive(reader, entry, file_path, base)
+            _extract_file(reader, entry, file_path, base)
             written[entry.content] = entry
 
 
-def _receive(reader: pack.Reader, entry: Entry, file_path: bytes, base: sources.Source | None) -> None:
+def _extract_file(reader: pack.Reader, entry: Entry, file_path: bytes, base: sources.Source | None) -> None:
     try:
         with open(file_path, "xb") as output:  # noqa: PTH123 paths are bytes
             reader.copy(entry, output)
@@ -254,7 +254,7 @@ def _check_base(base: sources.Source, entry: Entry) -> None:
         )
 
 
-def _reuse(
+def _reuse_existing_file(
     source: sources.Source,
     original: Entry,
     new: tuple[Entry, bytes],
@@ -325,9 +325,9 @@ def _repair(installed: sources.Source, fresh: sources.Source) -> None:
     """Replace the damaged files of an installed artifact with those from a fresh copy. Intact files are left alone,
     because a program may be running from the folder.
     """
-    store.unprotect(pathlib.Path(os.fsdecode(installed.locate(_TOP))))
+    store.make_folders_writable(pathlib.Path(os.fsdecode(installed.locate(_TOP))))
     for entry in installed.entries:
-        if matches(installed, entry):
+        if matches_manifest_entry(installed, entry):
             continue
         file_path = pathlib.Path(os.fsdecode(installed.locate(entry)))
         if entry.kind is Kind.FOLDER or file_path.is_dir():

@@ -56,11 +56,12 @@ def open_decompressed(file: IO[bytes], head: bytes) -> Any:  # noqa: ANN401 anyt
     if head.startswith(b"\x1f\x8b"):
         return gzip.open(file)
     return next(
-        (_Streams(file, make) for magic, make in _DECOMPRESSORS.items() if re.match(magic, head)), file
+        (_MultiStreamReader(file, make) for magic, make in _DECOMPRESSORS.items() if re.match(magic, head)),
+        file,
     )
 
 
-class _Streams:
+class _MultiStreamReader:
     """Reads consecutive compressed streams, and skips the zeros with which a writer may pad each stream. Python's own
     file classes reject such padding, or take it for the end of the file.
     """

@@ -22,7 +22,7 @@ def write(artifacts: store.Store, series: Iterable[tuple[str, str]], folder: pat
     newest: dict[str, str] = {}
     previous, incomplete = "", folder / "incomplete"
     for digest, name in series:
-        family = retention.family(name)
+        family = retention.unversioned_name(name)
         source = _write_one(artifacts, digest, newest.get(family, previous), known, incomplete)
         if source is None:
             incomplete.write_bytes(b"")

@@ -159,7 +159,7 @@ def check(manifest: Manifest) -> None:
             raise errors.UsageError(
                 f"the symbolic link {quote_path(path)} has an invalid target: the target is empty, is too long or contains a NUL byte"
             )
-        if _escapes(path, links):
+        if _link_escapes_artifact(path, links):
             raise errors.UsageError(
                 f"the link {quote_path(path)} points outside the artifact, to {quote_path(target)}",
                 hint="replace the link with a copy of its target, or with a relative link inside the artifact",
@@ -170,7 +170,7 @@ def _parent(path: bytes) -> bytes:
     return path.rpartition(b"/")[0]
 
 
-def _escapes(path: bytes, links: Mapping[bytes, bytes]) -> bool:
+def _link_escapes_artifact(path: bytes, links: Mapping[bytes, bytes]) -> bool:
     """Return whether a symbolic link leads outside the artifact. Links are followed as the kernel would follow
     them, and a loop does not count as an escape.
     """

@@ -96,7 +96,7 @@ def new_files(
             yield entry
 
 
-def identity(path: pathlib.Path) -> str:
+def read_pack_id(path: pathlib.Path) -> str:
     """Return the id that is recorded in a pack, without verifying it. Raises `OSError` on failure."""
     with path.open("rb") as file:
         file.seek(-ID_BYTES, os.SEEK_END)
@@ -109,10 +109,10 @@ def read_range(path: pathlib.Path, offset: int, length: int) -> tuple[str, int, 
     """
     os.utime(path)
     with path.open("rb") as file:
-        return identity(path), os.fstat(file.fileno()).st_size, os.pread(file.fileno(), length, offset)
+        return read_pack_id(path), os.fstat(file.fileno()).st_size, os.pread(file.fileno(), length, offset)
 
 
-def check(path: pathlib.Path) -> None:
+def verify_checksum(path: pathlib.Path) -> None:
     """Verify a pack file against the checksum at its end, which is also the pack's id. Raises `DamagedPackError` if
     they do not match.
     """
@@ -143,7 +143,10 @@ def write(
     """
     encoded, old = manifest.encode(source.entries), b"" if base is None else manifest.encode(base.entries)
     header = Header(
-        manifest.digest(encoded), manifest.digest(old) if old else "", len(encoded), _patch(encoded, old)
+        manifest.digest(encoded),
+        manifest.digest(old) if old else "",
+        len(encoded),
+        _compress_with_reference(encoded, old),
     )
     checksum = hashlib.sha256()
     for part in _parts(header, _blocks(source, base, progress, known)):
@@ -168,7 +171,9 @@ def _blocks(
     data, reference = bytearray(), list[_Range]()
 
     def block() -> Block:
-        result = Block(len(data), tuple(reference), _patch(data, _read_reference(base, reference)))
+        result = Block(
+            len(data), tuple(reference), _compress_with_reference(data, _read_reference(base, reference))
+        )
         data.clear()
         reference.clear()
         return result
@@ -176,7 +181,7 @@ def _blocks(
     for entry in files:
         if data and entry.size > SMALL_BYTES:
             yield block()
-        for offset, piece in _pieces(source, entry):
+        for offset, piece in _read_file_chunks(source, entry):
             data += piece
             reference += similar.ranges(entry, offset, piece)
             done += len(piece)
@@ -190,7 +195,7 @@ def _blocks(
         yield block()
 
 
-def _pieces(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]:
+def _read_file_chunks(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]:
     digest, size = hashlib.sha256(), 0
     with open(source.locate(entry), "rb") as file:  # noqa: PTH123 paths are bytes
         while size < entry.size and (piece := file.read(min(WRITTEN_BLOCK_BYTES, entry.size - size))):
@@ -249,17 +254,17 @@ def _similarity_keys(path: bytes) -> Iterator[tuple[int, bytes]]:
     return enumerate((path, _VERSION.sub(b"0", path), path.rpartition(b"/")[2]))
 
 
-def _patch(data: bytes | bytearray, reference: bytes) -> bytes:
+def _compress_with_reference(data: bytes | bytearray, reference: bytes) -> bytes:
     parameter = zstd.CompressionParameter
     window_log = min(_WINDOW_LOG_MAX, max(_WINDOW_LOG_MIN, (len(data) + len(reference)).bit_length()))
     options: dict[int, int] = {parameter.compression_level: LEVEL, parameter.window_log: window_log}
     if len(reference) > 2 * SMALL_BYTES:
         options[parameter.enable_long_distance_matching] = 1
-    compressor = zstd.ZstdCompressor(options=options, zstd_dict=_prefix(reference))
+    compressor = zstd.ZstdCompressor(options=options, zstd_dict=_zstd_prefix_dict(reference))
     return compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
 
 
-def _prefix(reference: bytes) -> tuple[zstd.ZstdDict, int] | None:
+def _zstd_prefix_dict(reference: bytes) -> tuple[zstd.ZstdDict, int] | None:
     return zstd.ZstdDict(reference, is_raw=True).as_prefix if len(reference) >= _PREFIX_BYTES_MIN else None
 
 
@@ -314,7 +319,7 @@ class Reader:
             raise DamagedPackError(
                 "the transferred data is not in an artifact format that this version of Tiercast supports"
             )
-        self.header = self._record(Header)
+        self.header = self._read_record(Header)
         if self.header.digest != digest:
             raise DamagedPackError("the transferred data does not belong to the expected artifact")
 
@@ -324,7 +329,7 @@ class Reader:
         """
         self._base = base
         old = b"" if base is None else manifest.encode(base.entries)
-        encoded = _apply(self.header.patch, old, self.header.size)
+        encoded = _apply_patch(self.header.patch, old, self.header.size)
         if manifest.digest(encoded) != self.header.digest:
             raise DamagedPackError(
                 "the list of files in the transferred artifact does not match the artifact's digest"
@@ -357,14 +362,14 @@ class Reader:
             )
 
     def _next_block(self) -> bytes:
-        block = self._record(Block)
+        block = self._read_record(Block)
         if sum(length for _, _, length in block.reference) > _REFERENCE_BYTES:
             raise DamagedPackError(
                 "the transferred artifact is invalid: a block of its patch refers to too much data from the previous version"
             )
-        return _apply(block.patch, _read_reference(self._base, block.reference), block.size)
+        return _apply_patch(block.patch, _read_reference(self._base, block.reference), block.size)
 
-    def _record(self, kind: type[_Record]) -> _Record:
+    def _read_record(self, kind: type[_Record]) -> _Record:
         length = int.from_bytes(self._file.read(_LENGTH_BYTES), "big")
         try:
             return msgspec.msgpack.decode(
@@ -374,10 +379,10 @@ class Reader:
             raise DamagedPackError("the transferred artifact is damaged and cannot be decoded") from error
 
 
-def _apply(patch: bytes, reference: bytes, size: int) -> bytes:
+def _apply_patch(patch: bytes, reference: bytes, size: int) -> bytes:
     options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
     try:
-        data = zstd.ZstdDecompressor(zstd_dict=_prefix(reference), options=options).decompress(
+        data = zstd.ZstdDecompressor(zstd_dict=_zstd_prefix_dict(reference), options=options).decompress(
             patch, size + 1
         )
     except zstd.ZstdError as error:

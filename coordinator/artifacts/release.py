@@ -85,13 +85,13 @@ def _entries(index: bytes, description: Description) -> manifest.Manifest:
     )
 
 
-def in_folder(folder: pathlib.Path) -> tuple[sources.Source, Description]:
+def load_from_folder(folder: pathlib.Path) -> tuple[sources.Source, Description]:
     """Return the release in a folder, without reading its files. Raises `UsageError` if the folder has no release."""
     index, description = read_index(folder / INDEX)
     return sources.in_folder(folder, _entries(index, description)), description
 
 
-def in_archive(unpacked: sources.Source) -> tuple[sources.Source, Description]:
+def load_from_archive(unpacked: sources.Source) -> tuple[sources.Source, Description]:
     """Return the release in an unpacked archive. Raises `UsageError` unless the archive has a complete release."""
     files = {
         entry.path.partition(b"/")[2]: entry for entry in unpacked.entries if entry.kind is manifest.Kind.FILE

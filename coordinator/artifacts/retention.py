@@ -16,12 +16,12 @@ RELAY_VERSIONS = 3  # the previous, the current and the prepared one
 _VERSION = re.compile(r"[-_.]?v?[0-9].*")
 
 
-def family(name: str) -> str:
+def unversioned_name(name: str) -> str:
     """Return the application's name without the version: `shop` for both `shop/2` and `shop-2.1`."""
     return name.rpartition("/")[0] or _VERSION.sub("", name)
 
 
-def bases(held: Sequence[store.StoredArtifact], digest: str, name: str) -> tuple[str, ...]:
+def patch_base_candidates(held: Sequence[store.StoredArtifact], digest: str, name: str) -> tuple[str, ...]:
     """Return the digests of the possible base versions for downloading the artifact `name` as a patch. These are
     the other intact versions of the same application, in the order of `held`.
     """
@@ -29,7 +29,7 @@ def bases(held: Sequence[store.StoredArtifact], digest: str, name: str) -> tuple
     others = (
         artifact.digest
         for artifact in intact
-        if artifact.digest != digest and family(artifact.name) == family(name)
+        if artifact.digest != digest and unversioned_name(artifact.name) == unversioned_name(name)
     )
     return tuple(others)[: messages.BASES]
 
@@ -38,11 +38,11 @@ def unused_at_relay(held: Sequence[store.StoredArtifact], pinned: Collection[str
     """Return the digests of the artifacts that a relay can remove. `pinned` are the artifacts that the roles of
     its site use.
     """
-    families = {family(artifact.name) for artifact in held if artifact.digest in pinned}
+    families = {unversioned_name(artifact.name) for artifact in held if artifact.digest in pinned}
     ranks: dict[str, int] = {}
     unused = []
     for artifact in sorted(held, key=lambda artifact: -artifact.used_at):
-        group, idle_s = family(artifact.name), now - artifact.used_at
+        group, idle_s = unversioned_name(artifact.name), now - artifact.used_at
         ranks[group] = ranks.get(group, 0) + 1
         is_spare = ranks[group] <= RELAY_VERSIONS and (group in families or idle_s < UNUSED_S)
         if not (artifact.digest in pinned or is_spare or idle_s < RECENT_S):

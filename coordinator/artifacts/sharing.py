@@ -23,7 +23,7 @@ _Key = tuple[bytes, int]
 """The digest and the mode of a file. Links to one file cannot have different modes."""
 
 
-def share(artifacts: store.Store) -> None:
+def link_identical_files(artifacts: store.Store) -> None:
     """Link the files of the artifacts that have been added or repaired to the equal files of all artifacts. This also
     repairs the other artifacts that share a damaged file. Raises `OSError` on failure.
     """
@@ -34,7 +34,7 @@ def share(artifacts: store.Store) -> None:
     for held in sorted(artifacts.list_artifacts(), key=lambda one: one.digest in unshared):
         for key, source, entry in _files(artifacts, held.digest):
             if key in wanted and key not in intact:
-                if content.matches(source, entry):
+                if content.matches_manifest_entry(source, entry):
                     intact[key] = source.locate(entry)
                 else:
                     damaged.append((key, source.locate(entry)))

@@ -168,7 +168,7 @@ def touch(path: pathlib.Path) -> None:
         os.utime(path)
 
 
-def retire(path: pathlib.Path) -> None:
+def mark_pack_expired(path: pathlib.Path) -> None:
     """Let `Store.expire` remove a pack at the next opportunity, unless the pack is used again before then."""
     with contextlib.suppress(OSError):
         os.utime(path, (0, 0))
@@ -192,11 +192,11 @@ def remove_tree(path: pathlib.Path) -> None:
     if path.is_symlink() or not path.is_dir():
         path.unlink(missing_ok=True)
         return
-    unprotect(path)
+    make_folders_writable(path)
     shutil.rmtree(path)
 
 
-def unprotect(root: pathlib.Path) -> None:
+def make_folders_writable(root: pathlib.Path) -> None:
     """Make a folder and the folders below it writable for their owner. Raises `OSError` on failure."""
     folders = [os.fspath(root)]
     while folders:

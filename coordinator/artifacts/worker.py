@@ -44,7 +44,7 @@ class _Result(msgspec.Struct, frozen=True):
     message: str = ""
 
 
-def perform(artifacts: store.Store, task: Task) -> content.Summary:
+def run_in_process(artifacts: store.Store, task: Task) -> content.Summary:
     """Import, export or verify an artifact in this process. Errors from the functions in `content` are passed on to
     the caller.
     """
@@ -59,7 +59,7 @@ def perform(artifacts: store.Store, task: Task) -> content.Summary:
         case "export":
             content.export_pack(artifacts, task.digest, task.base)
         case "share":
-            sharing.share(artifacts)
+            sharing.link_identical_files(artifacts)
         case "back up":
             increments.write(artifacts, task.series, pathlib.Path(os.fsdecode(task.folder)))
     return content.Summary()
@@ -103,7 +103,7 @@ def _main() -> None:
     os.nice(NICENESS)
     root, read_only, task = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=tuple[bytes, bool, Task])
     try:
-        result = _Result(perform(store.Store(pathlib.Path(os.fsdecode(root)), read_only), task))
+        result = _Result(run_in_process(store.Store(pathlib.Path(os.fsdecode(root)), read_only), task))
     except (errors.TiercastError, OSError) as error:
         problem = translate_os_error(error) if isinstance(error, OSError) else error
         result = _Result(code=problem.code, message=problem.message)

@@ -144,7 +144,7 @@ def _write_pack(console: session.Session, source: sources.Source, path: pathlib.
 def _send(console: session.Session, line: Transfer, path: pathlib.Path) -> str:
     bar, part = (
         Bar(console, "uploading"),
-        artifacts.UploadPart(pack=pack.identity(path), size=path.stat().st_size),
+        artifacts.UploadPart(pack=pack.read_pack_id(path), size=path.stat().st_size),
     )
     line.part_bytes = PART_MIN_BYTES
     with path.open("rb") as file:

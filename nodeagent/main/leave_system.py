@@ -179,7 +179,7 @@ def remove(place: pathlib.Path) -> None:
     """Delete a file or a folder, if it exists, without following links. Raises `OSError` on failure."""
     if place.is_dir() and not place.is_symlink():
         if os.getuid() != 0:
-            store.unprotect(place)  # the folders of artifacts are read-only
+            store.make_folders_writable(place)  # the folders of artifacts are read-only
         safe_files.remove_tree(place, place.parent)
     else:
         place.unlink(missing_ok=True)

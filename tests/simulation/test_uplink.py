@@ -73,7 +73,7 @@ def test_the_limit_of_the_uplink_is_used_but_not_exceeded(size_bytes, limit_kbit
 
 
 def test_slots_that_slow_lines_needed_are_given_up_again():
-    slots, now = admission.Slots(0.0), 0.0
+    slots, now = admission.ConcurrencyTuner(0.0), 0.0
 
     def run(seconds, line_bytes_per_s):
         nonlocal now

@@ -169,7 +169,7 @@ class _Chain:
 
     def destroy(self, server: str) -> None:
         self.world.cut_power([server])
-        store.unprotect(self.world.directory(server))
+        store.make_folders_writable(self.world.directory(server))
         shutil.rmtree(self.world.directory(server))
 
     def put_secret(self, name: str, value: str, *options: str) -> None:

@@ -60,4 +60,4 @@ def overwrite(path, data):
 
 async def in_this_process(artifacts, task):
     """Stand in for `worker.run`, which takes a tenth of a second to start a process."""
-    return worker.perform(artifacts, task)
+    return worker.run_in_process(artifacts, task)

@@ -101,8 +101,8 @@ def _read(
     if not unpack:
         return sources.read(path, bar)
     if str(path) == "-":
-        return archives.read_stream(console.stdin, "standard input", scratch, bar)
-    return archives.read(path, scratch, bar)
+        return archives.unpack_stream(console.stdin, "standard input", scratch, bar)
+    return archives.unpack(path, scratch, bar)
 
 
 def _upload(
@@ -113,7 +113,7 @@ def _upload(
     scratch: pathlib.Path,
 ) -> api_client.Answer:
     """Upload an artifact with its Python byte code made independent of file times."""
-    converted = byte_code.with_hashes(source, scratch)
+    converted = byte_code.convert_to_hash_based(source, scratch)
     try:
         return artifact_transfer.upload(console, client, converted, name, scratch / "pack")
     except errors.TiercastError as error:

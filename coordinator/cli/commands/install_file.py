@@ -56,7 +56,7 @@ def _application(console: session.Session, client: api_client.Client) -> bytes:
         scratch, folder = pathlib.Path(name), pathlib.Path(name, "release")
         artifact_transfer.download(console, client, offered.artifact, scratch / "pack")
         content.extract_pack(scratch / "pack", offered.digest, scratch / "new", folder)
-        source, _ = release.in_folder(folder)
+        source, _ = release.load_from_folder(folder)
         with zipfile.ZipFile(result, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as archive:
             archive.write(folder / "from_file.py", "__main__.py")
             for entry in source.entries:

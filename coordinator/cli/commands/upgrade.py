@@ -119,9 +119,9 @@ def _upload(
         with tempfile.TemporaryDirectory(prefix="tiercast-") as folder:
             scratch, bar = pathlib.Path(folder), artifact_transfer.Bar(console, "reading")
             source, description = (
-                release.in_folder(path)
+                release.load_from_folder(path)
                 if path.is_dir()
-                else release.in_archive(archives.read(path, scratch, bar))
+                else release.load_from_archive(archives.unpack(path, scratch, bar))
             )
             answer = artifact_transfer.upload(console, client, source, description.name, scratch / "pack")
     except OSError as error:

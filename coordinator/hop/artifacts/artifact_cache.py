@@ -110,14 +110,14 @@ class ArtifactCache:
         artifact resumes the interrupted download.
         """
         job = self.start(digest, functools.partial(self._fetch, digest, name))
-        job.scope.deadline, job.family = anyio.current_time() + for_s, retention.family(name)
+        job.scope.deadline, job.family = anyio.current_time() + for_s, retention.unversioned_name(name)
         return job
 
     async def adopt_own_release(self, name: str) -> None:
         """If `name` is a release of Tiercast, add the installed release to the store. That release is either the wanted
         artifact, or the base of its patch.
         """
-        if retention.family(name) == release.FAMILY and release.running_folder() is not None:
+        if retention.unversioned_name(name) == release.FAMILY and release.running_folder() is not None:
             await self.start(release.FAMILY, lambda _job: self.perform(worker.Task("adopt", ""))).wait()
 
     async def _fetch(self, digest: str, name: str, job: Job) -> None:
@@ -131,7 +131,9 @@ class ArtifactCache:
                 )
             else:
                 return
-        bases = retention.bases(await anyio.to_thread.run_sync(self.store.list_artifacts), digest, name)
+        bases = retention.patch_base_candidates(
+            await anyio.to_thread.run_sync(self.store.list_artifacts), digest, name
+        )
         job.download = download.Download(
             self.store,
             self.uplink,
@@ -184,7 +186,9 @@ class ArtifactCache:
         Freeing space matters more in that case.
         """
         families = {job.family for job in self._jobs.values() if not job.progress.failure}
-        return {artifact.digest for artifact in stored if retention.family(artifact.name) in families}
+        return {
+            artifact.digest for artifact in stored if retention.unversioned_name(artifact.name) in families
+        }
 
     def _pack_lifetime_s(self) -> float:
         if self.store.read_only and not self._jobs:

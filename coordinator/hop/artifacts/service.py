@@ -184,7 +184,7 @@ class Service:
         path = self._cache.store.pack(want.digest, base)
         store.touch(path)
         with path.open("rb") as file, self._turns.slot() as turn:
-            offer = messages.Offer(pack.identity(path), base, os.fstat(file.fileno()).st_size)
+            offer = messages.Offer(pack.read_pack_id(path), base, os.fstat(file.fileno()).st_size)
             terms, chunks = self._policy.terms(client), _Chunks(file)
             is_urgent = terms.uses_uplink and await self._policy.is_urgent(client, want.digest)
             traffic = pacing.Traffic.URGENT if is_urgent else pacing.Traffic.ARTIFACTS

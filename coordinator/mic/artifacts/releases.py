@@ -29,7 +29,7 @@ async def ensure_current_release(ctx: context.RequestContext, caller: context.Ca
         folder is not None
         and f"{release.FAMILY}/{program.VERSION}" not in catalogue.from_context(ctx).records
     ):
-        source, description = await anyio.to_thread.run_sync(release.in_folder, folder)
+        source, description = await anyio.to_thread.run_sync(release.load_from_folder, folder)
         request = artifacts.Put(
             name=description.name, digest=manifest.digest(manifest.encode(source.entries))
         )

@@ -87,7 +87,7 @@ async def put(
     """Store uploaded content under its name. Raises `NotAllowedError` if the name is reserved for releases and the
     caller may not upgrade Tiercast, and the errors of `name_content`.
     """
-    is_reserved = release.FAMILY in {retention.family(request.name), request.name.partition("/")[0]}
+    is_reserved = release.FAMILY in {retention.unversioned_name(request.name), request.name.partition("/")[0]}
     if is_reserved and not permissions.allows(
         caller.person, routes.BY_VERB[base.Verb.UPGRADE], ctx.master_domain
     ):

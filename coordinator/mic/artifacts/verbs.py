@@ -133,7 +133,7 @@ async def download(
     except OSError as error:
         raise worker.translate_os_error(error) from error
     if offset + len(data) >= size:
-        store.retire(path)
+        store.mark_pack_expired(path)
     return artifacts.Content(record.digest, pack_id, size, data)
 
 

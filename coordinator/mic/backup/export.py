@@ -194,7 +194,7 @@ async def _read_whole(content: artifact_cache.ArtifactCache, request: backups.Re
             return backups.Chunk(backups.MISSING)
     chunk = await anyio.to_thread.run_sync(_read, path, request)
     if request.offset + len(chunk.data) >= chunk.size:
-        store.retire(path)
+        store.mark_pack_expired(path)
     return chunk
 
 

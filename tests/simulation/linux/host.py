@@ -153,6 +153,6 @@ class _DiskWorker:
 async def _run_artifact_task(artifacts, task):
     await asyncio.sleep(0.05)
     try:
-        return worker.perform(artifacts, task)
+        return worker.run_in_process(artifacts, task)
     except OSError as problem:
         raise worker.translate_os_error(problem) from problem

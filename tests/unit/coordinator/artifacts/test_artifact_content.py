@@ -106,7 +106,7 @@ def test_a_modified_base_is_distinguished_from_a_damaged_pack(pair, name):
     artifact_trees.overwrite(pair.receiver.files(pair.old) / name, bytes(len(OLD[name])))
     with pytest.raises(pack.DamagedBaseError):
         pair.ship(pair.new, pair.old)
-    assert retention.bases(pair.receiver.list_artifacts(), pair.new, "shop") == ()
+    assert retention.patch_base_candidates(pair.receiver.list_artifacts(), pair.new, "shop") == ()
     pair.ship(pair.new)
     assert artifact_trees.read_tree(pair.receiver.files(pair.new)) == pair.expected
 
@@ -133,7 +133,7 @@ def test_a_repair_replaces_only_the_damaged_files(pair):
     folder = pair.receiver.files(pair.old)
     inodes = [path.stat().st_ino for path in (folder, folder / "same")]
     artifact_trees.overwrite(folder / "app.bin", b"rot")
-    store.unprotect(folder)
+    store.make_folders_writable(folder)
     shutil.rmtree(folder / "shop-1.9.info")
     with pytest.raises(errors.DamagedError):
         content.verify(pair.receiver, pair.old)
@@ -153,7 +153,7 @@ def test_an_import_that_would_fill_the_disk_is_not_begun(pair, monkeypatch):
 
 def test_only_versions_of_the_same_application_are_offered_as_bases():
     held = [store.StoredArtifact(name, name, 0, 0) for name in ("shop/1", "till/1", "shop-2.0", "shop/3")]
-    assert retention.bases(held, "shop/3", "shop/3") == ("shop/1", "shop-2.0")
+    assert retention.patch_base_candidates(held, "shop/3", "shop/3") == ("shop/1", "shop-2.0")
 
 
 def test_a_relay_keeps_pinned_and_recent_versions():

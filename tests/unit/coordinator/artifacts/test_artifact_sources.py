@@ -56,7 +56,7 @@ def zip_of(*members, system=3):
 def unpacked(tmp_path, data):
     (tmp_path / "archive").write_bytes(data)
     (tmp_path / "scratch").mkdir(exist_ok=True)
-    return archives.read(tmp_path / "archive", tmp_path / "scratch")
+    return archives.unpack(tmp_path / "archive", tmp_path / "scratch")
 
 
 def extracted(tmp_path, source):
@@ -200,7 +200,7 @@ def test_an_archive_is_read_from_a_pipe(tmp_path):
     os.write(writing, gzip.compress(WHOLE))
     os.close(writing)
     with os.fdopen(reading, "rb") as pipe:
-        assert archives.read_stream(pipe, "pipe", tmp_path).entries == unpacked(tmp_path, WHOLE).entries
+        assert archives.unpack_stream(pipe, "pipe", tmp_path).entries == unpacked(tmp_path, WHOLE).entries
 
 
 def test_an_unsupported_form_is_named(tmp_path):
@@ -236,7 +236,7 @@ def test_current_byte_code_stays_valid_and_outdated_byte_code_stays_invalid(tmp_
         os.utime(build / f"{name}.py", (1e9, 1e9))
         py_compile.compile(build / f"{name}.py", invalidation_mode=py_compile.PycInvalidationMode.TIMESTAMP)
     (build / "edited.py").write_text("TAX = 20\n")
-    extracted(tmp_path, byte_code.with_hashes(sources.read(build), tmp_path))
+    extracted(tmp_path, byte_code.convert_to_hash_based(sources.read(build), tmp_path))
     command = [sys.executable, "-BESv", "-c", "import current, edited; print(current.TAX, edited.TAX)"]
     done = subprocess.run(command, cwd=tmp_path / "out", capture_output=True, text=True, check=True)
     assert done.stdout == "19 20\n"

@@ -59,7 +59,7 @@ def head_office(tmp_path):
 
 def test_equal_files_become_one_file_whatever_their_names_and_applications(head_office):
     before = head_office.trees()
-    sharing.share(head_office.store)
+    sharing.link_identical_files(head_office.store)
     assert head_office.file("shop/1", "b").samefile(head_office.file("till/1", "lib/other-name"))
     assert head_office.file("shop/1", "a").samefile(head_office.file("shop/3", "twin"))
     assert (head_office.trees(), head_office.store.unshared_digests()) == (before, frozenset())
@@ -71,16 +71,16 @@ def test_a_damaged_file_is_replaced_instead_of_shared(head_office):
     before = head_office.trees()
     for name in ("shop/3", "till/1"):
         artifact_trees.overwrite(head_office.file(name, "b" if name == "shop/3" else "lib/other-name"), C)
-    sharing.share(head_office.store)
+    sharing.link_identical_files(head_office.store)
     assert head_office.trees() == before
 
 
 def test_repairing_one_artifact_repairs_all_that_share_the_damaged_file(head_office):
     before = head_office.trees()
-    sharing.share(head_office.store)
+    sharing.link_identical_files(head_office.store)
     artifact_trees.overwrite(head_office.file("shop/1", "b"), b"rot")
     head_office.upload("till/1", "again")
-    sharing.share(head_office.store)
+    sharing.link_identical_files(head_office.store)
     assert head_office.trees() == before
 
 
@@ -93,9 +93,9 @@ def test_a_link_that_fails_leaves_the_copy(head_office, monkeypatch, code, is_re
     monkeypatch.setattr(os, "link", fail)
     if is_repeated:
         with pytest.raises(OSError, match="No space"):
-            sharing.share(head_office.store)
+            sharing.link_identical_files(head_office.store)
     else:
-        sharing.share(head_office.store)
+        sharing.link_identical_files(head_office.store)
     assert (head_office.trees(), bool(head_office.store.unshared_digests())) == (before, is_repeated)
 
 

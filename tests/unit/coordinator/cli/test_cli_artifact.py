@@ -58,7 +58,9 @@ def test_a_download_is_verified_and_never_overwrites_or_leaves_anything(shell, b
     path = artifact_trees.write_pack(tmp_path / "pack", source)
 
     def get(data, folder):
-        content = artifacts.Content(artifact_trees.digest_of(source), pack.identity(path), len(data), data)
+        content = artifacts.Content(
+            artifact_trees.digest_of(source), pack.read_pack_id(path), len(data), data
+        )
         shell.system.answers[Verb.ARTIFACT_DOWNLOAD] = content
         return shell.run("artifact", "get", "shop/2", "-o", str(folder)).exit
 

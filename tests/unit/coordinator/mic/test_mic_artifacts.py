@@ -46,7 +46,7 @@ class System(branches.Chain):
             folder if folder.exists() else artifact_trees.write_tree(folder, {"v": text.encode()})
         )
         path = artifact_trees.write_pack(self.folder / "pack", source)
-        return artifact_trees.digest_of(source), pack.identity(path), path.read_bytes()
+        return artifact_trees.digest_of(source), pack.read_pack_id(path), path.read_bytes()
 
     async def put(self, name, text):
         digest, pack_id, data = self.packed(text)

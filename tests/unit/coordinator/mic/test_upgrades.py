@@ -51,11 +51,11 @@ class System(branches.Chain):
         )
 
     async def upload(self, version, **described):
-        source, description = release.in_folder(
+        source, description = release.load_from_folder(
             small_releases.folder(self.folder, version, platform=PLATFORM, **described)
         )
         path = artifact_trees.write_pack(self.folder / "pack", source)
-        pack_id, data = pack.identity(path), path.read_bytes()
+        pack_id, data = pack.read_pack_id(path), path.read_bytes()
         await self.ask(Verb.ARTIFACT_UPLOAD, artifacts.UploadPart(pack=pack_id, size=len(data), data=data))
         put = artifacts.Put(name=description.name, digest=artifact_trees.digest_of(source), pack=pack_id)
         assert (await self.ask(Verb.ARTIFACT_PUT, put))[0] == ""

@@ -35,7 +35,7 @@ def test_an_archive_installs_and_repairs_itself_and_stays_the_same_artifact(tmp_
     assert install(path, prefix).returncode == 0
     assert run(prefix / "bin" / "tiercast", "version").stdout == "1.0\n"
     (scratch := tmp_path / "scratch").mkdir()
-    uploaded, _ = release.in_archive(archives.read(path, scratch))
+    uploaded, _ = release.load_from_archive(archives.unpack(path, scratch))
     artifacts = store.Store(tmp_path / "store")
     content.import_release(artifacts, prefix / "versions" / "1.0" / "release")
     assert artifacts.has(manifest.digest(manifest.encode(uploaded.entries)))
