@@ -44,7 +44,7 @@ class Measure(msgspec.Struct, frozen=True, kw_only=True):
     def format_value(self) -> str:
         """Format the value for display, without the unit, which is part of the name."""
         if "bytes" in self.figure:
-            return printing.size(round(self.value))
+            return printing.format_size(round(self.value))
         return f"{self.value:,.0f}" if self.value >= _WHOLE else f"{self.value:.4g}"
 
     @property

@@ -103,52 +103,79 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.artifacts.transfer": "Window=CongestionWindow",
     "coordinator.artifacts.worker": "perform=run_in_process translated=translate_os_error",
-    "coordinator.cli.commands.admin": "done=print_result role_at=format_role",
-    "coordinator.cli.commands.configuration.change": "Change.carry_out=execute",
-    "coordinator.cli.commands.configuration.defaults": "offline=offline_system traced=compile_traced",
+    "coordinator.cli.commands.admin": "done=print_change_result role_at=format_role",
+    "coordinator.cli.commands.configuration.change": "Change=ChangeSubmitter ChangeSubmitter.carry_out=execute",
+    "coordinator.cli.commands.configuration.defaults": "offline=compile_target_system traced=compile_traced",
+    "coordinator.cli.commands.configuration.documents": "Verdict=ValidationOutput",
     "coordinator.cli.commands.configuration.history_diff": "say=print_history",
+    "coordinator.cli.commands.configuration.in_steps": (
+        "check=refuse_risky_migration fields=migration_request_fields is_refusal=may_be_rule_refusal "
+        "question=confirmation_prompt"
+    ),
     "coordinator.cli.commands.configuration.plan": "judged=send_document requested=request_plan whole=full_plan_command",
     "coordinator.cli.commands.configuration.prepared": "LOOK_S=POLL_S TOLD=MAX_LISTED chosen=check_options number=revision_number whole=combined_json",
     "coordinator.cli.commands.configuration.review": (
         "ChangeOptions.removing=removal_limit Choice=ChangeOptions agrees=confirm_plan "
-        "confirmed=confirm_action must_be_able_to_ask=require_prompt planned_by=fetch_plan "
+        "confirmed=confirm_action must_be_able_to_ask=require_terminal_or_yes planned_by=fetch_plan "
         "planned_rollback=fetch_rollback_plan"
     ),
-    "coordinator.cli.commands.configuration.rollout_options": "as_typed=to_command_line keeps_alone=has_only_keep",
+    "coordinator.cli.commands.configuration.rollout_options": (
+        "as_typed=to_command_line fields=pop_request_fields keeps_alone=has_only_keep "
+        "of_request=extract_from_request to_save=for_plan_file with_saved=merge_saved_options"
+    ),
     "coordinator.cli.commands.enroll": "Enrolled=Enrollment",
     "coordinator.cli.commands.events": "events_of=parse_events",
+    "coordinator.cli.commands.keys.kv_copy": "Pair=ImportEntry",
     "coordinator.cli.commands.keys.kv_lock": "Lease.renewed=renewed_at Ran=CommandResult",
-    "coordinator.cli.commands.keys.kv_programs": "ending_by_signals=exit_on_signals passing_signals=forward_signals",
-    "coordinator.cli.commands.keys.kv_published": "local=local_options local_write=local_write_options wait=wait_options",
+    "coordinator.cli.commands.keys.kv_outbox": "note_ages=warn_of_offline_reporters",
+    "coordinator.cli.commands.keys.kv_programs": (
+        "Runner=ProgramRequiredCommand ending_by_signals=exit_on_signals passing_signals=forward_signals "
+        "run_for=run_command_for_event"
+    ),
+    "coordinator.cli.commands.keys.kv_published": (
+        "check=require_published events=watch_local_events local=local_options "
+        "local_write=local_write_options page=read_local_page reject_revision=reject_rev_with_local "
+        "wait=wait_options"
+    ),
+    "coordinator.cli.commands.keys.kv_requests": "changes=watch_changes",
     "coordinator.cli.commands.keys.user_command": "started=start",
     "coordinator.cli.commands.lists": "counted=format_counts",
     "coordinator.cli.commands.logs": "moment=format_time",
     "coordinator.cli.commands.past_events": "say=print_events transition=format_transition",
     "coordinator.cli.commands.program_files": "again=renewal_request request=signing_request system=load_context",
-    "coordinator.cli.commands.remote.inputs": "Shared=SharedInput",
+    "coordinator.cli.commands.remote.copy": "Copy=ResumableDownload",
+    "coordinator.cli.commands.remote.inputs": "Pump=StreamedInput Shared=SharedInput",
     "coordinator.cli.commands.remote.port_forward": "LOOK_S=POLL_S",
-    "coordinator.cli.commands.remote.progress": "Progress.check_patience=check_timeout",
-    "coordinator.cli.commands.remote.results": "Lines=LinePrinter",
-    "coordinator.cli.commands.remote.sessions": "Sessions.kept_alive=keep_alive",
-    "coordinator.cli.commands.remote.terminal": "LOOK_S=POLL_S attached=attach",
+    "coordinator.cli.commands.remote.progress": "Progress.check_patience=check_timeout failure=unresumable_session_error",
+    "coordinator.cli.commands.remote.results": "Lines=LinePrinter Result.causes=detail_notes Result.truncation=truncation_notice",
+    "coordinator.cli.commands.remote.sessions": "Sessions.kept_alive=keep_alive Sessions.sibling=copy_for_thread",
+    "coordinator.cli.commands.remote.terminal": "LOOK_S=POLL_S attached=forward_stdin",
     "coordinator.cli.commands.restart": "Rolling=RollingRestart",
     "coordinator.cli.commands.status": "of_rollout=print_rollout",
     "coordinator.cli.commands.switchover": "LOOK_S=POLL_S",
-    "coordinator.cli.exits": "of_steps=of_staged_state",
+    "coordinator.cli.commands.upgrade": "view=fetch_upgrade_view",
+    "coordinator.cli.completion": "accounts=complete_accounts known_contexts=complete_contexts",
+    "coordinator.cli.empty_list": "explain=report_unknown_names explain_type=report_unused_role_type",
+    "coordinator.cli.exits": "of_steps=of_staged_state of_sync=of_server_state",
     "coordinator.cli.fleet": (
-        "Offline=SkippedRoles SkippedRoles.reachable=filter_reachable names_several=has_several_values "
-        "nothing_selected=no_match_error"
+        "Offline=SkippedRoles SkippedRoles.reachable=filter_reachable copies=find_generated_roles "
+        "names_several=has_several_values nothing_selected=no_match_error pages=fetch_all_pages "
+        "selectors=selector_options targets=select_roles unknown_names=unknown_name_errors "
+        "with_copies=select_with_short_names"
     ),
     "coordinator.cli.line_breaks": "fitted=wrap",
-    "coordinator.cli.main": "Listed=CommandSummary contributed=load_plugin",
+    "coordinator.cli.main": "Listed=CommandHelpEntry contributed=load_plugin",
     "coordinator.cli.migration_wait": "Waited=WaitResult",
-    "coordinator.cli.options": "Place=Endpoint about_server=call_with_server entries=split_entries together=combine",
+    "coordinator.cli.options": (
+        "Place=Endpoint about_server=call_with_server entries=split_entries selector=selector_option "
+        "system_or_server=connection_and_on_options together=combine"
+    ),
     "coordinator.cli.output.condition_text": "of=from_view ready=ready_count words=format_line",
     "coordinator.cli.output.machine_text": "described=describe",
-    "coordinator.cli.output.plan_text": "offer_instead=suggest_alternative say=print_plan tell=print_to_stderr",
+    "coordinator.cli.output.plan_text": "offer_instead=suggest_isolated_change say=print_plan tell=print_to_stderr",
     "coordinator.cli.output.printing": (
         "moment=format_time output=output_option painted=colour_column say_structured=print_structured "
-        "short=short_digest since=format_since structured=format_structured"
+        "short=short_digest since=format_since size=format_size structured=format_structured"
     ),
     "coordinator.cli.output.role_text": "described=describe ending=format_exit",
     "coordinator.cli.output.rollouts": (
@@ -160,14 +187,21 @@ BY_MODULE: dict[str, str] = {
     "coordinator.cli.password_prompt": (
         "chosen=read_new_password present=read_current_password proven=try_variants typed_twice=prompt_twice"
     ),
-    "coordinator.cli.plan_file": "Saved=SavedPlan SavedPlan.planned=to_plan saved=from_plan",
+    "coordinator.cli.plan_file": "Saved=SavedPlan SavedPlan.planned=to_plan check=check_applicable saved=from_plan",
     "coordinator.cli.polling": "retrying=retry_line",
     "coordinator.cli.rollout_wait": "Waited=WaitResult",
     "coordinator.cli.session": "uncoloured=strip_colours",
+    "coordinator.cli.short_help": "option=help_all_option shows_all=is_full_help_requested",
     "coordinator.cli.sources": "Named=DocumentRef named=from_arguments",
-    "coordinator.cli.streams": "mend=repair",
+    "coordinator.cli.sso_login": "origin=redirect_origin",
+    "coordinator.cli.streams": "close_output=redirect_stdout_to_null mend=repair",
     "coordinator.cli.text_editor": "EditedFiles.changed=has_changes REMARK=COMMENT_PREFIX Texts=EditedFiles",
+    "coordinator.cli.until": "fields=to_request_fields",
     "coordinator.cli.usage_errors": "explained=explain plain=restyle",
+    "coordinator.cli.usage_hints": (
+        "argument=for_unexpected_argument choice=for_invalid_choice in_directory=add_dir_option "
+        "option=for_unknown_option"
+    ),
     "coordinator.client.https": "address=parse_address shows=find_verified_server",
     "coordinator.client.key_requests": "ahead=waiters_ahead coded=to_base64 delivery=await_delivery queue_of=lock_queue_prefix",
     "coordinator.client.local_socket": "checked=check_response unreachable=unreachable_error",

@@ -88,7 +88,7 @@ def _with_range(median: measures.Measure | None, figures: Sequence[measures.Meas
 
 def format_figure(measure: measures.Measure) -> str:
     if measure.figure.endswith("_bytes"):
-        return printing.size(round(measure.value))
+        return printing.format_size(round(measure.value))
     if measure.figure.endswith("_count"):
         return f"{measure.value:,.0f}"
     value_ms = measure.value / 1000 if measure.figure.endswith("_us") else measure.value

@@ -24,7 +24,7 @@ def of(row: msgspec.Struct, foreign: float) -> list[measures.Measure]:
 def _named(row: msgspec.Struct) -> tuple[str, Mapping[str, float]]:
     match row:
         case load.Row():
-            size, members = printing.size(row.size_bytes), printing.count(row.members, "member")
+            size, members = printing.format_size(row.size_bytes), printing.count(row.members, "member")
             return f"{row.system}, {members}, {printing.count(row.clients, 'client')}, {size}", {
                 "per_put_ms": 1000 / row.puts_per_s,
                 "p50_ms": row.p50_ms,

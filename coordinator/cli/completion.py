@@ -26,7 +26,7 @@ NAMES = 200
 
 def sites(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_ask(f"{api_client.CFG}/status")).as_(base.StatusView)
+        view = client.call(_build_quick_request(f"{api_client.CFG}/status")).as_(base.StatusView)
         return (site.site for site in view.sites)
 
     return _complete(context, begun, found)
@@ -35,7 +35,7 @@ def sites(context: click.Context, _parameter: click.Parameter, begun: str) -> li
 def servers(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
         query = urllib.parse.urlencode({"limit": 1000})
-        view = client.call(_ask(f"{api_client.CFG}/servers?{query}")).as_(views.ServersView)
+        view = client.call(_build_quick_request(f"{api_client.CFG}/servers?{query}")).as_(views.ServersView)
         return (server.server for server in view.servers)
 
     return _complete(context, begun, found)
@@ -44,7 +44,7 @@ def servers(context: click.Context, _parameter: click.Parameter, begun: str) -> 
 def roles(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
         query = urllib.parse.urlencode({"limit": 1000})
-        view = client.call(_ask(f"{api_client.CFG}/roles?{query}")).as_(views.RolesView)
+        view = client.call(_build_quick_request(f"{api_client.CFG}/roles?{query}")).as_(views.RolesView)
         return (row.role for row in view.roles)
 
     return _complete(context, begun, found)
@@ -52,7 +52,7 @@ def roles(context: click.Context, _parameter: click.Parameter, begun: str) -> li
 
 def groups(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_ask(f"{api_client.CFG}/status")).as_(base.StatusView)
+        view = client.call(_build_quick_request(f"{api_client.CFG}/status")).as_(base.StatusView)
         return (group.group for group in view.groups)
 
     return _complete(context, begun, found)
@@ -60,7 +60,7 @@ def groups(context: click.Context, _parameter: click.Parameter, begun: str) -> l
 
 def secrets(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_ask(f"{api_client.ADMIN}/secrets")).as_(secret_types.Listing)
+        view = client.call(_build_quick_request(f"{api_client.ADMIN}/secrets")).as_(secret_types.Listing)
         return (secret.name for secret in view.secrets)
 
     return _complete(context, begun, found)
@@ -68,21 +68,23 @@ def secrets(context: click.Context, _parameter: click.Parameter, begun: str) -> 
 
 def artifacts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_ask(f"{api_client.ADMIN}/artifacts")).as_(artifact_types.Artifacts)
+        view = client.call(_build_quick_request(f"{api_client.ADMIN}/artifacts")).as_(
+            artifact_types.Artifacts
+        )
         return (artifact.name for artifact in view.artifacts)
 
     return _complete(context, begun, found)
 
 
-def accounts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+def complete_accounts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_ask(f"{api_client.ADMIN}/people")).as_(people.PeopleView)
+        view = client.call(_build_quick_request(f"{api_client.ADMIN}/people")).as_(people.PeopleView)
         return dict.fromkeys(person.name for person in view.people)
 
     return _complete(context, begun, found)
 
 
-def known_contexts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+def complete_contexts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     """Complete a context's name from the contexts file, without sending a request."""
     console = context.find_object(session.Session)
     if console is None:
@@ -96,13 +98,13 @@ def known_contexts(context: click.Context, _parameter: click.Parameter, begun: s
 
 def revisions(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_ask(f"{api_client.CFG}/revisions")).as_(base.HistoryView)
+        view = client.call(_build_quick_request(f"{api_client.CFG}/revisions")).as_(base.HistoryView)
         return (str(revision.version.revision) for revision in view.revisions)
 
     return _complete(context, begun, found)
 
 
-def _ask(path: str) -> api_client.Ask:
+def _build_quick_request(path: str) -> api_client.Ask:
     return api_client.Ask(path=path, timeout_s=PATIENCE_S, patient=False)
 
 

@@ -11,7 +11,7 @@ from coordinator.config import findings, selection
 from coordinator.support import name_lists
 
 
-def explain(
+def report_unknown_names(
     console: session.Session,
     client: api_client.Client,
     selector: selection.Selector,
@@ -23,11 +23,11 @@ def explain(
     """
     if not is_empty and not fleet.has_several_values(selector):
         return
-    for error in fleet.unknown_names(client, selector):
+    for error in fleet.unknown_name_errors(client, selector):
         console.message(f"{error.message}\n  hint: {error.hint}")
 
 
-def explain_type(console: session.Session, client: api_client.Client, kind: str) -> None:
+def report_unused_role_type(console: session.Session, client: api_client.Client, kind: str) -> None:
     """If no role has one of the types in the list `kind`, say so and suggest a similar type that is in use."""
     view = client.call(api_client.Ask(path=f"{api_client.CFG}/roles?limit=1")).as_(views.RolesView)
     for name in name_lists.split(kind):

@@ -3,7 +3,7 @@
 from click import shell_completion
 
 
-class _OrFiles(shell_completion.ShellComplete):
+class _FileFallbackCompletion(shell_completion.ShellComplete):
     def get_completions(self, args: list[str], incomplete: str) -> list[shell_completion.CompletionItem]:
         items = super().get_completions(args, incomplete)
         if items or incomplete.startswith("-"):
@@ -14,4 +14,4 @@ class _OrFiles(shell_completion.ShellComplete):
 def register() -> None:
     """Replace click's completion for each supported shell."""
     for shell in (shell_completion.BashComplete, shell_completion.ZshComplete, shell_completion.FishComplete):
-        shell_completion.add_completion_class(type(shell.__name__, (_OrFiles, shell), {}))
+        shell_completion.add_completion_class(type(shell.__name__, (_FileFallbackCompletion, shell), {}))

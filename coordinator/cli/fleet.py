@@ -3,8 +3,8 @@ offline.
 
 A command uses this module as follows:
 
-- The decorator `@fleet.selectors` adds the selector options.
-- `fleet.targets` returns the selected roles.
+- The decorator `@fleet.selector_options` adds the selector options.
+- `fleet.select_roles` returns the selected roles.
 - The command acts on the reachable servers, and records the unreachable servers in an `SkippedRoles` object.
 - `SkippedRoles.finish()` lists the skipped servers and returns the exit code.
 """
@@ -31,13 +31,13 @@ _Result = TypeVar("_Result")
 PAGE = 1_000
 SERVERS_LISTED = 100  # offline servers that get their own line
 _OPTIONS = (
-    options.selector("--site", metavar="SITE", shell_complete=completion.sites,
+    options.selector_option("--site", metavar="SITE", shell_complete=completion.sites,
                      help="Select sites by name or pattern. Separate several values with commas, or repeat the option."),
-    options.selector("--on", metavar="SERVER", shell_complete=completion.servers,
+    options.selector_option("--on", metavar="SERVER", shell_complete=completion.servers,
                      help="Select servers by name or pattern. Separate several values with commas, or repeat the option."),
     click.option("--label", multiple=True, callback=options.split_entries, metavar="KEY=VALUE",
                      help="Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY alone for any value. Can be repeated."),
-    options.selector("--like", metavar="TEMPLATE",
+    options.selector_option("--like", metavar="TEMPLATE",
                      help="Select the roles that are based on this template. If no role is based on TEMPLATE, the value is matched against role names instead."),
 )  # fmt: skip
 
@@ -52,7 +52,7 @@ class Target(msgspec.Struct, frozen=True):
     type: str = ""
 
 
-def selectors(command: Callable[..., int]) -> Callable[..., int]:
+def selector_options(command: Callable[..., int]) -> Callable[..., int]:
     """Add the options `--site`, `--on`, `--label` and `--like` to a command. The command receives their values
     together in the parameter `selector`.
     """
@@ -65,7 +65,7 @@ def selectors(command: Callable[..., int]) -> Callable[..., int]:
     return options.combine(*_OPTIONS)(with_selector)
 
 
-def pages(
+def fetch_all_pages(
     client: api_client.Client, kind: str, selector: selection.Selector, extra: Mapping[str, str] | None = None
 ) -> dict[str, Any]:
     """Fetch all pages of a list from the API, and merge them into one response. `kind` is `servers`, `nodes`,
@@ -84,7 +84,9 @@ def pages(
 
 def servers(client: api_client.Client, selector: selection.Selector) -> tuple[base.ServerView, ...]:
     """Return the servers that a selector matches."""
-    return msgspec.convert(pages(client, "servers", selector)["servers"], tuple[base.ServerView, ...])
+    return msgspec.convert(
+        fetch_all_pages(client, "servers", selector)["servers"], tuple[base.ServerView, ...]
+    )
 
 
 def describe_role(client: api_client.Client, role: str) -> programs.RoleDescribed:
@@ -102,7 +104,7 @@ def is_pattern(word: str) -> bool:
     return bool(set(word) & set("*?["))
 
 
-def copies(client: api_client.Client, word: str, selector: selection.Selector) -> list[Target]:
+def find_generated_roles(client: api_client.Client, word: str, selector: selection.Selector) -> list[Target]:
     """Return the selected roles that were generated from the role that the document calls `word`, such as `b001-shop`
     for `shop` or, if there is none, `b001-shop-1`. The result is empty if a selected role has exactly this name.
     """
@@ -115,7 +117,7 @@ def copies(client: api_client.Client, word: str, selector: selection.Selector) -
     return [Target(row.role, row.server, row.site, row.state, row.type) for row in generated]
 
 
-def with_copies(
+def select_with_short_names(
     client: api_client.Client,
     words: Sequence[str],
     selector: selection.Selector,
@@ -130,14 +132,17 @@ def with_copies(
     except errors.TiercastError as error:
         if api_client.code_of(error) != "not_found":
             raise
-        by_word = ([target.role for target in copies(client, word, selector)] or [word] for word in typed)
+        by_word = (
+            [target.role for target in find_generated_roles(client, word, selector)] or [word]
+            for word in typed
+        )
         generated = tuple(dict.fromkeys(name for names in by_word for name in names))
         if generated == typed:
             raise
     return select(generated)
 
 
-def targets(
+def select_roles(
     client: api_client.Client, words: Sequence[str], selector: selection.Selector, role_type: str = ""
 ) -> list[Target]:
     """Return the roles that match both the selector and one of the names or patterns in `words`.
@@ -175,7 +180,8 @@ def _matching(rows: Sequence[views.RoleRow], word: str, role_type: str) -> list[
     return [
         row
         for row in rows
-        if fnmatch.fnmatchcase(row.role, word) and (not is_pattern(word) or _is_candidate(row, role_type))
+        if fnmatch.fnmatchcase(row.role, word)
+        and (not is_pattern(word) or _matches_role_type(row, role_type))
     ]
 
 
@@ -183,7 +189,7 @@ def require_known_names(client: api_client.Client, selector: selection.Selector)
     """Raise `NotFoundError` if one of several values of `--site` or `--on` matches nothing. A single unknown value
     needs no check, because the selection is then empty.
     """
-    if has_several_values(selector) and (unknown := next(unknown_names(client, selector), None)):
+    if has_several_values(selector) and (unknown := next(unknown_name_errors(client, selector), None)):
         raise unknown
 
 
@@ -192,7 +198,7 @@ def has_several_values(selector: selection.Selector) -> bool:
     return "," in selector.site + selector.server
 
 
-def _is_candidate(row: views.RoleRow, role_type: str) -> bool:
+def _matches_role_type(row: views.RoleRow, role_type: str) -> bool:
     return (
         row.type.removeprefix(own_packages.PREFIX) == role_type
         if role_type
@@ -206,14 +212,14 @@ def no_match_error(
     """Return the error to raise when the selectors and names match nothing. If a site, server or role seems to be
     mistyped, the error names it.
     """
-    if unknown := next(unknown_names(client, selector), None):
+    if unknown := next(unknown_name_errors(client, selector), None):
         return unknown
     if not words:
         return errors.NotFoundError(
             "no server matches all the selectors",
             hint="run `tiercast servers` with one selector at a time to see what each selector matches",
         )
-    known = [row.role for row in _roles(client, selector) if _is_candidate(row, role_type)]
+    known = [row.role for row in _roles(client, selector) if _matches_role_type(row, role_type)]
     noun = role_type or "role"
     scope = "" if selector == selection.Selector() else " on the selected servers"
     otherwise = (
@@ -227,7 +233,9 @@ def no_match_error(
     )
 
 
-def unknown_names(client: api_client.Client, selector: selection.Selector) -> Iterator[errors.NotFoundError]:
+def unknown_name_errors(
+    client: api_client.Client, selector: selection.Selector
+) -> Iterator[errors.NotFoundError]:
     """Yield an error with a suggestion for each value of `--site` and `--on` that matches nothing."""
     if not selector.site and not selector.server:
         return
@@ -243,7 +251,7 @@ def unknown_names(client: api_client.Client, selector: selection.Selector) -> It
 
 
 def _roles(client: api_client.Client, selector: selection.Selector) -> tuple[views.RoleRow, ...]:
-    return msgspec.convert(pages(client, "roles", selector)["roles"], tuple[views.RoleRow, ...])
+    return msgspec.convert(fetch_all_pages(client, "roles", selector)["roles"], tuple[views.RoleRow, ...])
 
 
 def server_is_unreachable(error: errors.TiercastError) -> bool:

@@ -27,7 +27,7 @@ ENTRY_POINTS = "tiercast.commands"
 TRACE = "TIERCAST_TRACE"
 
 
-class CommandSummary(msgspec.Struct, frozen=True):
+class CommandHelpEntry(msgspec.Struct, frozen=True):
     """The description of a command in `tiercast --help`. It is stored separately from the command, so that printing
     the help does not import every command.
     """
@@ -39,151 +39,155 @@ class CommandSummary(msgspec.Struct, frozen=True):
 
 
 _COMMANDS = "coordinator.cli.commands"
-COMMANDS: dict[str, CommandSummary] = {
-    "status": CommandSummary(
+COMMANDS: dict[str, CommandHelpEntry] = {
+    "status": CommandHelpEntry(
         "daily", f"{_COMMANDS}.status:status", "Show whether all servers run the active revision"
     ),
-    "describe": CommandSummary(
+    "describe": CommandHelpEntry(
         "daily", f"{_COMMANDS}.describe:describe", "Show the details of a server or a role"
     ),
-    "logs": CommandSummary("daily", f"{_COMMANDS}.logs:logs", "Print the output of programs"),
-    "events": CommandSummary("daily", f"{_COMMANDS}.events:events", "Show recent events, or follow new ones"),
-    "plan": CommandSummary(
+    "logs": CommandHelpEntry("daily", f"{_COMMANDS}.logs:logs", "Print the output of programs"),
+    "events": CommandHelpEntry(
+        "daily", f"{_COMMANDS}.events:events", "Show recent events, or follow new ones"
+    ),
+    "plan": CommandHelpEntry(
         "daily", f"{_COMMANDS}.configuration.plan:plan", "Show what applying a document would change"
     ),
-    "apply": CommandSummary(
+    "apply": CommandHelpEntry(
         "daily",
         f"{_COMMANDS}.configuration.apply:apply",
         "Make a document the active revision and wait for its rollout",
     ),
-    "rollback": CommandSummary(
+    "rollback": CommandHelpEntry(
         "daily", f"{_COMMANDS}.configuration.apply:rollback", "Roll back to an earlier revision"
     ),
-    "artifact": CommandSummary(
+    "artifact": CommandHelpEntry(
         "daily", f"{_COMMANDS}.artifact:artifact", "Upload and manage application releases"
     ),
-    "restart": CommandSummary("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
-    "jobs": CommandSummary("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
-    "run": CommandSummary("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
-    "exec": CommandSummary("daily", f"{_COMMANDS}.remote.execute:execute", "Run a command on servers"),
-    "cp": CommandSummary(
+    "restart": CommandHelpEntry("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
+    "jobs": CommandHelpEntry("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
+    "run": CommandHelpEntry("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
+    "exec": CommandHelpEntry("daily", f"{_COMMANDS}.remote.execute:execute", "Run a command on servers"),
+    "cp": CommandHelpEntry(
         "daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from or to a role's state directory"
     ),
-    "port-forward": CommandSummary(
+    "port-forward": CommandHelpEntry(
         "daily", f"{_COMMANDS}.remote.port_forward:port_forward", "Forward a local port to a port of a server"
     ),
-    "web": CommandSummary("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
-    "sites": CommandSummary("look", f"{_COMMANDS}.lists:sites", "List sites"),
-    "servers": CommandSummary("look", f"{_COMMANDS}.lists:servers", "List servers"),
-    "roles": CommandSummary("look", f"{_COMMANDS}.lists:roles", "List roles"),
-    "services": CommandSummary(
+    "web": CommandHelpEntry("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
+    "sites": CommandHelpEntry("look", f"{_COMMANDS}.lists:sites", "List sites"),
+    "servers": CommandHelpEntry("look", f"{_COMMANDS}.lists:servers", "List servers"),
+    "roles": CommandHelpEntry("look", f"{_COMMANDS}.lists:roles", "List roles"),
+    "services": CommandHelpEntry(
         "look", f"{_COMMANDS}.services:services", "List programs and whether they are ready"
     ),
-    "nodes": CommandSummary("look", f"{_COMMANDS}.lists:nodes", "List worker processes"),
-    "history": CommandSummary(
+    "nodes": CommandHelpEntry("look", f"{_COMMANDS}.lists:nodes", "List worker processes"),
+    "history": CommandHelpEntry(
         "look", f"{_COMMANDS}.configuration.revisions:history", "List revisions, newest first"
     ),
-    "show": CommandSummary(
+    "show": CommandHelpEntry(
         "look", f"{_COMMANDS}.configuration.revisions:show", "Show a revision or print its document"
     ),
-    "diff": CommandSummary(
+    "diff": CommandHelpEntry(
         "look", f"{_COMMANDS}.configuration.diff:diff", "Compare two documents or revisions"
     ),
-    "audit": CommandSummary(
+    "audit": CommandHelpEntry(
         "look", f"{_COMMANDS}.audit:audit", "Show the audit log of changes and denied requests"
     ),
-    "edit": CommandSummary(
+    "edit": CommandHelpEntry(
         "document", f"{_COMMANDS}.configuration.edit:edit", "Edit the active document and apply the result"
     ),
-    "validate": CommandSummary(
+    "validate": CommandHelpEntry(
         "document", f"{_COMMANDS}.configuration.documents:validate", "Check a document for errors, offline"
     ),
-    "compile": CommandSummary(
+    "compile": CommandHelpEntry(
         "document",
         f"{_COMMANDS}.configuration.documents:compile_",
         "Print a document with its templates expanded",
     ),
-    "explain": CommandSummary(
+    "explain": CommandHelpEntry(
         "document", f"{_COMMANDS}.configuration.explain:explain", "Show where each value of a role comes from"
     ),
-    "fmt": CommandSummary(
+    "fmt": CommandHelpEntry(
         "document", f"{_COMMANDS}.configuration.documents:fmt", "Print a document in the standard order"
     ),
-    "example": CommandSummary("document", "", "Print an example document as a starting point"),
-    "schema": CommandSummary(
+    "example": CommandHelpEntry("document", "", "Print an example document as a starting point"),
+    "schema": CommandHelpEntry(
         "document",
         f"{_COMMANDS}.configuration.documents:schema",
         "Print the document's JSON Schema, for editors",
     ),
-    "upload": CommandSummary(
+    "upload": CommandHelpEntry(
         "document", f"{_COMMANDS}.configuration.documents:upload", "Save a document as a draft"
     ),
-    "rollout": CommandSummary(
+    "rollout": CommandHelpEntry(
         "undo",
         f"{_COMMANDS}.configuration.rollout:rollout",
         "Follow, pause, resume or abort a staged rollout",
     ),
-    "confirm": CommandSummary(
+    "confirm": CommandHelpEntry(
         "undo", f"{_COMMANDS}.configuration.confirm:confirm", "Confirm a revision so that it is not reverted"
     ),
-    "migration": CommandSummary(
+    "migration": CommandHelpEntry(
         "undo", f"{_COMMANDS}.configuration.migration:migration", "Follow or control a multi-step migration"
     ),
-    "freeze": CommandSummary("undo", f"{_COMMANDS}.holds:freeze", "Reject changes until a given time"),
-    "thaw": CommandSummary("undo", f"{_COMMANDS}.holds:thaw", "End a freeze"),
-    "maintenance": CommandSummary(
+    "freeze": CommandHelpEntry("undo", f"{_COMMANDS}.holds:freeze", "Reject changes until a given time"),
+    "thaw": CommandHelpEntry("undo", f"{_COMMANDS}.holds:thaw", "End a freeze"),
+    "maintenance": CommandHelpEntry(
         "undo", f"{_COMMANDS}.holds:maintenance", "Put servers or sites into maintenance"
     ),
-    "switchover": CommandSummary(
+    "switchover": CommandHelpEntry(
         "undo", f"{_COMMANDS}.switchover:switchover", "Make a standby the active instance of its group"
     ),
-    "server": CommandSummary("server", "", "Set up, run, join and remove servers"),
-    "bundle": CommandSummary(
+    "server": CommandHelpEntry("server", "", "Set up, run, join and remove servers"),
+    "bundle": CommandHelpEntry(
         "server", f"{_COMMANDS}.bundle:bundle", "Update an offline site by carrying a file to it"
     ),
-    "token": CommandSummary(
+    "token": CommandHelpEntry(
         "server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"
     ),
-    "backup": CommandSummary(
+    "backup": CommandHelpEntry(
         "server", f"{_COMMANDS}.backup:backup", "Create and verify backups of the whole system"
     ),
-    "recovery": CommandSummary(
+    "recovery": CommandHelpEntry(
         "server",
         f"{_COMMANDS}.recovery:recovery",
         "Adopt or overwrite a site's newer revision after a restore",
     ),
-    "store": CommandSummary("server", "", "Check, back up and recover the coordinator's store"),
-    "upgrade": CommandSummary(
+    "store": CommandHelpEntry("server", "", "Check, back up and recover the coordinator's store"),
+    "upgrade": CommandHelpEntry(
         "server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"
     ),
-    "notify": CommandSummary("server", f"{_COMMANDS}.notify:notify", "Test the receivers of notifications"),
-    "compat": CommandSummary("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
-    "check-downgrade": CommandSummary(
+    "notify": CommandHelpEntry("server", f"{_COMMANDS}.notify:notify", "Test the receivers of notifications"),
+    "compat": CommandHelpEntry("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
+    "check-downgrade": CommandHelpEntry(
         "server", f"{_COMMANDS}.check_downgrade:check_downgrade", "List what stands in the way of a downgrade"
     ),
-    "login": CommandSummary(
+    "login": CommandHelpEntry(
         "people", f"{_COMMANDS}.login:login", "Log in and store the token in the current context"
     ),
-    "logout": CommandSummary("people", f"{_COMMANDS}.login:logout", "Revoke the current context's token"),
-    "whoami": CommandSummary(
+    "logout": CommandHelpEntry("people", f"{_COMMANDS}.login:logout", "Revoke the current context's token"),
+    "whoami": CommandHelpEntry(
         "people", f"{_COMMANDS}.context:whoami", "Show the account that you are logged in as"
     ),
-    "context": CommandSummary(
+    "context": CommandHelpEntry(
         "people", f"{_COMMANDS}.context:context", "Choose which system the commands connect to"
     ),
-    "admin": CommandSummary("people", f"{_COMMANDS}.admin:admin", "Manage accounts and API tokens"),
-    "sso": CommandSummary("people", f"{_COMMANDS}.sso:sso", "Configure single sign-on with OpenID Connect"),
-    "secret": CommandSummary("people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"),
-    "domains": CommandSummary("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
-    "kv": CommandSummary("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
-    "watch": CommandSummary("keys", "", "Watch the configuration of the local server"),
-    "python": CommandSummary(
+    "admin": CommandHelpEntry("people", f"{_COMMANDS}.admin:admin", "Manage accounts and API tokens"),
+    "sso": CommandHelpEntry("people", f"{_COMMANDS}.sso:sso", "Configure single sign-on with OpenID Connect"),
+    "secret": CommandHelpEntry(
+        "people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"
+    ),
+    "domains": CommandHelpEntry("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
+    "kv": CommandHelpEntry("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
+    "watch": CommandHelpEntry("keys", "", "Watch the configuration of the local server"),
+    "python": CommandHelpEntry(
         "keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"
     ),
-    "demo": CommandSummary("try", "", "Run a demonstration with two sites on this machine"),
-    "bench": CommandSummary("try", "", "Run benchmarks against other systems"),
-    "version": CommandSummary("try", f"{_COMMANDS}.about:version", "Print the version"),
-    "completion": CommandSummary(
+    "demo": CommandHelpEntry("try", "", "Run a demonstration with two sites on this machine"),
+    "bench": CommandHelpEntry("try", "", "Run benchmarks against other systems"),
+    "version": CommandHelpEntry("try", f"{_COMMANDS}.about:version", "Print the version"),
+    "completion": CommandHelpEntry(
         "try", f"{_COMMANDS}.about:completion", "Print a completion script for bash, zsh or fish"
     ),
 }
@@ -263,13 +267,13 @@ class Commands(click.Group):
         try:
             return super().invoke(context)
         except BrokenPipeError:  # only from stdout: network code raises its own errors
-            streams.close_output()
+            streams.redirect_stdout_to_null()
             raise click.exceptions.Exit(exits.Exit.NOBODY_READS) from None
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         names = _names()
         entries = {name: _help_entry(name, is_own=own_packages.PREFIX + name in names) for name in names}
-        if not short_help.shows_all(context):
+        if not short_help.is_full_help_requested(context):
             entries = {name: entry for name, entry in entries.items() if name in COMMON or entry[0] == "more"}
         for section, heading in SECTIONS.items():
             rows = [(name, summary) for name, (listed_in, summary) in entries.items() if listed_in == section]
@@ -339,7 +343,7 @@ def _print_version(context: click.Context, _parameter: click.Parameter, wanted: 
     cls=Commands,
     name="tiercast",
     context_settings={"help_option_names": ["-h", "--help"]},
-    params=[short_help.option("commands")],
+    params=[short_help.help_all_option("commands")],
     epilog="Run `tiercast --help-all` for all commands.",
 )
 @click.option(
@@ -397,20 +401,20 @@ def _report_failure(console: session.Session, error: Exception, arguments: Seque
             console.message("interrupted")
             return exits.Exit.INTERRUPTED
         case click.ClickException():
-            return _usage(console, error, arguments)
+            return _report_usage_error(console, error, arguments)
         case errors.TiercastError():
-            return _report(console, error, arguments)
+            return _report_tiercast_error(console, error, arguments)
         case OSError():
             return _report_os_error(console, error)
         case UnicodeEncodeError(
             reason="surrogates not allowed"
         ):  # Python's encoding of bytes that are not UTF-8
             hint = "check your terminal's encoding with `locale`"
-            return _report(
+            return _report_tiercast_error(
                 console, errors.UsageError("an argument of this command is not valid UTF-8", hint=hint)
             )
         case ExceptionGroup() if (
-            isinstance(first := _first(error), OSError) and error.split(OSError)[1] is None
+            isinstance(first := _first_leaf_exception(error), OSError) and error.split(OSError)[1] is None
         ):
             return _report_os_error(console, first)  # from a server's tasks, for example after a disk failure
         case _:
@@ -423,9 +427,9 @@ def _exit_code(returned: object, console: session.Session) -> int:
     return int(returned) if isinstance(returned, int) else exits.Exit.OK
 
 
-def _first(several: BaseExceptionGroup[Exception]) -> Exception:
+def _first_leaf_exception(several: BaseExceptionGroup[Exception]) -> Exception:
     first = several.exceptions[0]
-    return _first(first) if isinstance(first, BaseExceptionGroup) else first
+    return _first_leaf_exception(first) if isinstance(first, BaseExceptionGroup) else first
 
 
 def _report_bug(console: session.Session, bug: Exception) -> int:
@@ -437,7 +441,9 @@ def _report_bug(console: session.Session, bug: Exception) -> int:
     return exits.Exit.UNEXPECTED
 
 
-def _usage(console: session.Session, error: click.ClickException, arguments: Sequence[str]) -> int:
+def _report_usage_error(
+    console: session.Session, error: click.ClickException, arguments: Sequence[str]
+) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         console.message(error.format_message())
         return exits.Exit.USAGE
@@ -460,7 +466,9 @@ def _report_os_error(console: session.Session, error: OSError) -> int:
     return exits.Exit.NOT_ALLOWED if isinstance(error, PermissionError) else exits.Exit.UNEXPECTED
 
 
-def _report(console: session.Session, error: errors.TiercastError, arguments: Sequence[str] = ()) -> int:
+def _report_tiercast_error(
+    console: session.Session, error: errors.TiercastError, arguments: Sequence[str] = ()
+) -> int:
     if error.code in {"invalid", "refused"}:
         from coordinator.cli.output import findings  # noqa: PLC0415 only where a document was read, which loaded it
 
@@ -472,7 +480,7 @@ def _report(console: session.Session, error: errors.TiercastError, arguments: Se
     if error.hint:
         from coordinator.cli import usage_hints  # noqa: PLC0415 only where something went wrong
 
-        console.message(f"  hint: {usage_hints.in_directory(error.hint, arguments)}")
+        console.message(f"  hint: {usage_hints.add_dir_option(error.hint, arguments)}")
     if isinstance(error, api_client.ProblemError) and error.problem.code == "internal":
         console.message(f"  request: {error.problem.request_id}")
     return exits.of_code(api_client.code_of(error))

@@ -53,7 +53,7 @@ def read_new_password(console: session.Session, *, from_stdin: bool, whose: str)
     short or the two entries differ.
     """
     if from_stdin:
-        password = _line(console)
+        password = _read_new_password_line(console)
         if odd := secret_input.whitespace_warning(password):
             console.message(f"warning about the new password: {odd}")
         return password
@@ -85,7 +85,7 @@ def prompt(console: session.Session, question: str, otherwise: str = "") -> str:
     """
     _require_terminal(console)
     console.ask(f"{question} [{otherwise}]: " if otherwise else f"{question}: ")
-    return _line(console) or otherwise
+    return _read_new_password_line(console) or otherwise
 
 
 def _require_terminal(console: session.Session) -> None:
@@ -100,10 +100,10 @@ def _read_hidden(console: session.Session, question: str) -> str:
     if console.stdin is sys.stdin.buffer:
         return decoding.normalize_nfc(getpass.getpass(question, stream=sys.stderr))
     console.ask(question)
-    return _line(console)
+    return _read_new_password_line(console)
 
 
-def _line(console: session.Session) -> str:
+def _read_new_password_line(console: session.Session) -> str:
     return _read_variants(console, new=True)[0]
 
 

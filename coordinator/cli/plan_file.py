@@ -157,7 +157,7 @@ def _check_format(name: str, text: str) -> None:
         raise NewerPlanError(newer.message, hint=newer.hint) from None
 
 
-def check(plan: SavedPlan, if_revision: int | None, *, prepares: bool = False) -> None:
+def check_applicable(plan: SavedPlan, if_revision: int | None, *, prepares: bool = False) -> None:
     """Check that a saved plan can be applied. Raises `RefusedError` if the plan was rejected when it was created,
     and `ConflictError` if `--if-revision` contradicts the plan.
     """

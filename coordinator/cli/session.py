@@ -110,7 +110,7 @@ class Session:
 
     def say(self, text: str, *, paint: Paint | None = None, is_prose: bool = False) -> None:
         """Print a command's result to standard output. Only prose is fitted to the width of a terminal."""
-        self._clear()
+        self._clear_progress_line()
         self._write(self._out, text, paint, is_prose=is_prose)
 
     def _write(self, stream: TextIO, text: str, paint: Paint | None, *, is_prose: bool) -> None:
@@ -150,7 +150,7 @@ class Session:
 
     def error_output(self, value: bytes) -> None:
         """Write a program's standard error to stderr, exactly unless stderr is a terminal."""
-        self._clear()
+        self._clear_progress_line()
         if self._stderr.isatty():
             self._stderr.write(
                 clean(value.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n"))
@@ -175,7 +175,7 @@ class Session:
 
     def message(self, text: str, *, paint: Paint | None = None) -> None:
         """Print a message to stderr."""
-        self._clear()
+        self._clear_progress_line()
         self._write(self._stderr, text, paint, is_prose=True)
 
     def tell(self, text: str) -> None:
@@ -194,7 +194,7 @@ class Session:
         self._stderr.flush()
         self._line = len(line)
 
-    def _clear(self) -> None:
+    def _clear_progress_line(self) -> None:
         if self._line:
             self._stderr.write("\r" + " " * self._line + "\r")
             self._stderr.flush()
@@ -211,14 +211,14 @@ class Session:
         """Print lines to stdout, and keep the colour codes that `coloured` has added. Control characters are not
         removed, so the caller must already have cleaned any untrusted text.
         """
-        self._clear()
+        self._clear_progress_line()
         text = self._wrap(self._out, "".join(f"{line.rstrip()}\n" for line in lines))
         self._out.write(text if _supports_line_drawing(self._out) else text.translate(_BRANCHES))
         self._out.flush()
 
     def ask(self, question: str) -> None:
         """Print a question and leave the cursor after it."""
-        self._clear()
+        self._clear_progress_line()
         self._stderr.write(clean(question))
         self._stderr.flush()
 
@@ -335,7 +335,7 @@ def current() -> Session:
     return session
 
 
-def _https(context: contexts.Context) -> api_client.Client:
+def _create_https_client(context: contexts.Context) -> api_client.Client:
     from coordinator.client import https  # noqa: PLC0415 30 ms that only a command that asks needs
 
     return https.HttpsClient(context)
@@ -361,7 +361,7 @@ def here() -> Session:
         clock=clocks.SystemClock(),
         random=clocks.SystemRandom(),
         sleep=time.sleep,
-        connect=_https,
+        connect=_create_https_client,
         catalogue=_installed_catalogue,
     )
 

@@ -11,7 +11,7 @@ import click
 _SHOWS_ALL = "tiercast.help_all"
 
 
-def shows_all(context: click.Context) -> bool:
+def is_full_help_requested(context: click.Context) -> bool:
     """Return whether the user has requested the complete help."""
     return _SHOWS_ALL in context.meta
 
@@ -23,7 +23,7 @@ def _print_all(context: click.Context, _parameter: click.Parameter, wanted: bool
         context.exit()
 
 
-def option(things: str) -> click.Option:
+def help_all_option(things: str) -> click.Option:
     """Return the option `--help-all`. `things` names what the short help leaves out."""
     return click.Option(
         ["--help-all"],
@@ -42,13 +42,13 @@ class Command(click.Command):
         super().__init__(*arguments, **attributes)
         assert set(common) <= {flag for parameter in self.params for flag in parameter.opts}
         self._common = {*common, "--help", "--help-all"}
-        self.params.append(option("options"))
+        self.params.append(help_all_option("options"))
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         records = [
             parameter.get_help_record(context)
             for parameter in self.get_params(context)
-            if shows_all(context) or self._common.intersection(parameter.opts)
+            if is_full_help_requested(context) or self._common.intersection(parameter.opts)
         ]
         with formatter.section("Options"):
             formatter.write_dl([record for record in records if record is not None])

@@ -31,7 +31,7 @@ _Redirects = queue.SimpleQueue[str | None]
 """Receives the query of each redirect or pasted address, and None when standard input ends."""
 
 
-def origin(port: int) -> str:
+def redirect_origin(port: int) -> str:
     """Return the address at which the command waits for the provider's redirect."""
     return f"http://127.0.0.1:{port}"
 
@@ -41,7 +41,7 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
     `TiercastError` if the login fails.
     """
     client = console.client()
-    start = msgspec.json.encode(sso.Start(origin(port)))
+    start = msgspec.json.encode(sso.Start(redirect_origin(port)))
     started = client.call(api_client.post(f"{LOGIN}/start", start, console.random.token(16))).as_(sso.Started)
     redirects: _Redirects = queue.SimpleQueue()
     with _listen(console, port, started.state, redirects) as is_listening:
@@ -49,7 +49,7 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
         if browser and is_listening and _has_browser(console.environment):
             threading.Thread(target=_open, args=(started.url,), daemon=True).start()
         console.message(
-            f"If your browser runs on another machine, the login redirects it to {origin(port)}, which it cannot load.\n"
+            f"If your browser runs on another machine, the login redirects it to {redirect_origin(port)}, which it cannot load.\n"
             "In that case, copy the address from the browser's address bar, paste it here and press Enter."
         )
         threading.Thread(target=_read_pasted, args=(console, redirects), daemon=True).start()

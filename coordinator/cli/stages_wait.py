@@ -29,7 +29,9 @@ class Waiter:
         applications.
         """
         self._path = "" if applied is None else waiting.stages_path(applied)
-        self._command = f"tiercast rollout{releases.option(() if applied is None else applied.applications)}"
+        self._command = (
+            f"tiercast rollout{releases.app_option_text(() if applied is None else applied.applications)}"
+        )
         self._console = console
         self._poller = polling.Poller(console, client)
         self._revision = revision

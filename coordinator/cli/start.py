@@ -20,7 +20,7 @@ def main() -> NoReturn:
     # keep SIGINT ignored where the parent process has set that
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:
-        signal.signal(signal.SIGINT, _end)
+        signal.signal(signal.SIGINT, _exit_interrupted)
     if (
         sys.flags.isolated
     ):  # the user's role types stay importable, but cannot replace a module of the command
@@ -34,9 +34,9 @@ def main() -> NoReturn:
     try:
         command.main()
     except KeyboardInterrupt:
-        _end()
+        _exit_interrupted()
 
 
-def _end(*_value: object) -> NoReturn:
+def _exit_interrupted(*_value: object) -> NoReturn:
     os.write(2, b"interrupted\n")
     os._exit(INTERRUPTED)

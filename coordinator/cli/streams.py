@@ -36,10 +36,10 @@ def finish_output() -> None:
     try:
         sys.stdout.flush()
     except OSError:
-        close_output()
+        redirect_stdout_to_null()
 
 
-def close_output() -> None:
+def redirect_stdout_to_null() -> None:
     """Redirect stdout to /dev/null. Call this function after the reader of stdout has closed the pipe."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())

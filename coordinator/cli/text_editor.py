@@ -79,7 +79,7 @@ class EditedFiles:
         try:
             words = shlex.split(editor)
             command = [*words, *map(str, self._paths.values())]
-            with _keys_left_to_the_editor():
+            with _ignore_keyboard_signals():
                 exit_code = subprocess.run(command, check=False).returncode  # noqa: S603 the user's own editor
         except (OSError, ValueError) as error:
             raise errors.UsageError(
@@ -106,7 +106,7 @@ class EditedFiles:
 
 
 @contextlib.contextmanager
-def _keys_left_to_the_editor() -> Iterator[None]:
+def _ignore_keyboard_signals() -> Iterator[None]:
     """Ignore SIGINT and SIGQUIT while the editor runs, because editors such as Emacs and ed use the keys that send
     these signals as commands.
 

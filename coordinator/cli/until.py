@@ -16,7 +16,7 @@ _BARE = re.compile(r"[\d.]+", re.ASCII)
 _HINT = "write 2h, 18:00, 2026-12-24 or 2026-12-24T18:00"
 
 
-def fields(text: str, wall: float) -> dict[str, float]:
+def to_request_fields(text: str, wall: float) -> dict[str, float]:
     """Convert the value of `--until` to a request field: `seconds` for a duration, or `until` for a point in time.
     `wall` is the current Unix time. Raises `UsageError` if the value is neither a time nor a positive duration.
     """

@@ -25,19 +25,19 @@ def explain(error: click.ClickException, root: click.Group, arguments: Sequence[
             suggestion = usage_hints.command(error, root, path, arguments)
             return f"unknown command {error.command_name!r}", suggestion or help_of
         case click.NoSuchOption():
-            suggestion = usage_hints.option(error, root, path, arguments)
+            suggestion = usage_hints.for_unknown_option(error, root, path, arguments)
             return f"unknown option {error.option_name}", suggestion or help_of
         case click.MissingParameter():
-            others = _missing_too(error, arguments)
+            others = _other_missing_options(error, arguments)
             if others:
                 return f"{', '.join((_display_name(error.param), *others))} are missing", help_of
             return f"{_display_name(error.param)} is missing{_choices(error.param)}", help_of
         case click.BadParameter():
             chosen = _CHOSEN.match(error.message)
-            suggestion = usage_hints.choice(error.param, chosen[1]) if chosen else ""
+            suggestion = usage_hints.for_invalid_choice(error.param, chosen[1]) if chosen else ""
             return f"{_display_name(error.param)}: {restyle(error.message)}", suggestion or help_of
         case click.UsageError():
-            suggestion = usage_hints.argument(error, root, path, arguments)
+            suggestion = usage_hints.for_unexpected_argument(error, root, path, arguments)
             return restyle(error.format_message()), suggestion or help_of
         case _:
             return restyle(error.format_message()), help_of
@@ -59,7 +59,7 @@ def _display_name(parameter: click.Parameter | None) -> str:
     return name.strip("[]").removesuffix("...")
 
 
-def _missing_too(error: click.MissingParameter, arguments: Sequence[str]) -> list[str]:
+def _other_missing_options(error: click.MissingParameter, arguments: Sequence[str]) -> list[str]:
     """Return the required options that are missing in addition to the option in `error`. Click itself reports only
     the first missing option.
     """

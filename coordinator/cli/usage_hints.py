@@ -126,10 +126,12 @@ def command(error: click.NoSuchCommand, root: click.Group, path: str, arguments:
     return _did_you_mean(f"{path} {error.possibilities[0]}") if error.possibilities else ""
 
 
-def option(error: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]) -> str:
+def for_unknown_option(
+    error: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]
+) -> str:
     """Return a hint for an unknown option, or an empty string."""
     name, context = error.option_name, error.ctx
-    for equivalent in _OPTIONS_ELSEWHERE.get(_in_full(name, arguments), ()):
+    for equivalent in _OPTIONS_ELSEWHERE.get(_full_option_name(name, arguments), ()):
         if context is not None and any(equivalent in one.opts for one in context.command.params):
             return f"did you mean {equivalent}?"
     if error.possibilities:
@@ -150,7 +152,9 @@ def option(error: click.NoSuchOption, root: click.Group, path: str, arguments: S
     return ""
 
 
-def argument(error: click.UsageError, root: click.Group, path: str, arguments: Sequence[str]) -> str:
+def for_unexpected_argument(
+    error: click.UsageError, root: click.Group, path: str, arguments: Sequence[str]
+) -> str:
     """Return a hint for an unexpected argument, or an empty string."""
     match = _EXTRA.search(error.message)
     if match is None:
@@ -164,7 +168,7 @@ def argument(error: click.UsageError, root: click.Group, path: str, arguments: S
     return _did_you_mean(f"{path} {word}") if kind in _KINDS else ""
 
 
-def choice(parameter: click.Parameter | None, value: str) -> str:
+def for_invalid_choice(parameter: click.Parameter | None, value: str) -> str:
     """Return a hint for a value that is not one of a parameter's choices, or an empty string."""
     if parameter is None or not isinstance(parameter.type, click.Choice):
         return ""
@@ -174,7 +178,7 @@ def choice(parameter: click.Parameter | None, value: str) -> str:
     return f"did you mean {near[0]}?" if near else ""
 
 
-def in_directory(hint: str, arguments: Sequence[str]) -> str:
+def add_dir_option(hint: str, arguments: Sequence[str]) -> str:
     """If the user ran the command with `--dir`, add the same `--dir` to each command that a hint suggests. The
     suggested commands then act on the same local server.
     """
@@ -191,7 +195,7 @@ def _did_you_mean(words: str) -> str:
     return f"did you mean `{words}`?"
 
 
-def _in_full(name: str, arguments: Sequence[str]) -> str:
+def _full_option_name(name: str, arguments: Sequence[str]) -> str:
     """Return the full name of an unknown option that was typed with a single dash. For example, click reports
     `-auto-approve` as `-a`, and this function returns `--auto-approve`.
     """

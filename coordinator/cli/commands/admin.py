@@ -19,7 +19,7 @@ from coordinator.trust import tokens
 PEOPLE = f"{api_client.ADMIN}/people"
 TOKENS = f"{api_client.ADMIN}/access/tokens"
 ROLES = ("viewer", "operator", "administrator")
-_DOMAIN = options.selector(
+_DOMAIN = options.selector_option(
     "--domain",
     single=True,
     metavar="NAME",
@@ -85,7 +85,7 @@ def add(  # noqa: PLR0913 one parameter per option
     ask = api_client.post(
         PEOPLE, msgspec.json.encode({**body, **site_limit(sites, labels)}), console.random.token(16)
     )
-    return print_result(console, client.call(ask), form)
+    return print_change_result(console, client.call(ask), form)
 
 
 def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
@@ -141,7 +141,7 @@ def _account_row(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
 
 
 @admin.command()
-@click.argument("name", shell_complete=completion.accounts)
+@click.argument("name", shell_complete=completion.complete_accounts)
 @_DOMAIN
 @options.yes
 @options.system
@@ -154,7 +154,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
         console.message("nothing was changed")
         return exits.Exit.OK
     path = _account_path(client, name, domain)
-    return print_result(
+    return print_change_result(
         console,
         client.call(api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))),
         form,
@@ -162,7 +162,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
 
 
 @admin.command()
-@click.argument("name", shell_complete=completion.accounts)
+@click.argument("name", shell_complete=completion.complete_accounts)
 @click.argument("role", type=click.Choice(ROLES))
 @_DOMAIN
 @_SITE
@@ -195,11 +195,13 @@ def role(  # noqa: PLR0913 one parameter per option
         {"role": role, **({"sites": people.SiteLimit()} if all_sites else site_limit(sites, labels))}
     )
     ask = api_client.post(f"{_account_path(client, name, domain)}/role", body, console.random.token(16))
-    return print_result(console, client.call(ask), form)
+    return print_change_result(console, client.call(ask), form)
 
 
 @admin.command()
-@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.accounts)
+@click.argument(
+    "name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts
+)
 @_DOMAIN
 @password_prompt.from_stdin
 @options.system
@@ -213,7 +215,7 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
     """
     console = session.current()
     client = console.client()
-    account = _account(client)
+    account = _fetch_own_account(client)
     own = name in {None, account.name} and domain in {"", account.domain}
     present = (
         password_prompt.read_current_password(console, from_stdin=from_stdin, question="current password: ")
@@ -228,7 +230,7 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
         body = msgspec.json.encode({"password": new, "present": password})
         return client.call(api_client.post(path, body, console.random.token(16)))
 
-    return print_result(console, password_prompt.try_variants(present, ask), form)
+    return print_change_result(console, password_prompt.try_variants(present, ask), form)
 
 
 # --- tokens -----------------------------------------------------------------------------------------------------------
@@ -250,7 +252,9 @@ def token() -> None:
         "tiercast admin token create postgres --scope kv:/kv//service/:rw --certificate /etc/patroni/tiercast",
     )
 )
-@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.accounts)
+@click.argument(
+    "name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts
+)
 @_DOMAIN
 @click.option(
     "--ttl",
@@ -349,7 +353,9 @@ def renew(folder: pathlib.Path, form: str) -> int:
 
 
 @token.command("list")
-@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.accounts)
+@click.argument(
+    "name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts
+)
 @_DOMAIN
 @options.system
 @printing.output_option(*_FORMS)
@@ -414,13 +420,13 @@ def revoke(token_id: str, form: str) -> int:
     )  # if a whole token was given, only its id is sent
     path = f"{TOKENS}/{urllib.parse.quote(identifier, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))
-    return print_result(console, console.client().call(ask), form)
+    return print_change_result(console, console.client().call(ask), form)
 
 
 # --- common -----------------------------------------------------------------------------------------------------------
 
 
-def print_result(console: session.Session, answer: api_client.Answer, form: str) -> int:
+def print_change_result(console: session.Session, answer: api_client.Answer, form: str) -> int:
     """Print the coordinator's description of a completed change on stderr, and return exit code 0. If `form` is
     JSON or YAML, also print the whole response on stdout.
     """
@@ -431,13 +437,13 @@ def print_result(console: session.Session, answer: api_client.Answer, form: str)
     return exits.Exit.OK
 
 
-def _account(client: api_client.Client) -> base.Who:
+def _fetch_own_account(client: api_client.Client) -> base.Who:
     return client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who)
 
 
 def _account_path(client: api_client.Client, name: str, domain: str) -> str:
     """Return the API path of an account. An empty `domain` means the caller's own domain."""
-    parts = (domain or _account(client).domain, name)
+    parts = (domain or _fetch_own_account(client).domain, name)
     return "/".join((PEOPLE, *(urllib.parse.quote(part, safe="") for part in parts)))
 
 

@@ -190,7 +190,7 @@ def get(name: str, folder: pathlib.Path) -> int:
                 f"{folder} exists and is not an empty folder", hint="choose another folder"
             )
         folder.absolute().parent.mkdir(parents=True, exist_ok=True)
-        summary = _get(console, client, name, folder)
+        summary = _download_and_unpack(console, client, name, folder)
     except OSError as error:
         raise _file_error("write", folder, error) from error
     size = units.format_size(summary.size_bytes)
@@ -198,7 +198,7 @@ def get(name: str, folder: pathlib.Path) -> int:
     return exits.Exit.OK
 
 
-def _get(
+def _download_and_unpack(
     console: session.Session, client: api_client.Client, name: str, folder: pathlib.Path
 ) -> content.Summary:
     """Download an artifact and unpack it into `folder`. The work is done in a temporary directory on the same file

@@ -36,12 +36,12 @@ _NOBODY = "(anonymous)"
     default=None,
     help="Show only the entries from this recent period, such as 2h for the last two hours.",
 )
-@options.selector(
+@options.selector_option(
     "--who",
     help="Show only the requests of this account. Write NAME, or NAME@DOMAIN for an account outside the master domain.",
 )
-@options.selector("--verb", help="Show only the requests for this API operation, such as cfg.apply.")
-@options.selector(
+@options.selector_option("--verb", help="Show only the requests for this API operation, such as cfg.apply.")
+@options.selector_option(
     "--outcome",
     help="Show only the requests with this outcome: ok, refused (everything except ok), or an error code such as not_allowed.",
 )

@@ -53,16 +53,16 @@ def create(path: str, passphrase_file: str | None) -> int:
     if odd := secret_input.whitespace_warning(passphrase):
         console.message(f"check the passphrase: {odd}")
     transfer = artifact_transfer.Transfer(console, console.client())
-    with interrupts.interruptible(), _new_archive(console, path) as output:
+    with interrupts.interruptible(), _open_archive_output(console, path) as output:
         begun = transfer.post(PATH, backups.Begin()).as_(backups.Begun)
         manifest = msgspec.convert(begun, backup_archive.Manifest, from_attributes=True)
         download = _Download(console, transfer, begun)
         backup_archive.write(output, passphrase, manifest, download.parts())
     if path == STDOUT:
-        console.message(f"wrote the archive to standard output: {_contents(manifest)}")
+        console.message(f"wrote the archive to standard output: {_describe_manifest(manifest)}")
     else:
         console.say(
-            f"wrote {path} ({units.format_size(pathlib.Path(path).stat().st_size)}): {_contents(manifest)}"
+            f"wrote {path} ({units.format_size(pathlib.Path(path).stat().st_size)}): {_describe_manifest(manifest)}"
         )
     _warn_of_missing(console, download.missing)
     try:
@@ -75,7 +75,7 @@ def create(path: str, passphrase_file: str | None) -> int:
 
 
 @contextlib.contextmanager
-def _new_archive(console: session.Session, path: str) -> Iterator[BinaryIO]:
+def _open_archive_output(console: session.Session, path: str) -> Iterator[BinaryIO]:
     """Yield standard output, or a file that gets the name `path` only when it is complete and durable."""
     taken = errors.InUseError(
         f"{path} already exists", hint="choose a different file name; a backup is never overwritten"
@@ -147,12 +147,12 @@ def verify(file: pathlib.Path, passphrase_file: str | None) -> int:
         if sum(map(len, reader.part())) != reader.manifest.snapshot_bytes:
             raise errors.DamagedError("the archive is damaged: the snapshot of the store is incomplete")
         missing = reader.check_artifacts()
-    console.say(f"{file} is intact: {_contents(reader.manifest)}")
+    console.say(f"{file} is intact: {_describe_manifest(reader.manifest)}")
     _warn_of_missing(console, [artifact.name for artifact in missing])
     return exits.Exit.OK
 
 
-def _contents(manifest: backup_archive.Manifest) -> str:
+def _describe_manifest(manifest: backup_archive.Manifest) -> str:
     return (
         f"revision {manifest.version.revision} of {printing.format_time(manifest.created)}, with the keys of "
         f"{manifest.server} and {wording.count(len(manifest.artifacts), 'artifact')}"

@@ -27,7 +27,7 @@ def bundle() -> None:
 
 
 @bundle.command(epilog=options.examples("tiercast bundle create --site b004 -o /media/usb/b004.bundle"))
-@options.selector(
+@options.selector_option(
     "--site",
     single=True,
     required=True,

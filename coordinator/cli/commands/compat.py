@@ -34,7 +34,7 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
         raise errors.UsageError(
             "this command needs confirmation, but there is no terminal to ask on", hint="confirm with --yes"
         )
-    response = _send(console, mode, dry_run=dry_run or not yes)
+    response = _request_compat_mode(console, mode, dry_run=dry_run or not yes)
     result = response.as_(compatibility.CompatibilitySet)
     if result.changed:
         roles = wording.listing(result.roles, ROLES_LISTED)
@@ -43,7 +43,7 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
         if not console.confirmed(f"set the compatibility mode to {mode}?"):
             console.message("nothing was changed")
             return exits.Exit.OK
-        response = _send(console, mode, dry_run=False)
+        response = _request_compat_mode(console, mode, dry_run=False)
     if (structured := printing.format_structured(form, response.body)) is not None:
         console.say(structured)
     if not result.changed:
@@ -55,7 +55,7 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
     return exits.Exit.OK
 
 
-def _send(console: session.Session, mode: str, *, dry_run: bool) -> api_client.Answer:
+def _request_compat_mode(console: session.Session, mode: str, *, dry_run: bool) -> api_client.Answer:
     release = {} if mode in {"off", "on", "0.1"} else {"release": mode}  # 0.3.0 rejects the field
     body = msgspec.json.encode({"enabled": mode != "off", "dry_run": dry_run, **release})
     return console.client().call(

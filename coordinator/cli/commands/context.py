@@ -27,7 +27,7 @@ def whoami(form: str) -> int:
     if structured is not None:
         console.say(structured)
     else:
-        console.say(account.name if form == "name" else _description(account))
+        console.say(account.name if form == "name" else _describe_account(account))
         if account.first and form == "table":
             console.message(
                 "this context holds the one-time secret from `server init`; run `tiercast login`, which uses the secret to create the first account"
@@ -35,7 +35,7 @@ def whoami(form: str) -> int:
     return exits.Exit.OK
 
 
-def _description(account: base.Who) -> str:
+def _describe_account(account: base.Who) -> str:
     domain = f" of {account.domain}" if account.domain else ""
     scope_suffix = f", limited to {', '.join(account.scopes)}" if account.scopes else ""
     sites = f", limited to the sites {account.site_limit}" if account.site_limit else ""
@@ -76,7 +76,7 @@ def list_contexts(form: str) -> int:
 
 
 @context.command("use")
-@click.argument("name", shell_complete=completion.known_contexts)
+@click.argument("name", shell_complete=completion.complete_contexts)
 def use_context(name: str) -> int:
     """Make NAME the current context, which commands use by default."""
     console = session.current()
@@ -108,7 +108,7 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
     chosen, _held = _select_context(console, name)
     for server in servers:
         https.parse_address(server)
-    _change(console, chosen, server=servers)
+    _update_context(console, chosen, server=servers)
     console.message(f"context {chosen} now connects to {', '.join(servers)}")
     return exits.Exit.OK
 
@@ -145,7 +145,7 @@ def set_ca(file: BinaryIO, name: str) -> int:
             error.message,
             hint="check that the file contains the CA of this system; if a CA rotation is in progress, wait a few seconds and run the command again",
         ) from error
-    _change(console, chosen, ca=ca)
+    _update_context(console, chosen, ca=ca)
     console.message(
         f"context {chosen} now trusts only the new CA, which has signed the certificate of {where}"
     )
@@ -172,7 +172,7 @@ def _require_context(known: contexts.Contexts, name: str) -> contexts.Context:
     return known.contexts[name]
 
 
-def _change(console: session.Session, chosen: str, **changes: object) -> None:
+def _update_context(console: session.Session, chosen: str, **changes: object) -> None:
     """Update fields of the context named `chosen` in the contexts file.
 
     The file is read again first, because another command may have stored a token in the meantime.

@@ -15,12 +15,12 @@ from coordinator.config import findings, selection
 from coordinator.host import durations
 
 
-def _names(context: click.Context, parameter: click.Parameter, begun: str) -> list[str]:
+def _complete_server_or_role(context: click.Context, parameter: click.Parameter, begun: str) -> list[str]:
     return [*completion.servers(context, parameter, begun), *completion.roles(context, parameter, begun)]
 
 
 @click.command(epilog=options.examples("tiercast describe n1", "tiercast describe web1"))
-@click.argument("name", metavar="SERVER|ROLE", shell_complete=_names)
+@click.argument("name", metavar="SERVER|ROLE", shell_complete=_complete_server_or_role)
 @options.system
 @printing.output_option("table", "json", "yaml")
 def describe(name: str, form: str) -> int:
@@ -31,7 +31,7 @@ def describe(name: str, form: str) -> int:
     role, the command shows how often the role's program has restarted and how it last exited.
     """
     console = session.current()
-    answer, is_server = _lookup(console.client(), name)
+    answer, is_server = _fetch_server_or_role(console.client(), name)
     structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
@@ -45,7 +45,7 @@ def describe(name: str, form: str) -> int:
     return exits.Exit.OK
 
 
-def _lookup(client: api_client.Client, name: str) -> tuple[api_client.Answer, bool]:
+def _fetch_server_or_role(client: api_client.Client, name: str) -> tuple[api_client.Answer, bool]:
     """Fetch the description of the server or role with this name. Return the response, and True if the name belongs
     to a server.
     """
@@ -59,7 +59,7 @@ def _lookup(client: api_client.Client, name: str) -> tuple[api_client.Answer, bo
                 raise
             not_found[kind] = error
     servers = [server.server for server in fleet.servers(client, selection.Selector())]
-    roles = [row["role"] for row in fleet.pages(client, "roles", selection.Selector())["roles"]]
+    roles = [row["role"] for row in fleet.fetch_all_pages(client, "roles", selection.Selector())["roles"]]
     likely_kind = "roles" if findings.nearest(name, [*servers, *roles]) in roles else "servers"
     raise errors.NotFoundError(f"there is no server or role {name}", hint=not_found[likely_kind].hint)
 
@@ -90,7 +90,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         yield from _last_known(view)
     if view.nodes:
         yield ""
-        yield from _roles(console, view.nodes)
+        yield from _role_table_lines(console, view.nodes)
 
 
 def _last_known(view: base.Described) -> Iterator[str]:
@@ -111,7 +111,7 @@ def _last_known(view: base.Described) -> Iterator[str]:
         yield from printing.table(("ROLE", "LAST STATE", "TYPE", "REVISION", "DETAIL"), rows)
 
 
-def _roles(console: session.Session, nodes: Sequence[base.NodeView]) -> Iterator[str]:
+def _role_table_lines(console: session.Session, nodes: Sequence[base.NodeView]) -> Iterator[str]:
     """Yield the lines of a table that lists a server's roles, grouped by worker process."""
     now = console.clock.wall()
     rows = [_role_row(role, now) for node in nodes for role in node.roles]

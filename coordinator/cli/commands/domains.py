@@ -18,7 +18,7 @@ from coordinator.support import decoding, new_file, redaction, wording
 DOMAINS = f"{api_client.ADMIN}/domains"
 ROSTER_FILE = "roster.json"
 """The file that a dc role keeps in its state directory."""
-_DOMAIN = options.selector(
+_DOMAIN = options.selector_option(
     "--domain",
     single=True,
     metavar="NAME",
@@ -135,7 +135,7 @@ def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
     client = console.client()
     body = msgspec.json.encode({"name": name, "role": role, "note": note})
     ask = api_client.post(f"{_domain_path(client, domain)}/entities", body, console.random.token(16))
-    return admin.print_result(console, client.call(ask), form)
+    return admin.print_change_result(console, client.call(ask), form)
 
 
 @domains.command()
@@ -150,7 +150,7 @@ def detach(name: str, domain: str, form: str) -> int:
     client = console.client()
     path = f"{_domain_path(client, domain)}/entities/{urllib.parse.quote(name, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers={"Idempotency-Key": console.random.token(16)})
-    return admin.print_result(console, client.call(ask), form)
+    return admin.print_change_result(console, client.call(ask), form)
 
 
 @domains.command()
@@ -174,7 +174,7 @@ def export(domain: str | None, output: pathlib.Path) -> int:
     if str(output) == "-":
         console.raw(text.decode())
     else:
-        _write(output, text)
+        _write_private_file(output, text)
     accounts = wording.count(len(result.people), "account")
     entities = wording.count(len(result.entities), "entity", "entities")
     console.message(
@@ -184,7 +184,7 @@ def export(domain: str | None, output: pathlib.Path) -> int:
     return exits.Exit.OK
 
 
-def _write(output: pathlib.Path, text: bytes) -> None:
+def _write_private_file(output: pathlib.Path, text: bytes) -> None:
     """Write a file that only its owner can read. Raises `InUseError` if the file exists, and `UsageError` if it
     cannot be written.
     """
@@ -203,7 +203,7 @@ def _write(output: pathlib.Path, text: bytes) -> None:
 
 @domains.command("import")
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False, allow_dash=True))
-@options.selector(
+@options.selector_option(
     "--domain", single=True, metavar="NAME", help="Import into this domain [default: the domain in the file]."
 )
 @click.option(
@@ -231,7 +231,7 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
             hint="run `tiercast domains export` again, and do not edit the file that it writes",
         ) from None
     client = console.client()
-    flags = b'"replace":%s,"dry_run":%s' % (_flag(yes=replace), _flag(yes=dry_run))
+    flags = b'"replace":%s,"dry_run":%s' % (_json_bool(yes=replace), _json_bool(yes=dry_run))
     body = b'{"file":' + data.strip() + b"," + flags + b"}"
     answer = client.call(
         api_client.post(f"{_domain_path(client, into)}/import", body, console.random.token(16))
@@ -241,16 +241,16 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
     if structured is not None:
         console.say(structured)
     else:
-        for line in _lines(done):
+        for line in _import_result_lines(done):
             console.say(line)
     return exits.Exit.CONFLICT if done.conflicts and not replace else exits.Exit.OK
 
 
-def _flag(*, yes: bool) -> bytes:
+def _json_bool(*, yes: bool) -> bytes:
     return b"true" if yes else b"false"
 
 
-def _lines(done: people.Imported) -> list[str]:
+def _import_result_lines(done: people.Imported) -> list[str]:
     would = "would be " if done.dry_run else ""
     lines = [f"{would}added: {', '.join(done.added) or 'none'}"]
     lines += [f"{would}replaced: {', '.join(done.replaced)}"] if done.replaced else []

@@ -34,7 +34,7 @@ _CONTROL_EVENTS = frozenset({"state", "reset", "coordinator"})
     default=None,
     help="Show only the events from this recent period, such as 8h for the last eight hours.",
 )
-@options.selector(
+@options.selector_option(
     "--site",
     metavar="S",
     help="Show only the events of the servers at this site.",
@@ -55,7 +55,7 @@ _CONTROL_EVENTS = frozenset({"state", "reset", "coordinator"})
     metavar="ID",
     help="With -f, start with the first event after the event that has this ID.",
 )
-@options.system_or_server
+@options.connection_and_on_options
 @printing.output_option("table", "json")
 def events(  # noqa: PLR0913 one parameter per option
     since: float | None, site: str, limit: int, after: str, on: str, form: str, *, follow: bool

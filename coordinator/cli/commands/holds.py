@@ -48,7 +48,7 @@ UNTIL = click.option(
 @options.message
 @options.system
 @printing.output_option("table", "json", "yaml")
-@fleet.selectors
+@fleet.selector_options
 @yes_option.accepted
 def maintenance(
     names: tuple[str, ...], selector: selection.Selector, end: str, message: str, form: str, *, ended: bool
@@ -88,7 +88,7 @@ def maintenance(
             "--until is required to start maintenance",
             hint=f"say when the maintenance ends, as in `tiercast maintenance {names[0]} --until 2h`",
         )
-    request = {"names": names, "message": message, **until.fields(end, console.clock.wall())}
+    request = {"names": names, "message": message, **until.to_request_fields(end, console.clock.wall())}
     return _send(console, form, "maintenance", request, "in maintenance")
 
 
@@ -99,7 +99,9 @@ def maintenance(
         "tiercast freeze",
     )
 )
-@options.selector("--site", metavar="S", help="Freeze only this site.", shell_complete=completion.sites)
+@options.selector_option(
+    "--site", metavar="S", help="Freeze only this site.", shell_complete=completion.sites
+)
 @UNTIL
 @options.message
 @options.system
@@ -124,12 +126,14 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
             "a freeze needs a reason, which is shown to anyone whose change is rejected",
             hint="give the reason with -m, as in -m 'stocktaking'",
         )
-    request = {"site": site, "message": message, **until.fields(end, console.clock.wall())}
+    request = {"site": site, "message": message, **until.to_request_fields(end, console.clock.wall())}
     return _send(console, form, "freeze", request, "frozen")
 
 
 @click.command(epilog=options.examples("tiercast thaw", "tiercast thaw --site north"))
-@options.selector("--site", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites)
+@options.selector_option(
+    "--site", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites
+)
 @options.system
 @printing.output_option("table", "json", "yaml")
 @yes_option.accepted
@@ -180,7 +184,7 @@ def _print_holds(console: session.Session, form: str, kind: str, site: str = "")
         for one in answer.as_(holds.Holds).holds
         if one.kind == kind and name_lists.matches(site, one.site)
     ]
-    empty_list.explain(console, console.client(), selection.Selector(site=site))
+    empty_list.report_unknown_names(console, console.client(), selection.Selector(site=site))
     structured = printing.format_structured(form, msgspec.json.encode({"holds": matching}))
     if structured is not None:
         console.say(structured)

@@ -30,7 +30,7 @@ def write(
     """Enrol each server, write its file, and print the command that verifies and runs the file."""
     results = []
     try:
-        application = _application(console, client)
+        application = _build_installer_zipapp(console, client)
         for server, path in files.items():
             enroll.write_identity(console, server, path, functools.partial(_with_identity, application))
             checksum = f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}"
@@ -48,7 +48,7 @@ def write(
     return exits.Exit.OK
 
 
-def _application(console: session.Session, client: api_client.Client) -> bytes:
+def _build_installer_zipapp(console: session.Session, client: api_client.Client) -> bytes:
     """Return a zip application that installs the release for new servers."""
     offered = client.call(api_client.post(PATH, b"", console.random.token(16))).as_(upgrades.Release)
     result = io.BytesIO()

@@ -41,7 +41,7 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 @click.option("--cancel", is_flag=True, help="Cancel the queued runs of the selected jobs.")
 @options.system
 @printing.output_option("table", "json", "yaml", "name")
-@fleet.selectors
+@fleet.selector_options
 @yes_option.accepted
 def jobs(  # noqa: PLR0913 one parameter per option
     names: Sequence[str],
@@ -69,7 +69,7 @@ def jobs(  # noqa: PLR0913 one parameter per option
     if cancel:
         fleet.require_known_names(client, selector)
     rows = select(client, names, selector)
-    empty_list.explain(console, client, selector, is_empty=not rows)
+    empty_list.report_unknown_names(console, client, selector, is_empty=not rows)
     if history:
         return job_history.show(console, rows, form, failed=failed)
     offline = sorted({row.server for row in rows if not row.online})
@@ -101,7 +101,7 @@ def select(client: api_client.Client, words: Sequence[str], selector: selection.
     """Return the jobs that match both the selector and one of the names or patterns in `words`. Raises
     `NotFoundError` if a name or pattern matches no job.
     """
-    rows = msgspec.convert(fleet.pages(client, "jobs", selector)["jobs"], list[api.JobRow])
+    rows = msgspec.convert(fleet.fetch_all_pages(client, "jobs", selector)["jobs"], list[api.JobRow])
     selected: set[str] = set()
     for word in words:
         matching = {row.role for row in rows if fnmatch.fnmatchcase(row.role, word)}
@@ -122,7 +122,7 @@ def not_found(
     otherwise = (
         f"the jobs{scope} are {wording.listing(known)}" if known else "a job is a role with `type: job`"
     )
-    return next(fleet.unknown_names(client, selector), None) or errors.NotFoundError(
+    return next(fleet.unknown_name_errors(client, selector), None) or errors.NotFoundError(
         f"no job{scope} matches {word!r}", hint=findings.suggest(word.strip("*?"), known, otherwise)
     )
 

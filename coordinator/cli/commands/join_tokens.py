@@ -41,8 +41,8 @@ def token() -> None:
         "tiercast token create --ttl 10m --at 10.2.0.21:7402",
     )
 )
-@options.selector("--server", "name", single=True, metavar="NAME", help="Give the new server this name. If you omit this option, the server joins without a name and waits until you name it with `tiercast server accept`.")  # fmt: skip
-@options.selector("--site", single=True, metavar="NAME", help="Create one token for each server of this site that has not joined yet.")  # fmt: skip
+@options.selector_option("--server", "name", single=True, metavar="NAME", help="Give the new server this name. If you omit this option, the server joins without a name and waits until you name it with `tiercast server accept`.")  # fmt: skip
+@options.selector_option("--site", single=True, metavar="NAME", help="Create one token for each server of this site that has not joined yet.")  # fmt: skip
 @click.option("--install", is_flag=True, help="Print a line that also downloads and installs Tiercast, and starts the service. The line converts a server that was installed with pip.")  # fmt: skip
 @click.option("--file", type=click.Path(path_type=pathlib.Path), default=None, help="With --install, write a file for a machine that cannot reach the system. With --site, write one file per server into this directory.")  # fmt: skip
 @click.option("--ttl", type=options.Duration(), default="1h", help="Make the join token expire after this time [default: 1h, or 24h with --install].")  # fmt: skip
@@ -76,7 +76,7 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
     client = console.client()
     if install and name:
         _warn_if_unlisted(console, client, name)
-    wanted = _without_release(client, site, install=install) if site else [name]
+    wanted = _servers_to_install(client, site, install=install) if site else [name]
     if file is not None:
         from coordinator.cli.commands import install_file  # noqa: PLC0415 only this option needs the code for artifacts
 
@@ -94,7 +94,9 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
         for body in bodies
     ]
     commands = [
-        (install_line.line if install else _command)(one, given["places"] or one.at, given["directory"])
+        (install_line.line if install else _format_join_command)(
+            one, given["places"] or one.at, given["directory"]
+        )
         for one in made
     ]
     if form in {"json", "yaml"}:
@@ -119,7 +121,7 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
     return exits.Exit.OK
 
 
-def _without_release(client: api_client.Client, site: str, *, install: bool) -> list[str]:
+def _servers_to_install(client: api_client.Client, site: str, *, install: bool) -> list[str]:
     """Return the servers of a site that have not joined, and with `install` also those that were installed with pip."""
     listed = [server for server in _servers(client) if server.site == site]
     if not listed:
@@ -151,7 +153,7 @@ def _servers(client: api_client.Client) -> tuple[upgrades.ServerRelease, ...]:
     return client.call(api_client.Ask(path=f"{api_client.CFG}/upgrade")).as_(upgrades.UpgradeView).servers
 
 
-def _command(created: servers.LineMade, places: tuple[str, ...], directory: str) -> str:
+def _format_join_command(created: servers.LineMade, places: tuple[str, ...], directory: str) -> str:
     words = ["tiercast", "server", "join"]
     words += ["--dir", directory] if directory else []
     words.append(created.line)
@@ -222,7 +224,7 @@ def accept(server_id: str, name: str, form: str) -> int:
     To find the server's ID, run `tiercast servers`.
     """
     console = session.current()
-    membership = _send_change(console, f"{_server_path(server_id)}/accept", {"name": name}, form)
+    membership = _send_membership_change(console, f"{_server_path(server_id)}/accept", {"name": name}, form)
     if membership is not None:
         placement = (
             f"assigned to site {membership.site}"
@@ -252,7 +254,9 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     if not yes and not console.confirmed(f"remove {name} permanently? Its programs will keep running."):
         console.message("nothing was changed")
         return exits.Exit.OK
-    membership = _send_change(console, f"{_server_path(name)}/expel", {"reason": reason}, form, client)
+    membership = _send_membership_change(
+        console, f"{_server_path(name)}/expel", {"reason": reason}, form, client
+    )
     if membership is not None:
         console.message(
             f"expelled {membership.server} ({membership.server_id}); its name can now be given to another machine"
@@ -292,7 +296,7 @@ def _server_path(name: str) -> str:
     return f"{SERVERS}/{urllib.parse.quote(name, safe='')}"
 
 
-def _send_change(
+def _send_membership_change(
     console: session.Session,
     path: str,
     body: dict[str, str],

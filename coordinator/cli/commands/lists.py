@@ -52,13 +52,15 @@ def sites(form: str) -> int:
 @status.NOT_CONVERGED
 @options.system
 @printing.output_option("table", "wide", "json", "yaml", "name")
-@fleet.selectors
+@fleet.selector_options
 def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> int:
     """List servers, including those that are not assigned to a site (state `parked`)."""
     console = session.current()
     client = console.client()
-    whole = fleet.pages(client, "servers", selector, {"not_converged": "true" if not_converged else ""})
-    empty_list.explain(console, client, selector, is_empty=not whole["servers"])
+    whole = fleet.fetch_all_pages(
+        client, "servers", selector, {"not_converged": "true" if not_converged else ""}
+    )
+    empty_list.report_unknown_names(console, client, selector, is_empty=not whole["servers"])
     if form in _STRUCTURED:
         console.say(printing.format_structured(form, msgspec.json.encode(whole["servers"])) or "")
         return exits.Exit.OK
@@ -84,17 +86,17 @@ def _wide_cells(server: base.ServerView) -> tuple[str, ...]:
 @click.command()
 @options.system
 @printing.output_option("table", "wide", "tree", "json", "yaml", "name")
-@fleet.selectors
+@fleet.selector_options
 def nodes(selector: selection.Selector, form: str) -> int:
     """List worker processes and whether their roles are ready."""
     console = session.current()
-    whole = fleet.pages(console.client(), "nodes", selector)
+    whole = fleet.fetch_all_pages(console.client(), "nodes", selector)
     view = msgspec.convert({**whole, "next": ""}, views.NodesView)
     if form == "tree":
         console.say_coloured(list(_tree(console, view.nodes)))
     else:
         _print_nodes(console, form, whole, view)
-    empty_list.explain(console, console.client(), selector, is_empty=not view.nodes)
+    empty_list.report_unknown_names(console, console.client(), selector, is_empty=not view.nodes)
     return exits.Exit.OK
 
 
@@ -116,14 +118,14 @@ def _print_nodes(console: session.Session, form: str, whole: dict[str, Any], vie
 
 
 @click.command()
-@options.selector("--type", "kind", metavar="TYPE", help="Show only roles of this type.")
+@options.selector_option("--type", "kind", metavar="TYPE", help="Show only roles of this type.")
 @options.system
 @printing.output_option("table", "wide", "json", "yaml", "name")
-@fleet.selectors
+@fleet.selector_options
 def roles(selector: selection.Selector, kind: str, form: str) -> int:
     """List enabled roles and whether they are ready."""
     console = session.current()
-    whole = fleet.pages(console.client(), "roles", selector, {"type": kind})
+    whole = fleet.fetch_all_pages(console.client(), "roles", selector, {"type": kind})
     view = msgspec.convert({**whole, "next": ""}, views.RolesView)
     wide, has_groups = form == "wide", any(item.group for item in view.roles)
     has_changes = any(item.progress in {conditions.SCHEDULED, conditions.CHANGING} for item in view.roles)
@@ -166,9 +168,9 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
         for group in dict.fromkeys(item.group for item in view.roles if item.group):
             if wide or group.state != group_states.PROTECTED:
                 console.message(session.clean(f"group {group.group}: {group.summary}"))
-    empty_list.explain(console, console.client(), selector, is_empty=not rows)
+    empty_list.report_unknown_names(console, console.client(), selector, is_empty=not rows)
     if kind and (not rows or "," in kind):
-        empty_list.explain_type(console, console.client(), kind)
+        empty_list.report_unused_role_type(console, console.client(), kind)
     return exits.Exit.OK
 
 

@@ -65,7 +65,7 @@ def login(  # noqa: PLR0913 one parameter per option
         raise errors.UsageError("--no-browser and --port can only be used with --sso")
     console = session.current()
     client, context = console.client(), _context(console)
-    first = _is_first(client)
+    first = _is_first_login(client)
     if sso and first:
         raise errors.RefusedError(
             "logging in with --sso would replace the one-time secret of `server init` in this context",
@@ -79,7 +79,7 @@ def login(  # noqa: PLR0913 one parameter per option
             console, None if is_default else ttl, port or sso_login.PORT, browser=not no_browser
         )
     else:
-        answer = _with_password(console, client, name, ttl, first=first, from_stdin=from_stdin)
+        answer = _login_with_password(console, client, name, ttl, first=first, from_stdin=from_stdin)
     issued = answer.as_(people.Issued)
     _store_token(console, context, issued.token)
     plain = {key: value for key, value in msgspec.to_builtins(issued).items() if key != HIDDEN}
@@ -94,7 +94,7 @@ def login(  # noqa: PLR0913 one parameter per option
     return exits.Exit.OK
 
 
-def _with_password(
+def _login_with_password(
     console: session.Session,
     client: api_client.Client,
     name: str | None,
@@ -128,7 +128,7 @@ def _with_password(
     return password_prompt.try_variants(readings, ask)
 
 
-def _is_first(client: api_client.Client) -> bool:
+def _is_first_login(client: api_client.Client) -> bool:
     """Return whether the context still contains the one-time secret from `server init`."""
     try:
         return client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).first

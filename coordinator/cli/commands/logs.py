@@ -49,7 +49,7 @@ _BUFFERED = 'a Python program buffers its output unless you set `environment: {P
 )
 @options.system
 @printing.output_option("table", "plain", "json")
-@fleet.selectors
+@fleet.selector_options
 def logs(  # noqa: PLR0913 one parameter per option
     roles: Sequence[str],
     selector: selection.Selector,
@@ -86,7 +86,7 @@ def logs(  # noqa: PLR0913 one parameter per option
         query["since"] = str(int(console.clock.wall() - since))
     query |= {name: "true" for name, wanted in (("previous", previous), ("follow", follow)) if wanted}
     client, offline = console.client(), fleet.SkippedRoles()
-    selected, reachable = fleet.with_copies(
+    selected, reachable = fleet.select_with_short_names(
         client, roles, selector, lambda words: _select(client, words, selector, offline)
     )
     readers = {
@@ -133,7 +133,7 @@ def _select(
         return targets, targets
     for name in names:
         fleet.describe_role(client, name)  # reports a mistyped name
-    selected = fleet.targets(client, words, selector)
+    selected = fleet.select_roles(client, words, selector)
     return selected, offline.filter_reachable(client, selected, selector)
 
 
@@ -154,18 +154,20 @@ def _print_existing(
         if fleet.server_is_unreachable(error):
             server = target.server or fleet.describe_role(client, target.role).server
             offline.add(msgspec.structs.replace(target, server=server))
-        elif api_client.code_of(error) == "not_found" and (copies := _copies(client, target, selector)):
+        elif api_client.code_of(error) == "not_found" and (
+            copies := _find_generated_roles(client, target, selector)
+        ):
             return copies
         else:
             reader.fail(error)
     return []
 
 
-def _copies(
+def _find_generated_roles(
     client: api_client.Client, target: fleet.Target, selector: selection.Selector
 ) -> list[fleet.Target]:
     try:
-        return [] if target.site else fleet.copies(client, target.role, selector)
+        return [] if target.site else fleet.find_generated_roles(client, target.role, selector)
     except errors.TiercastError:
         return []  # the caller may be allowed to read logs, but not to list roles
 

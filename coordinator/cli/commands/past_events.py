@@ -27,7 +27,7 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
 
     view = options.call_with_server(console, on, ask)
     selector = selection.Selector(site=str(wanted.get("site") or ""))
-    empty_list.explain(console, console.client(), selector, is_empty=not view.events)
+    empty_list.report_unknown_names(console, console.client(), selector, is_empty=not view.events)
     if form == "json":
         for one in view.events:
             console.say(msgspec.json.encode(one).decode())

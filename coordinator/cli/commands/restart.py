@@ -35,7 +35,7 @@ FAILED_S = 5.0  # a program that fails on its first attempt may start on the nex
 @click.option("--timeout", type=options.Duration(), default="10m", show_default=True,
               help="Wait this long for each role to become ready. A long stop does not count.")  # fmt: skip
 @options.system
-@fleet.selectors
+@fleet.selector_options
 @yes_option.accepted
 def restart(
     roles: Sequence[str], selector: selection.Selector, at_once: int, timeout: float, *, dry_run: bool
@@ -60,12 +60,12 @@ def restart(
         named = [_find_role(client, word) for word in words if word in roles and not fleet.is_pattern(word)]
         if len(named) == len(words) and selector == selection.Selector() and not dry_run:
             return named, named
-        matched = _without_unnamed_jobs(fleet.targets(client, words, selector), words)
+        matched = _without_unnamed_jobs(fleet.select_roles(client, words, selector), words)
         return matched, list(matched) if console.mode else offline.filter_reachable(client, matched, selector)
 
-    selected, reachable = fleet.with_copies(client, roles, selector, select)
+    selected, reachable = fleet.select_with_short_names(client, roles, selector, select)
     if dry_run:
-        console.say_coloured(_order_table(console, reachable, at_once))
+        console.say_coloured(_restart_order_table(console, reachable, at_once))
         offline.report(console)
         return exits.Exit.OK
     code = RollingRestart(console, client, timeout, offline).run(reachable, at_once)
@@ -106,7 +106,9 @@ def _find_role(client: api_client.Client, role: str) -> fleet.Target:
     return fleet.Target(view.role, view.server, view.site, _state(view))
 
 
-def _order_table(console: session.Session, targets: Sequence[fleet.Target], at_once: int) -> list[str]:
+def _restart_order_table(
+    console: session.Session, targets: Sequence[fleet.Target], at_once: int
+) -> list[str]:
     rows = [
         (str(number // at_once + 1), target.role, states.label(target.state), target.server, target.site)
         for number, target in enumerate(targets)
@@ -166,7 +168,7 @@ class RollingRestart:
                 code = exits.of_code(api_client.code_of(error))
                 hint = "" if code is exits.Exit.TIMED_OUT else error.hint
                 self._console.message(f"error: {target.role}: {error.message}")
-                self._console.message(f"  hint: {hint or _describe_hint(target)}")
+                self._console.message(f"  hint: {hint or _describe_command_hint(target)}")
                 return batch, code
         return batch, exits.Exit.OK
 
@@ -230,7 +232,7 @@ class RollingRestart:
         elif elapsed_s - self._failed_since.setdefault(target.role, elapsed_s) >= FAILED_S:
             assert view is not None
             self._console.message(f"error: {subject} failed after the restart: {_detail(view) or state}")
-            self._console.message(f"  hint: {_describe_hint(target)}")
+            self._console.message(f"  hint: {_describe_command_hint(target)}")
             return exits.Exit.FAILED
         if view is not None and view.state is not None and view.state.code == long_stops.DRAINING:
             self._draining_s[target.role], state = elapsed_s, view.state.detail
@@ -259,7 +261,7 @@ class RollingRestart:
             )
 
 
-def _describe_hint(target: fleet.Target) -> str:
+def _describe_command_hint(target: fleet.Target) -> str:
     return f"run `tiercast describe {target.role}` to see the role's state"
 
 

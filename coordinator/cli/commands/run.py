@@ -47,7 +47,7 @@ _IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNO
 @click.option("--dry-run", is_flag=True, help="List the selected jobs without running them.")
 @options.system
 @printing.output_option("table", "json")
-@fleet.selectors
+@fleet.selector_options
 @yes_option.accepted
 def run(  # noqa: PLR0913 one parameter per option
     *,
@@ -76,8 +76,8 @@ def run(  # noqa: PLR0913 one parameter per option
         )
     console = session.current()
     client, offline = console.client(), fleet.SkippedRoles()
-    selected = fleet.with_copies(
-        client, names, selector, lambda words: fleet.targets(client, words, selector, references.JOB)
+    selected = fleet.select_with_short_names(
+        client, names, selector, lambda words: fleet.select_roles(client, words, selector, references.JOB)
     )
     reachable = offline.filter_reachable(client, selected, selector)
     if dry_run:

@@ -86,14 +86,14 @@ def put(
         )
     if generate and file is not None:
         raise errors.UsageError("--generate and --from-file cannot be used together")
-    rollout = rollout_options.fields(option_values)
+    rollout = rollout_options.pop_request_fields(option_values)
     choice = msgspec.convert(
         {**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions
     )
     client = console.client()
     value = _generate_value() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
-    sender = change.Change(console, client, msgspec.structs.replace(choice, yes=False), change.SINCE)
+    sender = change.ChangeSubmitter(console, client, msgspec.structs.replace(choice, yes=False), change.SINCE)
     sender.undo = (
         f"tiercast secret put {shlex.quote(name)} --urgent" if rollout.get("urgent") else change.ABORT
     )
@@ -103,7 +103,7 @@ def put(
     console.message(
         f"{name} {verb} version {stored.version}" + ("" if stored.applied else "; no role uses it yet")
     )
-    return _follow(console, sender, answer, stored.applied, choice)
+    return _wait_for_rollout(console, sender, answer, stored.applied, choice)
 
 
 @secret.command(
@@ -127,7 +127,7 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     A PATTERN is the name of a secret or a shell pattern. On a terminal, the command lists the secrets and asks for
     confirmation.
     """
-    console, rollout = session.current(), rollout_options.fields(option_values)
+    console, rollout = session.current(), rollout_options.pop_request_fields(option_values)
     choice = msgspec.convert(
         {**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions
     )
@@ -135,10 +135,10 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     if is_reviewed := console.terminal and not (choice.yes or choice.dry_run):
         preview = _post(console, "rotate", {**request, "dry_run": True}).as_(secrets.Rotated)
         predicted = None if preview.applied is None else preview.applied.forecast
-        _tell_forecast(console, predicted)
+        _print_forecast(console, predicted)
         if not review.confirm_action(console, f"rotate {_format_names(preview.secrets)}", predicted):
             return exits.Exit.OK
-    sender = change.Change(
+    sender = change.ChangeSubmitter(
         console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE
     )
     sender.undo = "tiercast secret put NAME --urgent" if rollout.get("urgent") else change.ABORT
@@ -149,16 +149,16 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     )
     if unused := [row.name for row in rotated.secrets if not row.in_use]:
         console.message(f"no role uses {wording.listing(unused)}")
-    return _follow(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
+    return _wait_for_rollout(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
 
 
 def _format_names(rows: Sequence[secrets.NewVersion]) -> str:
     return f"{wording.count(len(rows), 'secret')} ({wording.listing(row.name for row in rows)})"
 
 
-def _follow(
+def _wait_for_rollout(
     console: session.Session,
-    sender: change.Change,
+    sender: change.ChangeSubmitter,
     answer: api_client.Answer,
     applied: base.Applied | None,
     choice: review.ChangeOptions,
@@ -170,7 +170,7 @@ def _follow(
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
     if not (is_reviewed or choice.dry_run):  # a dry run prints the whole plan
-        _tell_forecast(console, applied.forecast)
+        _print_forecast(console, applied.forecast)
     try:
         return sender.follow(answer, applied)
     except api_client.ProblemError as problem:
@@ -181,7 +181,7 @@ def _follow(
         return exits.Exit.OK
 
 
-def _tell_forecast(console: session.Session, predicted: forecast.Forecast | None) -> None:
+def _print_forecast(console: session.Session, predicted: forecast.Forecast | None) -> None:
     if text := forecast_text.append_forecast("", predicted).strip():
         console.message(text)
 
@@ -206,10 +206,10 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
                 value = stream.read(read_limit)
         except OSError as problem:
             raise errors.UsageError(f"cannot read {file}: {redaction.reason(problem)}") from None
-    line = _only_line(value)
+    line = _as_single_line(value)
     if line is not None and file is None:
         value = line
-    elif kept := _kept_marks(value, is_line=line is not None):
+    elif kept := _describe_bom_and_newline(value, is_line=line is not None):
         remedy = "; to drop it, pipe the value to standard input without --from-file" * (line is not None)
         console.message(f"note: the value {kept}, which is kept as part of the secret{remedy}")
     if len(value) > limits.SECRET_BYTES:
@@ -217,7 +217,7 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
     return value
 
 
-def _only_line(data: bytes) -> bytes | None:
+def _as_single_line(data: bytes) -> bytes | None:
     """If the data is one line of UTF-8 text, return the line without its line ending and byte order mark. Otherwise,
     return None.
     """
@@ -228,7 +228,7 @@ def _only_line(data: bytes) -> bytes | None:
         return None
 
 
-def _kept_marks(data: bytes, *, is_line: bool) -> str:
+def _describe_bom_and_newline(data: bytes, *, is_line: bool) -> str:
     """Describe the byte order mark and the line ending of data that may be meant as one line. Return an empty string
     if there is nothing to report.
 

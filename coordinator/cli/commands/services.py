@@ -35,7 +35,7 @@ HEAD = ("ROLE", "STATE", "ADDRESS", "PORT", "SERVER", "SITE", "TEMPLATE")
     default=None,
     help="Ask the local server whose data is in this directory. This option implies --local.",
 )
-@options.selector(
+@options.selector_option(
     "--site", metavar="SITE", help="Show only the programs of this site.", shell_complete=completion.sites
 )
 @click.option("--watch", "is_watch", is_flag=True, help="Print the whole list again after each change.")
@@ -98,7 +98,9 @@ def _read_from_coordinator(
         on_outage=lambda reason: console.progress(f"{reason}; retrying"),
     )
     first = next(lists)
-    empty_list.explain(console, client, selection.Selector(site=site), is_empty=not first.services)
+    empty_list.report_unknown_names(
+        console, client, selection.Selector(site=site), is_empty=not first.services
+    )
     yield first
     yield from lists
 

@@ -82,7 +82,7 @@ def configure(form: str, ca: str | None, **option_values: Any) -> int:  # noqa: 
     client = console.client()
     changes = {name: value for name, value in option_values.items() if value not in {None, ()}}
     if ca is not None:
-        changes["ca_pem"] = _certificates(ca) if ca else ""
+        changes["ca_pem"] = _read_ca_file(ca) if ca else ""
     is_new = _current(client) is None
     if is_new:
         changes.setdefault("web_urls", _addresses(console))
@@ -99,7 +99,7 @@ def configure(form: str, ca: str | None, **option_values: Any) -> int:  # noqa: 
     return result
 
 
-def _certificates(file: str) -> str:
+def _read_ca_file(file: str) -> str:
     try:
         with pathlib.Path(file).open("rb") as stream:
             data = stream.read(CA_BYTES + 1)
@@ -136,7 +136,9 @@ def _current(client: api_client.Client) -> api.SettingsView | None:
 
 
 def _redirect_uris(current: api.SettingsView) -> list[str]:
-    return [origin + api.CALLBACK for origin in (*current.web_urls, sso_login.origin(sso_login.PORT))]
+    return [
+        origin + api.CALLBACK for origin in (*current.web_urls, sso_login.redirect_origin(sso_login.PORT))
+    ]
 
 
 @sso.command()
@@ -258,4 +260,4 @@ def disable(form: str, *, yes: bool) -> int:
 
 def _post(console: session.Session, path: str, request: dict[str, Any], form: str) -> int:
     ask = api_client.post(SSO + path, msgspec.json.encode(request), console.random.token(16))
-    return admin.print_result(console, console.client().call(ask), form)
+    return admin.print_change_result(console, console.client().call(ask), form)

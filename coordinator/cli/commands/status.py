@@ -25,7 +25,7 @@ WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change
 FOR_EVER_S = 10.0 * 365 * 86400  # with --watch; Ctrl-C ends it
 SERVER_HEAD = ("SERVER", *condition_text.HEAD, "SITE", "FOR", "REVISION", "REASON")
 _NAMED_STATES = frozenset({"stranded", "reverted", "stale", "leaving", "maintenance", "parked"})
-SITE = options.selector(
+SITE = options.selector_option(
     "--site",
     metavar="S",
     help="Show only this site, with all its servers.",
@@ -81,7 +81,7 @@ def status(  # noqa: PLR0913 one argument for each option
     client = console.client()
     if rollout:
         return print_rollout(
-            console, client, rollout_of(client, application, rollout), (form, watch, exit_code)
+            console, client, resolve_rollout_id(client, application, rollout), (form, watch, exit_code)
         )
     details = form in {"wide", "tree"} or bool(site) or not_converged
     query = {"site": site, "not_converged": str(not_converged).lower(), "details": str(details).lower()}
@@ -98,22 +98,22 @@ def status(  # noqa: PLR0913 one argument for each option
             console.say_coloured(application_text.table(console, one))
     if exit_code and answer.as_of:
         return exits.Exit.NO_COORDINATOR
-    return _system_exit(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
+    return _system_exit_code(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
 
 
-def _system_exit(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
+def _system_exit_code(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
     """Return the exit code of `status --exit-code`, which reflects the worst state among all servers.
 
     The servers that have received the revision of a staged rollout are included. With `steps_count`, an unfinished
     staged rollout or migration counts as in progress, even while it is paused.
     """
-    codes = {_state_exit(view.rollout)}
+    codes = {_rollout_exit_code(view.rollout)}
     if status_summary.has_failed_server(view):
         codes.add(exits.Exit.FAILED)
     if view.rollout is None:  # an account that sees only some sites receives no rollouts
-        codes |= {exits.of_sync(sync) for site in view.sites for sync in site.counts}
+        codes |= {exits.of_server_state(sync) for site in view.sites for sync in site.counts}
     if view.next_revision is not None:
-        codes.add(exits.of_sync(view.next_revision.sync))
+        codes.add(exits.of_server_state(view.next_revision.sync))
     if steps_count and view.next_revision is not None:
         codes.add(exits.of_staged_state(view.next_revision.state))
     if steps_count and (view.staged or view.migration):
@@ -121,7 +121,7 @@ def _system_exit(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
     return exits.worst(codes)
 
 
-def rollout_of(client: api_client.Client, application: str, which: str) -> str:
+def resolve_rollout_id(client: api_client.Client, application: str, which: str) -> str:
     """Return the rollout that a command names. For an application, `active` stands for its own last rollout."""
     if not application:
         return which
@@ -151,7 +151,7 @@ def print_rollout(
             api_client.Ask(path=f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}")
         )
         view, body = answer.as_(base.RolloutView), answer.body
-        code = _state_exit(view)
+        code = _rollout_exit_code(view)
     structured = printing.format_structured(form, body)
     if structured is not None:
         console.say(structured)
@@ -159,11 +159,11 @@ def print_rollout(
         console.say(view.id if view is not None else rollout)
     elif view is not None:
         console.say(rollouts.closing_line(view))
-        console.say_coloured(_by_site(console, view))
+        console.say_coloured(_unconverged_sites_table(console, view))
     return code if exit_code or code is exits.Exit.INTERRUPTED else exits.Exit.OK
 
 
-def _by_site(console: session.Session, view: base.RolloutView) -> list[str]:
+def _unconverged_sites_table(console: session.Session, view: base.RolloutView) -> list[str]:
     """Return a table of the sites that have not converged."""
     rows = [
         (
@@ -180,7 +180,7 @@ def _by_site(console: session.Session, view: base.RolloutView) -> list[str]:
     return printing.colour_column(console, printing.table(head, rows), 1) if rows else []
 
 
-def _state_exit(view: base.RolloutView | None) -> exits.Exit:
+def _rollout_exit_code(view: base.RolloutView | None) -> exits.Exit:
     return exits.Exit.OK if view is None else exits.of_state(view.state, absent_matter=True)
 
 
@@ -302,10 +302,12 @@ def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
         last = index == len(view.sites) - 1
         ready, total = condition_text.ready_count(site), sum(site.counts.values())
         yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.format_line(console, site)}  {ready} of {total}"
-        yield from _branch(console, site.servers, "   " if last else "│  ")
+        yield from _server_tree_lines(console, site.servers, "   " if last else "│  ")
 
 
-def _branch(console: session.Session, servers: Sequence[base.ServerView], before: str) -> Iterator[str]:
+def _server_tree_lines(
+    console: session.Session, servers: Sequence[base.ServerView], before: str
+) -> Iterator[str]:
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
         details = map(

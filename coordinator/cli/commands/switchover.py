@@ -27,14 +27,14 @@ POLL_S = 0.5
     )
 )
 @click.argument("group", metavar="GROUP", shell_complete=completion.groups)
-@options.selector(
+@options.selector_option(
     "--to",
     single=True,
     metavar="ROLE",
     help="Activate the standby that has this role name or runs on this server. By default, the command activates the synced standby with the lowest `order` value.",
     shell_complete=completion.roles,
 )
-@options.selector(
+@options.selector_option(
     "--site",
     single=True,
     metavar="SITE",
@@ -63,7 +63,7 @@ def switchover(  # noqa: PLR0913 one parameter per option
     console = session.current()
     client = console.client()
     if site:
-        group, to = _at_site(client, site, group, to)
+        group, to = _resolve_site_names(client, site, group, to)
     plan = _request_switchover(console, client, programs.Switchover(group, to, rehearse=True, force=force))
     if plan.warning:
         console.message(f"{plan.to} on {plan.to_server} becomes active by force")
@@ -79,10 +79,10 @@ def switchover(  # noqa: PLR0913 one parameter per option
     return _wait(console, client, accepted, timeout, form)
 
 
-def _at_site(client: api_client.Client, site: str, group: str, to: str) -> tuple[str, str]:
+def _resolve_site_names(client: api_client.Client, site: str, group: str, to: str) -> tuple[str, str]:
     """Return the full names of a site's standby group and of the instance to activate."""
     selector = selection.Selector(site=site)
-    rows = msgspec.convert(fleet.pages(client, "roles", selector)["roles"], list[views.RoleRow])
+    rows = msgspec.convert(fleet.fetch_all_pages(client, "roles", selector)["roles"], list[views.RoleRow])
     for row in rows:
         if row.group and (
             row.group.group == group or role_copies.is_copy(group, row.group.group, "", row.site)
@@ -92,7 +92,7 @@ def _at_site(client: api_client.Client, site: str, group: str, to: str) -> tuple
             return row.group.group, next(
                 (name for name in names if role_copies.is_copy(to, name, "", row.site)), to
             )
-    raise next(fleet.unknown_names(client, selector), None) or errors.NotFoundError(
+    raise next(fleet.unknown_name_errors(client, selector), None) or errors.NotFoundError(
         f"there is no standby group {group[:64]} at {site}",
         hint=f"run `tiercast roles --site {site}` to see the groups",
     )

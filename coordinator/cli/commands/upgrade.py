@@ -25,7 +25,7 @@ PATH = f"{api_client.CFG}/upgrade"
 HEAD = ("SERVER", "STATE", "SITE", "VERSION", "OLD WORKERS", "DETAIL")
 
 
-class _Group(command_group.Group):
+class _DefaultStartGroup(command_group.Group):
     default_command = "start"
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -35,7 +35,7 @@ class _Group(command_group.Group):
 
 
 @click.group(
-    cls=_Group,
+    cls=_DefaultStartGroup,
     epilog=options.examples(
         "tiercast upgrade tiercast-0.4.1.tar.zst --by site --stages 1,10%,rest",
         "tiercast upgrade status",
@@ -67,11 +67,11 @@ _ROLLOUT = options.combine(
 # fmt: on
 
 
-class _Change(change.Change):
+class _Change(change.ChangeSubmitter):
     undo = "tiercast upgrade rollback"
 
 
-def _carry_out(
+def _send_upgrade_request(
     console: session.Session,
     client: api_client.Client,
     request: dict[str, Any],
@@ -79,7 +79,7 @@ def _carry_out(
     as_scheduled: str,
 ) -> int:
     """Send an upgrade or its rollback. `as_scheduled` is the version, if the request ignores the document's windows."""
-    choice = _choice(given)
+    choice = _change_options(given)
     request |= {
         name: given[name]
         for name in ("by", "stage_s", "window", "skip_frozen", "replace", "message")
@@ -107,7 +107,7 @@ def _carry_out(
     return sender.follow(answer, answer.as_(base.Applied))
 
 
-def _choice(given: dict[str, Any]) -> review.ChangeOptions:
+def _change_options(given: dict[str, Any]) -> review.ChangeOptions:
     return msgspec.convert(given | {"if_revision": None, "allow_removals": None}, review.ChangeOptions)
 
 
@@ -171,9 +171,9 @@ def start(source: str, *, at_once: bool, refreshes: bool, **given: Any) -> int: 
         raise errors.UsageError(
             f"{source} is neither a file nor a version", hint=f"did you mean `tiercast upgrade {command}`?"
         )
-    review.require_prompt(console, _choice(given))
+    review.require_terminal_or_yes(console, _change_options(given))
     client = console.client()
-    current = view(client)  # an older coordinator fails here, before a long upload
+    current = fetch_upgrade_view(client)  # an older coordinator fails here, before a long upload
     version = source if is_version else _upload(console, client, path)[0]
     request: dict[str, Any] = {"version": version, "at_once": at_once}
     if refreshes and current.refresh is not None:
@@ -182,25 +182,25 @@ def start(source: str, *, at_once: bool, refreshes: bool, **given: Any) -> int: 
         console.message(
             "the coordinator accepts --refresh only after its own upgrade, so that request follows afterwards"
         )
-    code = _carry_out(console, client, request, given, version if at_once else "")
+    code = _send_upgrade_request(console, client, request, given, version if at_once else "")
     if not refreshes or current.refresh is not None or given["dry_run"]:
         return code
-    return _refresh_after_upgrade(console, client, code, given)
+    return _send_deferred_request(console, client, code, given)
 
 
-def _refresh_after_upgrade(
+def _send_deferred_request(
     console: session.Session, client: api_client.Client, code: int, given: dict[str, Any]
 ) -> int:
     """Send the request that the coordinator could not accept before its upgrade, which has ended with `code`."""
     if code in {exits.Exit.OK, exits.Exit.ABSENT, exits.Exit.TIMED_OUT}:
-        current = view(client)
+        current = fetch_upgrade_view(client)
         if current.refresh is not None and not current.revision:
             own = {
                 name: value
                 for name, value in given.items()
                 if name not in {"stages", "by", "stage_s", "replace"}
             }
-            return _carry_out(console, client, {"refresh": True}, own, "") or code
+            return _send_upgrade_request(console, client, {"refresh": True}, own, "") or code
     console.message("error: the replacement of the outdated worker processes has not been requested")
     console.message(
         "  hint: run `tiercast upgrade refresh` once `tiercast upgrade status` shows the coordinators as current"
@@ -223,13 +223,13 @@ def refresh(**given: Any) -> int:  # noqa: ANN401 as above
     offline or not upgraded yet follows after its upgrade.
     """
     console = session.current()
-    review.require_prompt(console, _choice(given))
+    review.require_terminal_or_yes(console, _change_options(given))
     client = console.client()
-    if view(client).refresh is None:
+    if fetch_upgrade_view(client).refresh is None:
         raise errors.RefusedError(
             "this coordinator cannot replace worker processes", hint="upgrade the coordinators first"
         )
-    return _carry_out(console, client, {"refresh": True}, given, "")
+    return _send_upgrade_request(console, client, {"refresh": True}, given, "")
 
 
 @upgrade.command(epilog=options.examples("tiercast upgrade rollback", "tiercast upgrade rollback --by site"))
@@ -239,14 +239,14 @@ def rollback(**given: Any) -> int:  # noqa: ANN401 as above
 
     An upgrade that is still in its stages is aborted. A rollback ignores the stages and the window of the document.
     """
-    console, choice = session.current(), _choice(given)
-    review.require_prompt(console, choice)
+    console, choice = session.current(), _change_options(given)
+    review.require_terminal_or_yes(console, choice)
     client = console.client()
-    current = view(client)
+    current = fetch_upgrade_view(client)
     if not current.revision:
         if current.previous:
             console.message(f"rolling back from Tiercast {current.version} to {current.previous}")
-        return _carry_out(console, client, {"rollback": True}, given, current.previous)
+        return _send_upgrade_request(console, client, {"rollback": True}, given, current.previous)
     question = f"abort the upgrade to {current.version}, and return its servers to their previous version"
     if choice.dry_run or not choice.yes:
         rollout.preview_abort(console, client, current.revision)
@@ -273,7 +273,7 @@ def upload(path: pathlib.Path, form: str) -> int:
     return exits.Exit.OK
 
 
-def view(client: api_client.Client) -> upgrades.UpgradeView:
+def fetch_upgrade_view(client: api_client.Client) -> upgrades.UpgradeView:
     return client.call(api_client.Ask(path=PATH)).as_(upgrades.UpgradeView)
 
 

@@ -34,7 +34,7 @@ def web(ca: pathlib.Path | None, *, alone: bool) -> int:
     """Open the web UI, logged in with the current context's account."""
     console = session.current()
     if ca is not None:
-        return _write(console, ca)
+        return _write_ca_file(console, ca)
     client = console.client()
     answer = client.call(api_client.post(LINK, b"", console.random.token(16)))
     link, place = (
@@ -51,7 +51,7 @@ def web(ca: pathlib.Path | None, *, alone: bool) -> int:
     return exits.Exit.OK
 
 
-def _write(console: session.Session, file: pathlib.Path) -> int:
+def _write_ca_file(console: session.Session, file: pathlib.Path) -> int:
     try:
         file.write_text(console.system().ca, encoding="ascii")
     except OSError as problem:

@@ -15,7 +15,7 @@ def table(console: session.Session, application: applications.Application) -> li
     versions = {one.revision: one for one in application.versions}
     rows = []
     for (revisions, state, wait, until), sites in itertools.groupby(
-        sorted(application.sites, key=_group), _group
+        sorted(application.sites, key=_site_grouping_key), _site_grouping_key
     ):
         newest = versions.get(revisions[-1]) if revisions else None
         rows.append(
@@ -32,5 +32,5 @@ def table(console: session.Session, application: applications.Application) -> li
     return ["", *printing.colour_column(console, printing.table(HEAD, rows), 1)] if rows else []
 
 
-def _group(site: applications.Site) -> tuple[tuple[int, ...], str, str, float]:
+def _site_grouping_key(site: applications.Site) -> tuple[tuple[int, ...], str, str, float]:
     return site.revisions, site.state, site.waits_for, site.until

@@ -46,7 +46,7 @@ def describe(machine: machine_facts.Reading) -> Iterator[str]:
         ("load", f"{loads} on {wording.count(machine.cpus, 'CPU')}"),
         ("memory", f"{available} of {total} available"),
         *(("disk", f"{disk.summary} ({disk.label})") for disk in machine.disks),
-        ("clock", _clock(machine)),
+        ("clock", _format_clock_offset(machine)),
         *(
             (
                 "program",
@@ -78,7 +78,7 @@ def format_pending(known: backlog.Backlog) -> str:
     return "; ".join(filter(None, (waiting, known.cause)))
 
 
-def _clock(machine: machine_facts.Reading) -> str:
+def _format_clock_offset(machine: machine_facts.Reading) -> str:
     offset_s, error = machine.clock_offset_s, durations.format_duration(max(machine.clock_error_s, 0.001))
     if abs(offset_s) <= machine.clock_error_s:
         return f"agrees with the coordinator's (within {error})"

@@ -27,7 +27,7 @@ def print_plan(console: session.Session, text: str, left_out: int = 0, whole: st
     command `whole`, which shows everything.
     """
     console.say(text, paint=_colourise, is_prose=True)
-    _hint(console, left_out, whole)
+    _print_omission_hint(console, left_out, whole)
 
 
 def print_to_stderr(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
@@ -35,10 +35,10 @@ def print_to_stderr(console: session.Session, text: str, left_out: int = 0, whol
     `whole`, which shows everything.
     """
     console.message(text, paint=_colourise)
-    _hint(console, left_out, whole)
+    _print_omission_hint(console, left_out, whole)
 
 
-def suggest_alternative(console: session.Session, predicted: forecast.Forecast | None) -> None:
+def suggest_isolated_change(console: session.Session, predicted: forecast.Forecast | None) -> None:
     """If a change would start waiting changes on other servers, print the user's command in a form that would not."""
     if predicted is not None and predicted.early is not None and predicted.early.instead:
         words = (word for word in console.arguments if word != "--now")
@@ -46,7 +46,7 @@ def suggest_alternative(console: session.Session, predicted: forecast.Forecast |
         console.message(f"  hint: to leave the other servers waiting, run `{command}`")
 
 
-def _hint(console: session.Session, left_out: int, whole: str) -> None:
+def _print_omission_hint(console: session.Session, left_out: int, whole: str) -> None:
     if left_out and whole:
         changes = "1 change is" if left_out == 1 else f"{left_out:,} changes are"
         console.message(f"{changes} not listed individually; to see everything, run: {whole}")

@@ -146,7 +146,7 @@ def format_time(wall_s: float) -> str:
         return str(wall_s)
 
 
-def size(size_bytes: int) -> str:
+def format_size(size_bytes: int) -> str:
     if size_bytes < 1024:
         return f"{size_bytes} B"
     kib = size_bytes / 1024

@@ -12,7 +12,7 @@ SITES = 3  # that are named; more are counted
 MESSAGE_CHARACTERS = 40
 
 
-def option(applications: Sequence[str]) -> str:
+def app_option_text(applications: Sequence[str]) -> str:
     """Return the option that limits a command to the application of a release. A joint release has no such option."""
     return f" --app {applications[0]}" if len(applications) == 1 and applications[0] else ""
 
@@ -29,7 +29,7 @@ def table(console: session.Session, releases: Sequence[stages.Release]) -> list[
             one.author,
             _subject(one),
             wording.listing(one.sites.running, SITES),
-            wording.listing(_waiting(one.sites), SITES),
+            wording.listing(_waiting_site_labels(one.sites), SITES),
             wording.listing(one.sites.failed, SITES),
         )
         for one in releases
@@ -41,7 +41,7 @@ def _subject(release: stages.Release) -> str:
     return release.message[:MESSAGE_CHARACTERS] or wording.listing(release.programs, 2)
 
 
-def _waiting(sites: stages.Sites) -> list[str]:
+def _waiting_site_labels(sites: stages.Sites) -> list[str]:
     offline = frozenset(sites.offline)
     return [
         *(f"{site} (offline)" for site in sites.offline),
@@ -75,11 +75,11 @@ def status_sentence(change: stages.Release, releases: Sequence[stages.Release]) 
         parts.append(
             f"{_sites(sites.not_installed)} {'is' if len(sites.not_installed) == 1 else 'are'} not installed yet"
         )
-    others = (_of_other(one) for one in releases if one.id != change.id)
+    others = (_describe_other_release(one) for one in releases if one.id != change.id)
     return "; ".join((*(parts or ["this change restarts no program"]), *filter(None, others)))
 
 
-def _of_other(release: stages.Release) -> str:
+def _describe_other_release(release: stages.Release) -> str:
     subject = f"revision {release.revision}" + (f" ({text})" if (text := _subject(release)) else "")
     if release.sites.failed:
         return f"{subject} has failed at {_sites(release.sites.failed)}"
@@ -90,7 +90,7 @@ def _of_other(release: stages.Release) -> str:
 
 def _waiting_sites(sites: stages.Sites) -> str:
     if len(sites.waiting) <= SITES:
-        return ", ".join(_waiting(sites))
+        return ", ".join(_waiting_site_labels(sites))
     return _sites(sites.waiting) + (f" ({len(sites.offline)} offline)" if sites.offline else "")
 
 

@@ -61,7 +61,8 @@ def describe(console: session.Session, view: programs.RoleDescribed) -> Iterator
         yield ""
         yield "last runs:"
         yield from (
-            f"  {printing.format_time(run.started)}  {_run(console, run)}" for run in view.runs[:SHOWN]
+            f"  {printing.format_time(run.started)}  {_format_job_run(console, run)}"
+            for run in view.runs[:SHOWN]
         )
     if view.exits:
         yield ""
@@ -85,7 +86,7 @@ def _job_facts(job: jobs.JobRow) -> dict[str, str]:
     return {name: value for name, value in facts.items() if value}
 
 
-def _run(console: session.Session, run: job_messages.Run) -> str:
+def _format_job_run(console: session.Session, run: job_messages.Run) -> str:
     after = f" after {durations.format_duration(run.duration_s)}" if run.duration_s else ""
     detail = f": {run.detail}" if run.detail else ""
     return console.coloured(session.clean(run.result)) + session.clean(f"{after} ({run.trigger}){detail}")

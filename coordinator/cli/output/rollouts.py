@@ -13,7 +13,7 @@ def progress(view: base.RolloutView, elapsed_s: float) -> str:
         return line + _format_interrupted(view)
     if view.blocking and view.state != "converged":
         return f"{line}; waiting for {_format_blockers(view, 1)}"
-    return line + _offline(view, 1)
+    return line + _offline_servers_suffix(view, 1)
 
 
 def short_progress(view: base.RolloutView, elapsed_s: float) -> str:
@@ -49,7 +49,7 @@ def closing_line(view: base.RolloutView, took_s: float | None = None) -> str:
         line += f"; {_format_blockers(view, wording.NAMES_LISTED)}"
     if view.state == "superseded" and view.outcome not in {"", "superseded"}:
         line += f"; its last state was {view.outcome}"
-    return line + _format_interrupted(view) + _offline(view, wording.NAMES_LISTED)
+    return line + _format_interrupted(view) + _offline_servers_suffix(view, wording.NAMES_LISTED)
 
 
 def waits_for_windows(view: base.RolloutView) -> bool:
@@ -82,7 +82,7 @@ def _took_ms(view: base.RolloutView) -> float:
     return next(known, view.elapsed_s * 1000)
 
 
-def revision_of(current: int, first: int) -> str:
+def format_rollout_name(current: int, first: int) -> str:
     """Name a rollout by its first revision, which stays the same if a later change moves the rollout to another."""
     return f"revision {first} (now in revision {current})" if first else f"revision {current}"
 
@@ -107,7 +107,7 @@ def _format_interrupted(view: base.RolloutView) -> str:
     return servers and f"; {servers} went offline before starting the change"
 
 
-def _offline(view: base.RolloutView, limit: int) -> str:
+def _offline_servers_suffix(view: base.RolloutView, limit: int) -> str:
     """Return the end of a line that names up to `limit` offline servers, or an empty string."""
     total = view.asked - view.reachable - view.not_installed
     if not view.absent or total <= 0 or view.state == "converged":

@@ -14,7 +14,7 @@ _ABOUT_SERVERS = frozenset({"servers", "reconnect", "pilot", "recovery", "turn",
 
 def headline(view: stages.StagesView) -> str:
     """Return a line such as `running: rollout of revision 43 by ann (new prices), stage 2 of 3`."""
-    subject = f"rollout of {rollouts.revision_of(view.version.revision, view.first_revision)}"
+    subject = f"rollout of {rollouts.format_rollout_name(view.version.revision, view.first_revision)}"
     subject += f" for {wording.listing(view.applications)}" if view.applications else ""
     position = (
         f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
@@ -100,7 +100,7 @@ def next_steps_hint(view: stages.StagesView) -> str:
     """Return a hint with the commands that continue or abort a rollout, or an empty string if the rollout needs no
     action.
     """
-    own = releases.option(view.applications)
+    own = releases.app_option_text(view.applications)
     which = own or (
         f" --revision {view.first_revision or view.version.revision}" if view.applications else ""
     )

@@ -82,7 +82,7 @@ def _severity_rank(site: base.SiteView) -> int:
     return states.severity(site.sync)
 
 
-def _is_unchanging(site: base.SiteView) -> bool:
+def _has_no_applying_server(site: base.SiteView) -> bool:
     """Return whether no server of a site is applying a revision, although a program may be starting again."""
     return site.progress in {conditions.CURRENT, conditions.SCHEDULED}
 
@@ -91,7 +91,7 @@ def _site_row(site: base.SiteView) -> tuple[str, ...]:
     others = collections.Counter(site.counts)
     others.subtract({"converged": others["converged"], "held": site.waiting, "unknown": site.not_installed})
     others[condition_text.NOT_INSTALLED] = site.not_installed
-    if _is_unchanging(site):
+    if _has_no_applying_server(site):
         others[STARTING] = others.pop("applying", 0)
     return (
         site.site,
@@ -106,7 +106,7 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
     warning, or if it is offline while the rest of its site is reachable, unless a problem already explains its state.
     """
     explained = problem_text.explained_servers(view)
-    unchanging = {site.site for site in view.sites if _is_unchanging(site)}
+    unchanging = {site.site for site in view.sites if _has_no_applying_server(site)}
     late = [
         (
             blocking.server,
@@ -120,7 +120,8 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
     ][:NAMED]
     with_warnings = view.remarked[: NAMED - len(late)]
     return late + [
-        (server.server, server.sync, server.site, _span(server), server.reason) for server in with_warnings
+        (server.server, server.sync, server.site, _format_state_duration(server), server.reason)
+        for server in with_warnings
     ]
 
 
@@ -154,7 +155,7 @@ def _offline_servers(view: base.StatusView) -> tuple[base.Blocking, ...]:
     return (*first, *(() if view.rollout is None else view.rollout.absent))
 
 
-def _span(server: base.ServerView) -> str:
+def _format_state_duration(server: base.ServerView) -> str:
     return "" if server.since_s is None else durations.format_duration(server.since_s)
 
 
@@ -162,8 +163,8 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     """Yield the notes that `tiercast status` prints below its tables, for example about offline sites, failed jobs
     and freezes.
     """
-    yield from _sites_without_a_row(view, every=every)
-    yield from _owed_restarts(view.sites, every=every)
+    yield from _omitted_site_lines(view, every=every)
+    yield from _pending_restart_lines(view.sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
             f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}"
@@ -173,20 +174,20 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if view.staged:
         hint = "; see `tiercast rollout`" if view.rollout else ""  # a limited account may not run it
         first = view.next_revision.first_revision if view.next_revision else 0
-        yield f"staged rollout of {rollouts.revision_of(view.staged, first)}{_stages(view.next_revision)}{hint}"
+        yield f"staged rollout of {rollouts.format_rollout_name(view.staged, first)}{_format_stage_progress(view.next_revision)}{hint}"
     if view.migration:
         yield "a migration is in progress; see `tiercast migration`"
     if view.trial:
         until, number = printing.format_time(view.trial.until), view.trial.version.revision
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
-    yield from _after_recovery(view)
+    yield from _recovery_notes(view)
     if view.problems is None:  # an older coordinator
         yield from _failed_jobs(view)
     yield from machine_text.low_disks(view)
     yield from problem_text.notes(view)
     yield from hold_lines(view.holds)
-    yield from _compatibility(view)
-    yield from _groups(view, every=every)
+    yield from _compatibility_notes(view)
+    yield from _standby_group_lines(view, every=every)
     yield from _dependent_groups(view)
     if view.left_out:
         yield f"{wording.and_more(view.left_out, 'server')}; see `tiercast servers`"
@@ -198,7 +199,7 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"expelled: {text}"
 
 
-def _sites_without_a_row(view: base.StatusView, *, every: bool) -> Iterator[str]:
+def _omitted_site_lines(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if len(view.sites) > SITES_SHOWN and not every:
         for title, is_converged in (("converged", True), ("ready, with a scheduled change", False)):
             sites = [
@@ -222,7 +223,7 @@ def _sites_without_a_row(view: base.StatusView, *, every: bool) -> Iterator[str]
         yield f"{condition_text.NOT_INSTALLED}: {wording.listing(planned)}"
 
 
-def _owed_restarts(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
+def _pending_restart_lines(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
     offline_sites = (site for site in sites if condition_text.from_view(site).presence == conditions.OFFLINE)
     lines = [f"{site.site}: offline; {site.owes}" for site in offline_sites if site.owes]
     yield from lines if every else lines[:NAMED]
@@ -230,7 +231,7 @@ def _owed_restarts(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[s
         yield f"{wording.and_more(len(lines) - NAMED, 'offline site')} with a pending restart; see `tiercast status --not-converged`"
 
 
-def _stages(following: base.NextRevision | None) -> str:
+def _format_stage_progress(following: base.NextRevision | None) -> str:
     """Format the progress of a staged rollout. Return an empty string if the coordinator is too old to report the
     progress.
     """
@@ -247,7 +248,7 @@ def newer_sites(sites: Mapping[str, int]) -> str:
     return f"newer than the recovered revision: {listed}"
 
 
-def _after_recovery(view: base.StatusView) -> Iterator[str]:
+def _recovery_notes(view: base.StatusView) -> Iterator[str]:
     if view.newer_sites:
         yield f"{newer_sites(view.newer_sites)}; run `tiercast recovery adopt` or `tiercast recovery overwrite`"
     if view.lost_secrets:
@@ -259,7 +260,7 @@ def _after_recovery(view: base.StatusView) -> Iterator[str]:
         )
 
 
-def _groups(view: base.StatusView, *, every: bool) -> Iterator[str]:
+def _standby_group_lines(view: base.StatusView, *, every: bool) -> Iterator[str]:
     """Yield a line for each standby group that needs attention, and count the others. If there are only a few
     groups, each of them gets a line.
     """
@@ -298,7 +299,7 @@ _LEAVING = {
 _LEAVING_0_2 = "after adapting your scripts (see docs/compatibility.md), run `tiercast compat off`"
 
 
-def _compatibility(view: base.StatusView) -> Iterator[str]:
+def _compatibility_notes(view: base.StatusView) -> Iterator[str]:
     if view.old_workers:
         servers = wording.count(view.old_workers_count, "server")
         named = (

@@ -39,7 +39,7 @@ _COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--
     ),
 )
 @click.argument("source", nargs=-1, metavar="FILES..., PLAN or ID")
-@options.selector("--draft", single=True, metavar="ID", help="Apply a draft from `tiercast upload`.")
+@options.selector_option("--draft", single=True, metavar="ID", help="Apply a draft from `tiercast upload`.")
 @options.application("Take only this application's section from the document, and release only that.")
 @prepared.options
 @rollout_options.given
@@ -66,22 +66,22 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     console = session.current()
     modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}
     prepared.check_options(**modes, source=bool(source or draft))
-    rollout = rollout_options.fields(given, runs=not (modes["prepare"] or modes["withdrawn"]))
+    rollout = rollout_options.pop_request_fields(given, runs=not (modes["prepare"] or modes["withdrawn"]))
     choice = msgspec.convert(given, review.ChangeOptions)
     if modes["withdrawn"]:
-        review.require_prompt(console, choice)
+        review.require_terminal_or_yes(console, choice)
         return prepared.withdraw(console, choice.form, yes=choice.yes, dry_run=choice.dry_run)
     client = console.client()
     source = (str(prepared.revision_number(client)),) if modes["prepared"] else source
     saved = None if draft else plan_file.read(source)
     document_source = saved.source if saved else sources.from_arguments(source, draft)
-    review.require_prompt(console, choice)
+    review.require_terminal_or_yes(console, choice)
     reviewed, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
     plan_command = "" if saved else plan.full_plan_command(source or (draft,), rollout.get("application", ""))
     if saved is not None:
         reviewed = saved.to_plan
-        plan_file.check(saved, choice.if_revision, prepares=modes["prepare"])
-        rollout = rollout if modes["prepare"] else rollout_options.with_saved(rollout, saved.rollout)
+        plan_file.check_applicable(saved, choice.if_revision, prepares=modes["prepare"])
+        rollout = rollout if modes["prepare"] else rollout_options.merge_saved_options(rollout, saved.rollout)
         if not choice.yes and not choice.dry_run and not review.confirm_plan(console, reviewed, choice, verb):
             return exits.Exit.OK
     elif not choice.yes and not choice.dry_run:
@@ -102,11 +102,11 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
         **rollout,
     }
     if not modes["prepare"]:
-        request |= in_steps.fields(reviewed, choice.step, choice.strand)
+        request |= in_steps.migration_request_fields(reviewed, choice.step, choice.strand)
     if saved is not None and saved.verdict == plan_file.STEPS:
         request.setdefault("steps", in_steps.ALL)
     whole = plan_command if choice.dry_run or modes["prepare"] else change.SINCE
-    sender = change.Change(console, client, choice, whole, reviewed)
+    sender = change.ChangeSubmitter(console, client, choice, whole, reviewed)
     if modes["prepare"]:
         return sender.prepare(request, document_source)
     return sender.execute(f"{api_client.CFG}/apply", request, document_source)
@@ -153,9 +153,9 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     stages, a window or a value for --keep.
     """
     console = session.current()
-    rollout = rollout_options.fields(given)
+    rollout = rollout_options.pop_request_fields(given)
     choice = msgspec.convert(given, review.ChangeOptions)
-    review.require_prompt(console, choice)
+    review.require_terminal_or_yes(console, choice)
     client = console.client()
     application = rollout.get("application", "")
     active, before = _find_rollback_target(console, client, to, application)
@@ -181,7 +181,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         "dry_run": choice.dry_run,
         "allow_removals": choice.removal_limit,
     }
-    request |= in_steps.fields(reviewed, choice.step, choice.strand)
+    request |= in_steps.migration_request_fields(reviewed, choice.step, choice.strand)
     request |= rollout
     return change.Rollback(console, client, choice, plan_command, reviewed).execute(
         f"{api_client.CFG}/rollback", request, sources.DocumentRef(revision=before)

@@ -57,14 +57,14 @@ def _without_unknown_field(ask: api_client.Ask, refused: errors.TiercastError) -
     return msgspec.structs.replace(ask, body=msgspec.json.encode(request))
 
 
-def _has_timeout() -> bool:
+def _has_explicit_timeout() -> bool:
     """Return whether the user has set `--timeout`, which makes the command wait for maintenance windows too."""
     return (
         click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
     )
 
 
-class Change:
+class ChangeSubmitter:
     """Sends one change and waits for its rollout."""
 
     undo = "tiercast rollback"
@@ -109,7 +109,7 @@ class Change:
         try:
             answer = self.send(path, request, named)
         except errors.TiercastError as refused:
-            if "steps" in request or not in_steps.is_refusal(refused):
+            if "steps" in request or not in_steps.may_be_rule_refusal(refused):
                 raise
             answer = self._retry_as_migration(path, request, named, refused)
         applied = answer.as_(base.Applied)
@@ -121,14 +121,16 @@ class Change:
         self._confirm_s = request.get("confirm_s", 0.0)
         self._leaves_waiting = bool(request.get("urgent") or request.get("skip_frozen"))
         if "to" not in request and rollout_options.has_only_keep(request):
-            self._check_keep(path, request, named)
-        if request.get("urgent") and self.undo == Change.undo:  # a plain rollback would end every window
+            self._require_keep_support(path, request, named)
+        if (
+            request.get("urgent") and self.undo == ChangeSubmitter.undo
+        ):  # a plain rollback would end every window
             self.undo += " --urgent"
         return self._send_with_retries(
             api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
         )
 
-    def _check_keep(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> None:
+    def _require_keep_support(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> None:
         """Raise `UsageError` if the coordinator would ignore `--keep`. Such a coordinator has no forecasts either."""
         ask = api_client.post(
             path, msgspec.json.encode(request | {"dry_run": True}), self._console.random.token(16)
@@ -148,9 +150,9 @@ class Change:
             if f"warning {warning}" not in f"{page}\n{self._seen}":
                 self._console.message(f"warning: {warning}")
         if page:
-            plan_text.print_to_stderr(self._console, page, applied.left_out, self._whole_of(applied))
+            plan_text.print_to_stderr(self._console, page, applied.left_out, self._full_diff_command(applied))
         if self._choice.dry_run:
-            plan_text.suggest_alternative(self._console, applied.forecast)
+            plan_text.suggest_isolated_change(self._console, applied.forecast)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
             return self._wait_for_releases(answer, applied)
         confirm_time = durations.format_duration(self._confirm_s)
@@ -162,7 +164,7 @@ class Change:
             self._console.message("to keep the change, run `tiercast rollout confirm`")
         return code
 
-    def _whole_of(self, applied: base.Applied) -> str:
+    def _full_diff_command(self, applied: base.Applied) -> str:
         """Return the command that shows all of an accepted change. `SINCE` is wrong until the revision is active."""
         is_active = not (applied.staged or applied.migration)
         if is_active or self._choice.dry_run or self._whole != SINCE or not applied.left_out:
@@ -222,12 +224,12 @@ class Change:
         """Resubmit a rejected change as a migration. If no migration can make the change, raise the original error,
         `refused`.
         """
-        planned = self._plan(source, rollout_options.of_request(request))
+        planned = self._plan(source, rollout_options.extract_from_request(request))
         if not planned.steps:
             raise refused
         if self._choice.yes:
-            in_steps.check(planned)
-        request = {**request, **in_steps.fields(planned, None, ())}
+            in_steps.refuse_risky_migration(planned)
+        request = {**request, **in_steps.migration_request_fields(planned, None, ())}
         return self.send(path, request, source)
 
     def _plan(self, source: sources.DocumentRef, rollout: dict[str, Any]) -> base.Planned:
@@ -257,7 +259,7 @@ class Change:
         revision, choice, clock = applied.version.revision, self._choice, self._console.clock
         kind = "staged rollout" if applied.staged else "rollout"
         action = "joined the" if applied.unchanged else "started a"
-        command = f"tiercast rollout{releases.option(applied.applications)}"
+        command = f"tiercast rollout{releases.app_option_text(applied.applications)}"
         self._console.message(f"{action} {kind} of revision {revision}; follow it with `{command}`")
         if choice.level is rollout_wait.Level.NONE or choice.dry_run:
             return self._report_without_waiting(answer, f"started: {kind} of revision {revision}")
@@ -267,7 +269,9 @@ class Change:
             self._console, self._client, revision, any_kind=applied.auto_revert, applied=applied
         )
         try:
-            code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout(), level=choice.level)
+            code, rollout = waiter.wait(
+                choice.timeout, for_window=_has_explicit_timeout(), level=choice.level
+            )
         except errors.ConflictError as replaced:
             if self._results is None:
                 raise
@@ -367,7 +371,7 @@ class Change:
             self._console,
             self._client,
             applied.rollout,
-            for_window=_has_timeout(),
+            for_window=_has_explicit_timeout(),
             leaves_waiting=self._leaves_waiting and not applied.unchanged,
             for_interrupted=not applied.unchanged,
             for_change=not applied.unchanged,
@@ -379,12 +383,12 @@ class Change:
             else f"timed out before the coordinator reported the state of rollout {applied.rollout}"
         )
         self._print(answer.body, waited.body, before + line)
-        self._conclude(waited, applied.rollout)
+        self._print_closing_summary(waited, applied.rollout)
         return waited.exit
 
-    def _conclude(self, waited: rollout_wait.WaitResult, rollout: str) -> None:
+    def _print_closing_summary(self, waited: rollout_wait.WaitResult, rollout: str) -> None:
         """Print what to do next, and end with one sentence about the change unless all servers have converged."""
-        view, option = waited.view, releases.option(self._applications)
+        view, option = waited.view, releases.app_option_text(self._applications)
         if (
             view
             and waited.exit is not exits.Exit.OK
@@ -422,7 +426,7 @@ class Change:
         (self._console.message if is_printed else self._console.say)(line)
 
 
-class Rollback(Change):
+class Rollback(ChangeSubmitter):
     """Sends a rollback and waits for its rollout.
 
     A rollback does not restore earlier secrets. If the two revisions differ only in their secrets, the rollback

@@ -13,7 +13,7 @@ from coordinator.host import compatibility
 ASSUMED = "note: this result uses the defaults of a new system"
 
 
-def offline_system(console: session.Session, body: bytes = b"") -> running.RunningSystem:
+def compile_target_system(console: session.Session, body: bytes = b"") -> running.RunningSystem:
     """Return the system for which a document is compiled without a coordinator."""
     mode = console.requested_mode
     return running.RunningSystem(
@@ -27,7 +27,7 @@ def compile_traced(
     """Compile a document. The system is contacted only if the document uses defaults. If the system does not respond,
     the result has the defaults of a new system, and a note says so.
     """
-    result = reading.read_traced(files, catalogue, offline_system(console))
+    result = reading.read_traced(files, catalogue, compile_target_system(console))
     if not result.reading.uses_defaults:
         return result
     try:

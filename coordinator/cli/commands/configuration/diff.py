@@ -43,7 +43,7 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     """
     console = session.current()
     client = console.client()
-    old, new = _sides(client, words)
+    old, new = _old_and_new_sources(client, words)
     body = msgspec.json.encode({"old": old, "new": new, "full": full})
     ask = api_client.Ask(
         method="POST", path=f"{api_client.CFG}/diff", body=body, headers={"Content-Type": api_client.JSON}
@@ -62,7 +62,7 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     return exits.Exit.CHANGES if detailed_exitcode and not view.same else exits.Exit.OK
 
 
-def _sides(
+def _old_and_new_sources(
     client: api_client.Client, words: Sequence[str]
 ) -> tuple[sources.DocumentRef, sources.DocumentRef]:
     """Return the sources of the old and the new document. An empty source stands for the active revision."""
@@ -70,7 +70,7 @@ def _sides(
     if not words:
         return sources.DocumentRef(revision=_previous_revision(client)), active
     first, rest = words[0], words[1:]
-    if len(words) == 2 and all(map(_is_document, words)):
+    if len(words) == 2 and all(map(_is_complete_document, words)):
         return sources.from_arguments(words[:1]), sources.from_arguments(rest)
     if _is_file(first):
         return active, sources.from_arguments(words)
@@ -86,7 +86,7 @@ def _is_file(word: str) -> bool:
     return word == "-" or pathlib.Path(word).exists()
 
 
-def _is_document(word: str) -> bool:
+def _is_complete_document(word: str) -> bool:
     """Return whether this file is a complete document rather than a part of one."""
     if not pathlib.Path(word).is_file():
         return False

@@ -20,7 +20,7 @@ from coordinator.host import yes_option
 FILES = click.argument("files", nargs=-1, required=True, metavar="FILES...")
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class ValidationOutput(msgspec.Struct, frozen=True):
     """The output of `validate -o json`."""
 
     valid: bool
@@ -36,16 +36,16 @@ def validate(files: tuple[str, ...], form: str) -> int:
     FILES can be one or more files, a folder, or - for standard input.
     """
     console = session.current()
-    result = reading.check(sources.read(files), console.catalogue(), defaults.offline_system(console))
-    body = msgspec.json.encode(Verdict(result.valid, result.findings))
+    result = reading.check(sources.read(files), console.catalogue(), defaults.compile_target_system(console))
+    body = msgspec.json.encode(ValidationOutput(result.valid, result.findings))
     structured = printing.format_structured(form, body)
-    console.say(structured if structured is not None else _report(result))
+    console.say(structured if structured is not None else _format_validation_report(result))
     if result.uses_defaults:
         console.message(f"{defaults.ASSUMED}; `tiercast plan` uses those of your system")
     return exits.Exit.OK if result.valid else exits.Exit.INVALID
 
 
-def _report(result: reading.Reading) -> str:
+def _format_validation_report(result: reading.Reading) -> str:
     text, document = findings.lines(result.findings, result.texts), result.document
     if document is None:
         return f"{text}\n{findings.summary(result.findings)}"
@@ -153,7 +153,7 @@ def upload(files: tuple[str, ...], message: str, form: str) -> int:
         console.say(uploaded.draft)
     else:
         console.say(
-            f"{uploaded.draft}: {'valid' if uploaded.valid else 'invalid'}, {printing.size(uploaded.size_bytes)}, "
+            f"{uploaded.draft}: {'valid' if uploaded.valid else 'invalid'}, {printing.format_size(uploaded.size_bytes)}, "
             f"digest {printing.short_digest(uploaded.digest)}"
         )
     _report_upload(console, uploaded, {file.name: file.text for file in texts})

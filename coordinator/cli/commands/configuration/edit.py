@@ -42,9 +42,9 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     revision has become active since the document was opened.
     """
     console = session.current()
-    rollout = rollout_options.fields(given)
+    rollout = rollout_options.pop_request_fields(given)
     choice = msgspec.convert({**given, "if_revision": None, "dry_run": False}, review.ChangeOptions)
-    review.require_prompt(console, choice)
+    review.require_terminal_or_yes(console, choice)
     client = console.client()
     active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
     assert active.revision is not None, "one is active"
@@ -134,6 +134,6 @@ def _apply_edit(
         **rollout,
     }
     if not choice.yes:
-        request |= in_steps.fields(planned, choice.step, choice.strand)
-    sender = change.Change(console, client, choice, change.SINCE, planned)
+        request |= in_steps.migration_request_fields(planned, choice.step, choice.strand)
+    sender = change.ChangeSubmitter(console, client, choice, change.SINCE, planned)
     return sender.execute(f"{api_client.CFG}/apply", request, source, texts.remove)

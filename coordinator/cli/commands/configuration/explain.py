@@ -57,14 +57,14 @@ def _section(heading: str, values: Sequence[explanation.Value]) -> Iterator[str]
         yield heading
     for item in values:
         multiline = isinstance(item.value, str) and "\n" in item.value
-        line = redaction.mask_line(f"  {item.name}: {'|' if multiline else _flow(item.value)}")
+        line = redaction.mask_line(f"  {item.name}: {'|' if multiline else _format_flow_value(item.value)}")
         origin = f"{item.file}:{item.line}" if item.file else "default"
         yield text_rendering.escape_invisible(f"{line.ljust(_COMMENT_COLUMN)}  # {origin}")
         for text in item.value.removesuffix("\n").split("\n") if multiline else ():
             yield f"    {text_rendering.escape_invisible(redaction.mask_line(text))}"
 
 
-def _flow(value: object) -> str:
+def _format_flow_value(value: object) -> str:
     if isinstance(value, list):
-        return f"[{', '.join(map(_flow, value))}]"
+        return f"[{', '.join(map(_format_flow_value, value))}]"
     return notation.flow_item(value) if isinstance(value, str) else msgspec.json.encode(value).decode()

@@ -31,7 +31,7 @@ def print_history(
         _print_revision(console, client, item)
     if view.next:
         console.message(
-            f"more: tiercast history{releases.option((application,))} --diff --before {view.next}"
+            f"more: tiercast history{releases.app_option_text((application,))} --diff --before {view.next}"
         )
     return exits.Exit.OK
 

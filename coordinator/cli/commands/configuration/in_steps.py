@@ -38,7 +38,9 @@ options = shared_options.combine(
 )
 
 
-def fields(planned: base.Planned | None, step: int | None, strand: tuple[str, ...]) -> Mapping[str, Any]:
+def migration_request_fields(
+    planned: base.Planned | None, step: int | None, strand: tuple[str, ...]
+) -> Mapping[str, Any]:
     """Return the migration fields of the request. The fields are omitted for a change with a single step, because
     an older coordinator rejects them.
     """
@@ -47,7 +49,7 @@ def fields(planned: base.Planned | None, step: int | None, strand: tuple[str, ..
     return {"steps": step or ALL, "strand": strand}
 
 
-def question(planned: base.Planned, step: int | None) -> str:
+def confirmation_prompt(planned: base.Planned, step: int | None) -> str:
     """Return the wording for a migration's confirmation prompt, such as `take these 3 steps`."""
     step_count = len(planned.steps)
     if step is not None and step < step_count:
@@ -59,7 +61,7 @@ def question(planned: base.Planned, step: int | None) -> str:
     return f"take these {step_count} steps"
 
 
-def check(planned: base.Planned) -> None:
+def refuse_risky_migration(planned: base.Planned) -> None:
     """Raise `RefusedError` if a migration would wait for offline servers or cannot be undone. Such a migration
     starts only with an explicit `--step`.
     """
@@ -81,6 +83,6 @@ def check(planned: base.Planned) -> None:
         )
 
 
-def is_refusal(error: errors.TiercastError) -> bool:
+def may_be_rule_refusal(error: errors.TiercastError) -> bool:
     """Return whether the error may mean that a change rule rejected the change."""
     return api_client.code_of(error) == "refused"

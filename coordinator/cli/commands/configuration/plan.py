@@ -47,7 +47,7 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     FILES are one or more files, a directory, or - for standard input. ID is a draft (d-7f3a) or a revision (42).
     """
     console = session.current()
-    rollout = rollout_options.fields(given)
+    rollout = rollout_options.pop_request_fields(given)
     wanted = msgspec.convert(given, _PrintOptions)
     application = rollout.get("application", "")
     if offline:
@@ -73,9 +73,11 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
         )
     if planned.findings:
         console.message(findings.lines(planned.findings, document_source.texts))
-    plan_text.suggest_alternative(console, planned.forecast)
+    plan_text.suggest_isolated_change(console, planned.forecast)
     if out:
-        plan_file.write(out, plan_file.from_plan(planned, document_source, rollout_options.to_save(rollout)))
+        plan_file.write(
+            out, plan_file.from_plan(planned, document_source, rollout_options.for_plan_file(rollout))
+        )
     if planned.steps or planned.verdict not in {"unchanged", "refused"}:
         line = f"{shlex.join(source)} --if-revision {planned.base.revision}{rollout_options.to_command_line(rollout)}"
         console.message(f"apply: tiercast apply {shlex.quote(out) if out else line}")

@@ -35,13 +35,15 @@ def show(
     is printed now. With `application`, only that section is taken from the second document.
     """
     catalogue, (base, source) = shown.catalogue(), documents
-    origin = reading.read(sources.read(tuple(base)), defaults.offline_system(shown))
-    old = _document(origin)
+    origin = reading.read(sources.read(tuple(base)), defaults.compile_target_system(shown))
+    old = _require_valid_document(origin)
     if origin.uses_defaults:
         shown.message(defaults.ASSUMED)
-    files = _with_section(origin, source, application) if application else sources.read(tuple(source))
-    target = reading.check(files, catalogue, defaults.offline_system(shown, model.canonical(old)))
-    new = identities.carry_over(expansion.expand(old), expansion.expand(_document(target)))
+    files = (
+        _with_application_section(origin, source, application) if application else sources.read(tuple(source))
+    )
+    target = reading.check(files, catalogue, defaults.compile_target_system(shown, model.canonical(old)))
+    new = identities.carry_over(expansion.expand(old), expansion.expand(_require_valid_document(target)))
     new = equivalence.preserve_notation(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.LiveDocument(None, old)], new, catalogue, today=today)
@@ -69,7 +71,9 @@ def show(
     return change_plan.verdict if migration is None else STEPS
 
 
-def _with_section(origin: reading.Reading, source: Sequence[str], application: str) -> list[reading.Source]:
+def _with_application_section(
+    origin: reading.Reading, source: Sequence[str], application: str
+) -> list[reading.Source]:
     """Return the files of `origin` with one application's section from the files in `source`."""
     given = [(file.name, file.text) for file in sources.files(source)]
     if application == applications.DEFAULT:
@@ -88,7 +92,7 @@ def _with_section(origin: reading.Reading, source: Sequence[str], application: s
     return [reading.Source(name, text.encode()) for name, text in combined]
 
 
-def _document(read: reading.Reading) -> model.Document:
+def _require_valid_document(read: reading.Reading) -> model.Document:
     if read.document is None or not read.valid:
         raise findings.InvalidError(read.findings, read.texts)
     return read.document

@@ -96,7 +96,7 @@ class Waiter:
             late = self._console.clock.monotonic() >= end
             if not pending or late or level is rollout_wait.Level.NONE:
                 return self._report_result(answer, view, level, pending=bool(pending))
-            self._poller.report("; ".join([_format_counts(view), *_downloads(view)[:1]]))
+            self._poller.report("; ".join([_format_counts(view), *_download_lines(view)[:1]]))
             self._console.sleep(POLL_S)
 
     def _poll(self, deadline: float) -> api_client.Answer | None:
@@ -108,14 +108,14 @@ class Waiter:
                 self._console.sleep(POLL_S)
         except errors.TiercastError as error:
             if api_client.code_of(error) == "not_found":
-                raise self._no_longer_prepared("it was activated or withdrawn") from None
+                raise self._no_longer_prepared_error("it was activated or withdrawn") from None
             raise
         revision = answer.as_(apitypes_prepare.PreparedView).version.revision
         if revision != self._revision:
-            raise self._no_longer_prepared(f"revision {revision} has replaced it")
+            raise self._no_longer_prepared_error(f"revision {revision} has replaced it")
         return answer
 
-    def _no_longer_prepared(self, reason: str) -> errors.ConflictError:
+    def _no_longer_prepared_error(self, reason: str) -> errors.ConflictError:
         return errors.ConflictError(
             f"revision {self._revision} is no longer prepared: {reason}",
             hint="run `tiercast history` to see the state of each revision",
@@ -157,7 +157,11 @@ def _format_counts(view: apitypes_prepare.PreparedView) -> str:
 
 def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
     yield _format_counts(view)
-    bad = [*_relays(view), *_servers(view), *(f"  {line}" for line in _downloads(view))]
+    bad = [
+        *_refusing_relay_lines(view),
+        *_server_problem_lines(view),
+        *(f"  {line}" for line in _download_lines(view)),
+    ]
     yield from bad[:MAX_LISTED]
     if len(bad) > MAX_LISTED:
         yield f"  {wording.and_more(len(bad) - MAX_LISTED)}; -o json lists them"
@@ -170,14 +174,14 @@ def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
             yield f"  {words}: {wording.listing(servers, MAX_LISTED, total=view.counts.get(state, 0))}"
 
 
-def _downloads(view: apitypes_prepare.PreparedView) -> list[str]:
+def _download_lines(view: apitypes_prepare.PreparedView) -> list[str]:
     by_site = {
         server.site: server.reason for server in view.servers if server.state == "coming" and server.reason
     }
     return [f"{site}: {progress}" for site, progress in sorted(by_site.items())]
 
 
-def _relays(view: apitypes_prepare.PreparedView) -> Iterator[str]:
+def _refusing_relay_lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
     for relay in view.relays:
         if relay.state == "refused":
             yield f"  {relay.role} on {relay.server} ({relay.site}): cannot store the revision ({relay.reason})"
@@ -185,7 +189,7 @@ def _relays(view: apitypes_prepare.PreparedView) -> Iterator[str]:
             yield f"  {relay.role} on {relay.server} ({relay.site}): no answer ({relay.reason})"
 
 
-def _servers(view: apitypes_prepare.PreparedView) -> Iterator[str]:
+def _server_problem_lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
     for server in view.servers:
         for problem in server.troubles:
             yield f"  {server.server} ({server.site}): {problem.role + ': ' if problem.role else ''}{problem.message}"

@@ -46,7 +46,7 @@ class ChangeOptions(msgspec.Struct, frozen=True, kw_only=True):
         return removal_guard.NO_SITE
 
 
-def require_prompt(console: session.Session, choice: ChangeOptions) -> None:
+def require_terminal_or_yes(console: session.Session, choice: ChangeOptions) -> None:
     if not (choice.yes or choice.dry_run or console.terminal):
         raise errors.UsageError(
             "this command changes the system, and there is no terminal to ask for confirmation",
@@ -108,7 +108,7 @@ def confirm_plan(
             hint="follow the steps that the plan lists for each rule",
         )
     if planned.steps:
-        verb = in_steps.question(planned, choice.step)
+        verb = in_steps.confirmation_prompt(planned, choice.step)
     action = f"{verb} on top of revision {planned.base.revision}"
     if bytes(planned.plan) != b"null":  # a saved plan has no data, and the coordinator checks it again
         effects = msgspec.json.decode(planned.plan, type=_PlanRemovals)
@@ -120,7 +120,7 @@ def confirm_plan(
 
 def confirm_action(console: session.Session, action: str, predicted: forecast.Forecast | None) -> bool:
     """Ask whether to carry out an action. If the action starts waiting changes elsewhere, the question says so."""
-    plan_text.suggest_alternative(console, predicted)
+    plan_text.suggest_isolated_change(console, predicted)
     early = (
         f", and start {forecast_text.format_early_start(predicted.early)}"
         if predicted and predicted.early

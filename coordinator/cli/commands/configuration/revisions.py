@@ -32,7 +32,7 @@ from coordinator.host import revision_number
 @click.option("--drafts", is_flag=True, help="List drafts instead of revisions.")
 @click.option("--diff", "differences", is_flag=True, help="Show what each revision changed.")
 @options.application("List only the revisions that changed this application.")
-@options.system_or_server
+@options.connection_and_on_options
 @printing.output_option("table", "wide", "json", "yaml", "name")
 def history(  # noqa: PLR0913 one argument for each option
     limit: int,
@@ -54,7 +54,7 @@ def history(  # noqa: PLR0913 one argument for each option
     if drafts and application:
         raise errors.UsageError("--app cannot be used with drafts, because a draft is a whole document")
     if drafts:
-        return _drafts(console, form)
+        return _print_drafts(console, form)
 
     def ask(server: str) -> tuple[api_client.Client, api_client.Answer]:
         query = {"limit": limit, "before": before or 0} | ({"server": server} if server else {})
@@ -79,11 +79,13 @@ def history(  # noqa: PLR0913 one argument for each option
         head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
         console.say_coloured(printing.colour_column(console, printing.table(head, rows), 1))
         if view.next:
-            console.message(f"more: tiercast history{releases.option((application,))} --before {view.next}")
+            console.message(
+                f"more: tiercast history{releases.app_option_text((application,))} --before {view.next}"
+            )
     return exits.Exit.OK
 
 
-def _drafts(console: session.Session, form: str) -> int:
+def _print_drafts(console: session.Session, form: str) -> int:
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/drafts"))
     view = answer.as_(views.DraftsView)
     structured = printing.format_structured(form, answer.body)
@@ -99,7 +101,7 @@ def _drafts(console: session.Session, form: str) -> int:
                 printing.format_time(draft.saved),
                 draft.author,
                 draft.digest if form == "wide" else printing.short_digest(draft.digest),
-                printing.size(draft.size_bytes),
+                printing.format_size(draft.size_bytes),
                 draft.message,
             )
             for draft in view.drafts
@@ -112,7 +114,7 @@ def _drafts(console: session.Session, form: str) -> int:
 
 def _revision_row(one: base.RevisionView, *, wide: bool, named: bool = False) -> tuple[str, ...]:
     more = [", ".join(one.applications)] if named else []
-    more += (one.digest, printing.size(one.size_bytes)) if wide else ()
+    more += (one.digest, printing.format_size(one.size_bytes)) if wide else ()
     issued = printing.format_time(one.issued)
     changed = (one.changed,) if one.changed else ()
     outcome = f"continues in r{one.continues_in}" if one.continues_in else one.outcome
@@ -145,18 +147,18 @@ def show(revision: str, form: str, *, document: bool) -> int:
     elif document:
         console.raw(notation.stream([(file.name, file.text) for file in view.files]))
     elif view.draft is not None:
-        console.say_coloured(_draft(view.draft))
+        console.say_coloured(_format_draft(view.draft))
     elif view.revision is None:
         console.say(f"{revision} is a draft and has no revision number yet")
     else:
-        console.say_coloured(_revision(console, view.revision))
+        console.say_coloured(_format_revision(console, view.revision))
     return exits.Exit.OK
 
 
-def _draft(draft: base.DraftView) -> list[str]:
+def _format_draft(draft: base.DraftView) -> list[str]:
     facts = {
         "digest": draft.digest,
-        "size": printing.size(draft.size_bytes),
+        "size": printing.format_size(draft.size_bytes),
         "saved": printing.format_time(draft.saved),
         "author": draft.author,
         "message": draft.message or "-",
@@ -166,10 +168,10 @@ def _draft(draft: base.DraftView) -> list[str]:
     return lines + [f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items()]
 
 
-def _revision(console: session.Session, revision: base.RevisionView) -> list[str]:
+def _format_revision(console: session.Session, revision: base.RevisionView) -> list[str]:
     facts = {
         "digest": revision.digest,
-        "size": printing.size(revision.size_bytes),
+        "size": printing.format_size(revision.size_bytes),
         "outcome": revision.outcome or "-",
         "issued": printing.format_time(revision.issued),
         "author": revision.author,

@@ -53,12 +53,12 @@ def show(form: str, *, any_kind: bool = False, application: str = "") -> int:
     response = stages_wait.of_any_kind(client)
     if response is None and (any_kind or not console.mode) and _is_migrating(client):
         return int(click.get_current_context().invoke(migration.show, form=form))
-    if response is None or not (any_kind or _is_selected_rollout(console, response)):
+    if response is None or not (any_kind or _refers_to_current_rollout(console, response)):
         response = client.call(api_client.Ask(path=stages_wait.PATH))
     return _print(console, response, form)
 
 
-def _is_selected_rollout(console: session.Session, current: api_client.Answer) -> bool:
+def _refers_to_current_rollout(console: session.Session, current: api_client.Answer) -> bool:
     """Return whether the commands refer to the current rollout. In a compatibility mode, they refer to the most
     recent staged rollout instead, unless the current one uses an option that release 0.2.0 lacks.
     """
@@ -128,7 +128,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
             help="Start the waiting changes now, everywhere, outside their maintenance windows.",
         )(steer)
     if action == "skip":
-        steer = options.selector(
+        steer = options.selector_option(
             "--on",
             single=True,
             metavar="SERVER",
@@ -149,7 +149,7 @@ def _send_action(
     if "application" in request:
         request["any_kind"] = True
     elif (current := stages_wait.of_any_kind(client)) is not None:
-        request |= {"any_kind": True} if any_kind or _is_selected_rollout(console, current) else {}
+        request |= {"any_kind": True} if any_kind or _refers_to_current_rollout(console, current) else {}
     elif (
         (any_kind or not console.mode)
         and action != "skip"
@@ -163,7 +163,7 @@ def _send_action(
         console.message(f"{on} may now restart, even if that leaves its site without a replica")
     if action == "pause":
         _warn_about_offline_sites(console, response)
-    _tell_forecast(console, response)
+    _print_forecast(console, response)
     return _print(console, response, form)
 
 
@@ -171,7 +171,7 @@ def abort(console: session.Session, client: api_client.Client, revision: int, fo
     """Abort the rollout of a revision, and print the result."""
     body = msgspec.json.encode({"revision": revision, "any_kind": True})
     response = client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16)))
-    _tell_forecast(console, response)
+    _print_forecast(console, response)
     return _print(console, response, form)
 
 
@@ -179,7 +179,7 @@ def preview_abort(console: session.Session, client: api_client.Client, revision:
     """Print the restarts that aborting the rollout of a revision would cause. An older coordinator cannot say."""
     body = msgspec.json.encode({"revision": revision, "any_kind": True, "dry_run": True})
     try:
-        _tell_forecast(
+        _print_forecast(
             console, client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16)))
         )
     except errors.TiercastError as error:
@@ -196,7 +196,7 @@ def _warn_about_offline_sites(console: session.Session, response: api_client.Ans
         )
 
 
-def _tell_forecast(console: session.Session, response: api_client.Answer) -> None:
+def _print_forecast(console: session.Session, response: api_client.Answer) -> None:
     predicted = response.as_(apitypes_stages.StagesView).forecast
     if predicted and (text := "\n".join(forecast_text.restart_lines(predicted))):
         console.message(text)
@@ -238,15 +238,17 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool, applicat
     console = session.current()
     client = console.client()
     response = (
-        _in_progress(client, application) if which == "active" and (form == "table" or exit_code) else None
+        _fetch_unfinished_rollout(client, application)
+        if which == "active" and (form == "table" or exit_code)
+        else None
     )
     if response is not None and form == "table":
         _print(console, response, form)
     code = status.print_rollout(
-        console, client, status.rollout_of(client, application, which), (form, watch, exit_code)
+        console, client, status.resolve_rollout_id(client, application, which), (form, watch, exit_code)
     )
     if response is not None and watch and exit_code:
-        response = _in_progress(client, application)
+        response = _fetch_unfinished_rollout(client, application)
     if response is None or not exit_code or console.mode or code == exits.Exit.INTERRUPTED:
         return code
     view = response.as_(apitypes_stages.StagesView)
@@ -256,7 +258,7 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool, applicat
     return exits.worst({code, exits.of_staged_state(view.state)}) if is_stepping else code
 
 
-def _in_progress(client: api_client.Client, application: str) -> api_client.Answer | None:
+def _fetch_unfinished_rollout(client: api_client.Client, application: str) -> api_client.Answer | None:
     """Return the current rollout if it has steps left, and None otherwise. Errors are ignored, because the caller's
     next request will report them.
     """

@@ -76,7 +76,9 @@ COMMON = ("--urgent", "--now", "--stages", "--auto-revert", "--confirm")
 """The rollout options that `--help` lists. `--help-all` lists the others."""
 
 
-def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False) -> dict[str, Any]:  # noqa: ARG001 a released parameter
+def pop_request_fields(
+    values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False
+) -> dict[str, Any]:  # noqa: ARG001 a released parameter
     """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
     options are invalid or contradict each other.
 
@@ -125,7 +127,7 @@ def has_only_keep(request: dict[str, Any]) -> bool:
     return "keep" in request and request.keys().isdisjoint({"stages", "by", "window", "urgent"})
 
 
-def of_request(request: dict[str, Any]) -> dict[str, Any]:
+def extract_from_request(request: dict[str, Any]) -> dict[str, Any]:
     """Return the rollout options of an apply or rollback request."""
     return {
         name: value
@@ -134,7 +136,7 @@ def of_request(request: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def to_save(request: dict[str, Any]) -> dict[str, Any]:
+def for_plan_file(request: dict[str, Any]) -> dict[str, Any]:
     """Return the rollout options to save in a plan file. Default stages from an environment variable are omitted,
     because they are a setting of this machine and not part of the plan.
     """
@@ -142,14 +144,14 @@ def to_save(request: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in request.items() if name not in omitted}
 
 
-def with_saved(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]:
+def merge_saved_options(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]:
     """Add the options of a plan file to those of the command. Raises `UsageError` if they contradict each other."""
     hint = "run `tiercast plan --out` again with the options that you want"
     if unknown := sorted(saved.keys() - {"stages", "application", *_FLAGS}):
         raise errors.UsageError(f"the plan has an unknown rollout option: {unknown[0][:64]}", hint=hint)
     if "application" in request and "application" not in saved:
         raise errors.UsageError("the plan covers the whole document, so --app cannot limit it", hint=hint)
-    request = to_save(request) if saved.keys() & {"stages", "at_once", "urgent"} else request
+    request = for_plan_file(request) if saved.keys() & {"stages", "at_once", "urgent"} else request
     if different := {name: value for name, value in request.items() if saved.get(name, value) != value}:
         raise errors.UsageError(
             f"the rollout options in the plan file conflict with{to_command_line(different)}", hint=hint

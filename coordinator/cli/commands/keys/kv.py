@@ -97,8 +97,8 @@ def get(  # noqa: PLR0913 one for each option
         wanted = {"key": key, "prefix": prefix, "keys_only": keys_only}
         pages = key_requests.pages(console.client(), wanted, limit, rev or 0)
     else:
-        kv_published.reject_revision(rev)
-        pages = iter([kv_published.page(socket, key, limit, prefix=prefix, keys_only=keys_only)])
+        kv_published.reject_rev_with_local(rev)
+        pages = iter([kv_published.read_local_page(socket, key, limit, prefix=prefix, keys_only=keys_only)])
     first = next(pages)  # its response tells the console the system's compatibility mode
     reporters: dict[str, apitypes_kv.Reporter] = {}
     sizes: list[int] = []
@@ -119,7 +119,7 @@ def get(  # noqa: PLR0913 one for each option
         )
     else:
         kv_listing.print_table(console, noted())
-    kv_outbox.note_ages(console, list(reporters.values()))
+    kv_outbox.warn_of_offline_reporters(console, list(reporters.values()))
     if not any(sizes) and not prefix:
         console.message(f"no such key: {wording.one_line(key)}")
         return exits.Exit.UNEXPECTED
@@ -187,9 +187,9 @@ def put(  # noqa: PLR0913 one for each option
         coded = [key_requests.to_base64(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
     if wait_s is not None:
-        kv_published.check(console, key)
+        kv_published.require_published(console, key)
     if if_absent or if_revision is not None:
-        answer = _put_if(console, request, if_revision or 0)
+        answer = _put_if_revision(console, request, if_revision or 0)
     else:
         answer = kv_requests.post(console, "put", request)
     done = answer.as_(apitypes_kv.Done)
@@ -199,7 +199,7 @@ def put(  # noqa: PLR0913 one for each option
     return exits.Exit.OK
 
 
-def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api_client.Answer:
+def _put_if_revision(console: session.Session, put: dict[str, Any], revision: int) -> api_client.Answer:
     """Write a key only if it was last modified at `revision`. A `revision` of 0 requires that the key does not
     exist. Raises `ConflictError` if the condition is not met.
     """
@@ -293,11 +293,11 @@ def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
     answer = kv_requests.post(console, "txn", content)
     done = answer.as_(apitypes_kv.Done)
     structured = printing.format_structured(form, answer.body)
-    console.say(structured or "\n".join(_branch(done)))
+    console.say(structured or "\n".join(_txn_result_lines(done)))
     return exits.Exit.CHANGES if detailed_exitcode and not done.succeeded else exits.Exit.OK
 
 
-def _branch(done: apitypes_kv.Done) -> Iterator[str]:
+def _txn_result_lines(done: apitypes_kv.Done) -> Iterator[str]:
     yield f"{'success' if done.succeeded else 'failure'}, revision {done.revision}"
     if done.repeated and not done.responses:
         yield "this transaction had already run; the values that it read are no longer available"
@@ -356,13 +356,17 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket:
         )
         events = ((event, event) for event in changes)
     else:
-        kv_published.reject_revision(rev)
-        events = kv_published.events(console, socket, key, prefix=prefix, initial=initial)
+        kv_published.reject_rev_with_local(rev)
+        events = kv_published.watch_local_events(console, socket, key, prefix=prefix, initial=initial)
     try:
         for event, printed in events:
             if not program:
-                console.say(_change(event) if form == "plain" else msgspec.json.encode(printed).decode())
-            elif code := kv_programs.run_for(console, program, event, structured=form == "json"):
+                console.say(
+                    _format_event(event) if form == "plain" else msgspec.json.encode(printed).decode()
+                )
+            elif code := kv_programs.run_command_for_event(
+                console, program, event, structured=form == "json"
+            ):
                 again = f"; use --rev {event.item.mod_revision} to process this change again"
                 console.message(
                     f"the command exited with code {code}{again if socket is None and not initial else ''}"
@@ -391,7 +395,7 @@ def _events(
     """Yield the changes of a key or prefix as the coordinator reports them. If some changes were missed because
     they are no longer stored, and `reread` is set, yield the keys' current values in their place.
     """
-    for report in kv_requests.changes(console, key, revision, prefix=prefix):
+    for report in kv_requests.watch_changes(console, key, revision, prefix=prefix):
         yield from report.events
         if report.reset:
             console.message(
@@ -415,7 +419,7 @@ def _current(
     return tuple(apitypes_kv.Event(type="put", item=item) for item in items)
 
 
-def _change(event: apitypes_kv.Event) -> str:
+def _format_event(event: apitypes_kv.Event) -> str:
     head = f"{event.item.mod_revision}  {event.type:<6}  {wording.one_line(event.item.name)}"
     return (
         head if event.type == "delete" else f"{head}  {event.item.data.decode('utf-8', 'backslashreplace')}"
@@ -431,8 +435,8 @@ def usage(form: str) -> int:
     answer = console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage"))
     used = answer.as_(apitypes_kv.Usage)
     summary = (
-        f"{used.keys} of {used.quota_keys} keys, {printing.size(used.size_bytes)} of "
-        f"{printing.size(used.quota_bytes)}, revision {used.revision}"
+        f"{used.keys} of {used.quota_keys} keys, {printing.format_size(used.size_bytes)} of "
+        f"{printing.format_size(used.quota_bytes)}, revision {used.revision}"
     )
     console.say(printing.format_structured(form, answer.body) or summary)
     return exits.Exit.OK

@@ -39,7 +39,7 @@ class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     encoding: Literal["", "base64"] = ""
 
 
-class Pair(msgspec.Struct, frozen=True):
+class ImportEntry(msgspec.Struct, frozen=True):
     """A key and value to import. `found` is the key's revision at the time when the import compared the key with
     the file, or 0 if the key did not exist.
     """
@@ -126,7 +126,7 @@ def _line(key: bytes, value: bytes) -> Line:
         return Line(key_requests.to_base64(key), key_requests.to_base64(value), "base64")
 
 
-def _read(source: BinaryIO) -> list[Pair]:
+def _read(source: BinaryIO) -> list[ImportEntry]:
     """Parse a file that `tiercast kv export` wrote. If the file is invalid, raises `UsageError` with the number of
     the first invalid line.
     """
@@ -139,7 +139,7 @@ def _read(source: BinaryIO) -> list[Pair]:
         text = decoding.document(bytes(data))
     except decoding.NotTextError as error:
         raise errors.UsageError(f"the file to import is {error.message}", hint=error.hint) from None
-    pairs_by_key: dict[bytes, Pair] = {}
+    pairs_by_key: dict[bytes, ImportEntry] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
             continue
@@ -151,7 +151,7 @@ def _read(source: BinaryIO) -> list[Pair]:
     return list(pairs_by_key.values())
 
 
-def _parse_line(line: str, number: int) -> Pair:
+def _parse_line(line: str, number: int) -> ImportEntry:
     try:
         one = msgspec.json.decode(line, type=Line)
         if one.encoding == "base64":
@@ -172,7 +172,7 @@ def _parse_line(line: str, number: int) -> Pair:
         raise errors.UsageError(
             f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)"
         )
-    return Pair(key, value)
+    return ImportEntry(key, value)
 
 
 def _absolute_key(name: bytes, number: int) -> bytes:
@@ -202,9 +202,9 @@ def _name(key: bytes) -> str:
 # --- the system -------------------------------------------------------------------------------------------------------
 
 
-def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
+def _batches(pairs: Iterable[ImportEntry]) -> Iterator[tuple[ImportEntry, ...]]:
     """Yield the keys in batches that each fit into one transaction."""
-    batch: list[Pair] = []
+    batch: list[ImportEntry] = []
     size = 0
     for pair in pairs:
         pair_bytes = 2 * len(AREA + pair.key) + len(pair.value)
@@ -217,7 +217,7 @@ def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
         yield tuple(batch)
 
 
-def _without_server_keys(console: session.Session, pairs: Sequence[Pair]) -> list[Pair]:
+def _without_server_keys(console: session.Session, pairs: Sequence[ImportEntry]) -> list[ImportEntry]:
     """Leave out the keys that only servers write, and say so. An imported entry would be processed a second time."""
     from coordinator.config import upward_keys  # noqa: PLC0415 the other commands do not need the document's model
 
@@ -234,12 +234,14 @@ def _without_server_keys(console: session.Session, pairs: Sequence[Pair]) -> lis
     return [pair for pair, prefix in zip(pairs, prefixes, strict=True) if not prefix]
 
 
-def _compare_with_store(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair], list[Pair]]:
+def _compare_with_store(
+    console: session.Session, pairs: Sequence[ImportEntry]
+) -> tuple[list[ImportEntry], list[ImportEntry]]:
     """Compare the keys of an import with the store. Return two lists: the keys that do not exist yet, and the keys
     whose stored value differs from the file.
     """
-    fresh: list[Pair] = []
-    changed: list[Pair] = []
+    fresh: list[ImportEntry] = []
+    changed: list[ImportEntry] = []
     for batch in _batches(pairs):
         gets = [{"op": "get", "key": key_requests.to_base64(one.key)} for one in batch]
         answer = _txn(console, {"success": gets})
@@ -257,7 +259,7 @@ def _compare_with_store(console: session.Session, pairs: Sequence[Pair]) -> tupl
     return fresh, changed
 
 
-def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None:
+def _write(console: session.Session, batch: Sequence[ImportEntry], before: int) -> None:
     """Write one batch of imported keys in a transaction. Raises `ConflictError` if one of the keys has changed
     since the import compared it with the file. `before` is the number of keys already written, for the error
     message.

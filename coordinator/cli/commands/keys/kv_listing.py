@@ -58,12 +58,12 @@ def print_structured(console: session.Session, pages: Pages, form: str) -> None:
         *ready, last = [*held, *fields["items"]] or [None]
         held = [] if last is None else [last]
         if ready:
-            console.say(_part(form, {} if is_open else head, ready, None, is_open=is_open))
+            console.say(_format_list_fragment(form, {} if is_open else head, ready, None, is_open=is_open))
             is_open = True
-    console.say(_part(form, {} if is_open else head, held, tail, is_open=is_open))
+    console.say(_format_list_fragment(form, {} if is_open else head, held, tail, is_open=is_open))
 
 
-def _part(
+def _format_list_fragment(
     form: str, head: dict[str, Any], items: list[object], tail: dict[str, Any] | None, *, is_open: bool
 ) -> str:
     """Format some items. If `is_open`, the list has already begun. Without a `tail`, it continues."""

@@ -80,7 +80,7 @@ class Lease:
             kv_requests.post(self._console, f"leases/{self.number}/revoke")
 
 
-class _Lease(Lease):
+class _LockLease(Lease):
     """The lease of one client that holds or waits for a lock, together with the key that marks the client's place
     in the lock's queue.
     """
@@ -108,7 +108,7 @@ def check_ttl(ttl_s: float) -> None:
         raise errors.UsageError(f"--ttl is too short: {ttl_s:g} s (must be at least {LEAST_S:g} s)")
 
 
-class _Deadline:
+class _KillTimer:
     """Stops the user's command with SIGTERM and then SIGKILL before the lock's lease expires. Timer threads send
     the signals, so a blocked renewal request cannot delay them.
     """
@@ -139,7 +139,7 @@ class _Deadline:
             timer.cancel()
 
 
-@click.command(cls=kv_programs.Runner)
+@click.command(cls=kv_programs.ProgramRequiredCommand)
 @click.argument("key")
 @click.option(
     "--ttl",
@@ -174,10 +174,10 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
     check_ttl(ttl)
     deadline_s = None if timeout is None else console.clock.monotonic() + timeout
     while True:
-        lease = _Lease(console, key, ttl)
+        lease = _LockLease(console, key, ttl)
         try:
             with kv_programs.exit_on_signals():
-                _wait(console, key, lease, deadline_s)
+                _wait_for_lock(console, key, lease, deadline_s)
             variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
             return run(console, lease, f"the lock {key}", variables).code
         except LostError:  # the lease expired while waiting, so join the queue again
@@ -186,7 +186,7 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
             lease.end()
 
 
-def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float | None) -> None:
+def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadline_s: float | None) -> None:
     """Wait until this client holds the lock, which is when its key is the oldest in the lock's queue. Raises
     `LostError` if the client's lease expires, and `TimedOutError` if the lock is still taken at the deadline.
     """
@@ -221,7 +221,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
 
 
 def _renew_until_exit(
-    console: session.Session, command: user_command.UserCommand, lease: Lease, deadline: _Deadline
+    console: session.Session, command: user_command.UserCommand, lease: Lease, deadline: _KillTimer
 ) -> int:
     """Keep renewing the lock's lease until the user's command and its descendants have exited, and return the
     command's exit status. Raises `TiercastError` if the lock is lost or a renewal is rejected.
@@ -266,7 +266,7 @@ def run(  # noqa: PLR0913 those of `user_command.start`
         kv_programs.forward_signals(command, terminal=console.terminal) as signals,
     ):
         command.leaves_background = bool(console.mode)
-        deadline, lost = _Deadline(command), ""
+        deadline, lost = _KillTimer(command), ""
         try:
             code = _renew_until_exit(console, command, lease, deadline)
         except errors.TiercastError as error:

@@ -30,10 +30,12 @@ def read_value(console: session.Session, value: str | None, max_bytes: int) -> b
 
 def write(socket: str, kind: str, key: str, value: bytes, wait_s: float | None, form: str) -> int:
     """Write to the local server, print the result, and return the exit code."""
-    return _confirm(local_socket.write(socket, kind, key, value, wait_s or 0.0), kind, wait_s, form)
+    return _print_write_result(
+        local_socket.write(socket, kind, key, value, wait_s or 0.0), kind, wait_s, form
+    )
 
 
-def _confirm(written: kv.LocalWrite, kind: str, wait_s: float | None, form: str) -> int:
+def _print_write_result(written: kv.LocalWrite, kind: str, wait_s: float | None, form: str) -> int:
     console = session.current()
     if written.repeated:
         console.message("an entry with this ID was already stored, so nothing was appended")
@@ -48,7 +50,7 @@ def _confirm(written: kv.LocalWrite, kind: str, wait_s: float | None, form: str)
     return exits.Exit.TIMED_OUT
 
 
-def note_ages(console: session.Session, reporters: Sequence[kv.Reporter]) -> None:
+def warn_of_offline_reporters(console: session.Session, reporters: Sequence[kv.Reporter]) -> None:
     """Print which of the values that were read come from servers that are offline."""
     offline = {
         one.server: "unknown age" if one.age_s is None else f"{durations.format_duration(one.age_s)} old"
@@ -102,12 +104,14 @@ def send(  # noqa: PLR0913 the options of the command
             "only a server can send entries", hint="run the command on the server, with --local"
         )
     data = read_value(session.current(), value, limits.OUTBOX_ENTRY_BYTES)
-    return _confirm(
+    return _print_write_result(
         local_socket.send(socket, prefix, data, wait_s or 0.0, sender_id, retry_s), "send", wait_s, form
     )
 
 
-@click.command(cls=kv_programs.Runner, epilog=options.examples("tiercast kv take sales/ -- ./book.sh"))
+@click.command(
+    cls=kv_programs.ProgramRequiredCommand, epilog=options.examples("tiercast kv take sales/ -- ./book.sh")
+)
 @click.argument("prefix")
 @click.option("--follow", "-f", is_flag=True, help="Keep waiting for new entries until you press Ctrl-C.")
 @click.option(
@@ -142,9 +146,9 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
     )
     lease = kv_lock.Lease(console, ttl)
     try:
-        with kv_programs.exit_on_signals(), watchdog.guard() as mark:
+        with kv_programs.exit_on_signals(), watchdog.kill_marked_on_death() as mark:
             while not consumer.has_ended:
-                taken, lease = _next(console, consumer, lease, follow=follow)
+                taken, lease = _take_next_entry(console, consumer, lease, follow=follow)
                 if taken.item is None:
                     continue
                 code, signals = _process(console, taken.item, taken.id, lease, mark)
@@ -165,12 +169,12 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
                     return code
                 first_code = first_code or code
     finally:
-        _stop(console, consumer, lease)
+        _shut_down_consumer(console, consumer, lease)
     _summarise(console, consumer, count)
     return first_code
 
 
-def _stop(console: session.Session, consumer: taking.Consumer, lease: kv_lock.Lease) -> None:
+def _shut_down_consumer(console: session.Session, consumer: taking.Consumer, lease: kv_lock.Lease) -> None:
     """Report what the consumer has done just before it stops, and release its claim."""
     if (request := consumer.last_request(lease.number)) is not None:
         with contextlib.suppress(errors.TiercastError):
@@ -189,7 +193,7 @@ def _summarise(console: session.Session, consumer: taking.Consumer, count: int) 
         console.message(f"these servers are offline, and may hold more: {wording.listing(consumer.offline)}")
 
 
-def _next(
+def _take_next_entry(
     console: session.Session, consumer: taking.Consumer, lease: kv_lock.Lease, *, follow: bool
 ) -> tuple[kv.Taken, kv_lock.Lease]:
     """Ask for the next entry, and return it with a lease that has enough time left to process it."""

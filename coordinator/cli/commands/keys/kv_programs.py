@@ -40,7 +40,7 @@ class Command(click.Command):
         return [*super().collect_usage_pieces(ctx), self.usage]
 
 
-class Runner(Command):
+class ProgramRequiredCommand(Command):
     """A click command that fails with a usage error unless the user gives a program to run after `--`."""
 
     usage = "-- COMMAND..."
@@ -111,7 +111,7 @@ def exit_code(returned: int) -> int:
     return returned if returned >= 0 else SIGNALLED - returned
 
 
-def run_for(
+def run_command_for_event(
     console: session.Session, words: Sequence[str], event: apitypes_kv.Event, *, structured: bool
 ) -> int:
     """Run the user's command for one change of a watched key, and return the command's exit code. If `tiercast`

@@ -85,7 +85,7 @@ def wait_options(command: Callable[..., int]) -> Callable[..., int]:
     return wrapped
 
 
-def reject_revision(revision: int | None) -> None:
+def reject_rev_with_local(revision: int | None) -> None:
     if revision:
         raise errors.UsageError(
             "--rev cannot be used with --local, because a server keeps only the latest value of each key",
@@ -93,7 +93,7 @@ def reject_revision(revision: int | None) -> None:
         )
 
 
-def page(
+def read_local_page(
     socket: str, key: str, limit: int | None, *, prefix: bool, keys_only: bool
 ) -> tuple[kv.Ranged, bytes]:
     """Read published keys from the local server's copy, and return them in the same format as a page from the API.
@@ -114,7 +114,7 @@ def describe_stale_copy(keys: kv.LocalKeys) -> str:
     return f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to be current {age} ago"
 
 
-def events(
+def watch_local_events(
     console: session.Session, socket: str, key: str, *, prefix: bool, initial: bool = False
 ) -> Iterator[tuple[kv.Event, object]]:
     """Yield each future change to the local server's copy of the published keys. Each change is paired with the
@@ -151,7 +151,7 @@ def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[
     return [*(event for key, event in current.items() if known.get(key) != event.item), *deleted]
 
 
-def check(console: session.Session, key: str) -> None:
+def require_published(console: session.Session, key: str) -> None:
     """Raise an error if the key is not published. `kv put --wait` calls this function before it writes the key."""
     key_requests.await_delivery(console.client(), key, 1, 0.0, console.clock.monotonic)
 

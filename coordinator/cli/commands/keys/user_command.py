@@ -107,7 +107,7 @@ def start(
     is_tied: bool = False,
     mark: int = 0,
 ) -> Iterator[UserCommand]:
-    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from `watchdog.guard`,
+    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from `watchdog.kill_marked_on_death`,
     and extends that to its descendants. Raises `UsageError` if the command
     cannot be started.
     """
@@ -142,7 +142,7 @@ def spawn(
 
     def tie() -> None:
         if mark:
-            watchdog.mark(mark)
+            watchdog.mark_process(mark)
         syscalls.signal_on_parent_exit(signal.SIGKILL)
         if os.getppid() != parent:
             os._exit(1)

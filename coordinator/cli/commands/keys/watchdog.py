@@ -17,8 +17,8 @@ _RLIMIT_LOCKS = 10  # see getrlimit(2); the module `resource` has no name for it
 
 
 @contextlib.contextmanager
-def guard() -> Iterator[int]:
-    """Yield a value for `mark`. If this process dies within the block, all processes with that mark are killed."""
+def kill_marked_on_death() -> Iterator[int]:
+    """Yield a value for `mark_process`. If this process dies within the block, all processes with that mark are killed."""
     value = 2**62 + int.from_bytes(os.urandom(7))
     with subprocess.Popen(  # noqa: S603 this file
         (sys.executable, "-I", "-S", __file__, str(value)),
@@ -33,7 +33,7 @@ def guard() -> Iterator[int]:
             process.kill()
 
 
-def mark(value: int) -> None:
+def mark_process(value: int) -> None:
     """Mark this process and its future descendants, unless an administrator has lowered the hard limit."""
     with contextlib.suppress(ValueError, OSError):
         resource.setrlimit(_RLIMIT_LOCKS, (value, resource.getrlimit(_RLIMIT_LOCKS)[1]))

@@ -52,8 +52,8 @@ def copy(*, source: str, destination: str, on: str, timeout: float) -> int:
     file or a directory. The copy resumes after the line was cut. If the command is interrupted, run it again to resume.
     """
     console = session.current()
-    if (place := _remote(source)) is None:
-        if (place := _remote(destination)) is None:
+    if (place := _parse_role_path(source)) is None:
+        if (place := _parse_role_path(destination)) is None:
             raise errors.UsageError(
                 "either the source or the destination must have the form ROLE:PATH",
                 hint="for example, `tiercast cp prices.csv b002-shop:import/`",
@@ -65,8 +65,8 @@ def copy(*, source: str, destination: str, on: str, timeout: float) -> int:
     target = _target(destination, pathlib.PurePosixPath(path).name)
     request = remote.Open(id="", role=role, path=path, on=on)
     try:
-        with _partial(target) as file, interrupts.interruptible():
-            size = Copy(console, console.client(), request, file, timeout).perform()
+        with _open_partial_file(target) as file, interrupts.interruptible():
+            size = ResumableDownload(console, console.client(), request, file, timeout).perform()
             os.fsync(file.fileno())
             pathlib.Path(file.name).replace(target)
     except OSError as error:
@@ -75,7 +75,7 @@ def copy(*, source: str, destination: str, on: str, timeout: float) -> int:
     return exits.Exit.OK
 
 
-def _remote(text: str) -> tuple[str, str] | None:
+def _parse_role_path(text: str) -> tuple[str, str] | None:
     role, colon, path = text.partition(":")
     return (role, path) if role and colon and "/" not in role else None
 
@@ -94,7 +94,7 @@ def _target(destination: str, name: str) -> pathlib.Path:
 
 
 @contextlib.contextmanager
-def _partial(target: pathlib.Path) -> Iterator[BinaryIO]:
+def _open_partial_file(target: pathlib.Path) -> Iterator[BinaryIO]:
     """Open and lock the file that collects the data. The file is removed if it stays empty."""
     path = target.with_name(target.name + PARTIAL)
     with open(path, "a+b", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW, 0o600)) as file:
@@ -109,7 +109,7 @@ def _partial(target: pathlib.Path) -> Iterator[BinaryIO]:
                 path.unlink(missing_ok=True)
 
 
-class Copy:
+class ResumableDownload:
     """Appends a server's file to a partial copy, over as many sessions as it takes."""
 
     def __init__(
@@ -145,7 +145,7 @@ class Copy:
                 self._progress.check_timeout(view.server, self._size)
                 self._console.sleep(progress.RETRY_S)
             else:
-                raise progress.failure(view, f"copy {self._source} from")
+                raise progress.unresumable_session_error(view, f"copy {self._source} from")
 
     @property
     def _size(self) -> int:

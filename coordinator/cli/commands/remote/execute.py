@@ -44,7 +44,7 @@ from coordinator.support import wording
 @click.option("--dry-run", is_flag=True, help="List the selected servers without running the command.")
 @options.system
 @printing.output_option("table", "json")
-@fleet.selectors
+@fleet.selector_options
 @yes_option.accepted
 def execute(  # noqa: PLR0913 one parameter per option
     *,
@@ -74,7 +74,7 @@ def execute(  # noqa: PLR0913 one parameter per option
     if dry_run:
         return _list_targets(console, answer, form)
     if (tty or raw) and len(targets) > 1:
-        raise _too_many(targets, "--tty" if tty else "--raw")
+        raise _too_many_servers_error(targets, "--tty" if tty else "--raw")
     is_stream = len(targets) == 1 and (tty or raw or stdin)
     is_plain = form != "json" and bool(
         is_stream
@@ -89,20 +89,22 @@ def execute(  # noqa: PLR0913 one parameter per option
     run = runs.Run(console, api, request, targets)
     if request.stdin:
         run.input = (
-            inputs.Pump(api, console.stdin.fileno()) if is_stream else inputs.SharedInput(api, console.stdin)
+            inputs.StreamedInput(api, console.stdin.fileno())
+            if is_stream
+            else inputs.SharedInput(api, console.stdin)
         )
     elif not tty and inputs.is_redirected(console.stdin):
         console.message("warning: the command gets no standard input; add -i to forward it")
     with contextlib.ExitStack() as reporting:
         reporting.callback(results.report, console, list(run.results.values()), form, is_plain=is_plain)
         with _stop_on_failure(run, reporting), contextlib.ExitStack() as stack:
-            show = _attach(stack, console, api, targets, tty=tty) if is_plain else None
+            show = _prepare_direct_output(stack, console, api, targets, tty=tty) if is_plain else None
             at_once = at_once or (1 if stop_on_failure else limits.EXEC_AT_ONCE)
             run.perform(at_once, show, stop_on_failure=stop_on_failure)
     return results.exit_code(list(run.results.values()), is_exact=is_plain and not console.is_watched)
 
 
-def _too_many(targets: Sequence[remote.Target], option: str) -> errors.UsageError:
+def _too_many_servers_error(targets: Sequence[remote.Target], option: str) -> errors.UsageError:
     listed = wording.listing(target.server for target in targets)
     return errors.UsageError(
         f"{option} needs exactly one server, but {listed} are selected", hint="select one with --on"
@@ -128,7 +130,7 @@ def _stop_on_failure(run: runs.Run, reporting: contextlib.ExitStack) -> Iterator
         raise
 
 
-def _attach(
+def _prepare_direct_output(
     stack: contextlib.ExitStack,
     console: session.Session,
     api: sessions.Sessions,
@@ -138,7 +140,7 @@ def _attach(
 ) -> results.Sink:
     """Prepare this process for the output of a single server, and return the function that prints that output."""
     if tty:
-        stack.enter_context(terminal.attach(console, api.id, targets[0].server))
+        stack.enter_context(terminal.forward_stdin(console, api.id, targets[0].server))
     with contextlib.suppress(OSError):  # a stream without a descriptor never blocks
         if not stat.S_ISREG(os.fstat(console.binary.fileno()).st_mode):
             stack.enter_context(api.keep_alive())

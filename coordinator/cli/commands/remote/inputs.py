@@ -74,11 +74,11 @@ class SharedInput:
         return has_work
 
 
-class Pump:
+class StreamedInput:
     """Input of any length for one session. A thread sends it as it arrives, so that it never waits for the output."""
 
     def __init__(self, api: sessions.Sessions, descriptor: int) -> None:
-        self._api, self._descriptor = api.sibling(), descriptor
+        self._api, self._descriptor = api.copy_for_thread(), descriptor
         self._thread: threading.Thread | None = None
         self._error: OSError | errors.TiercastError | None = None
         self._pending, self._has_ended, self._is_abandoned = bytearray(), False, False

@@ -139,8 +139,8 @@ class Forwarder:
             _reset_on_close(connection)
 
     def _handle_connection(self, connection: socket.socket, port: int, number: int) -> None:
-        api = self._api.sibling()
-        pump, problem = inputs.Pump(api, connection.fileno()), ""
+        api = self._api.copy_for_thread()
+        pump, problem = inputs.StreamedInput(api, connection.fileno()), ""
         try:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             view = self._relay(
@@ -168,7 +168,11 @@ class Forwarder:
         self._close(connection, pump, is_reset=bool(problem))
 
     def _relay(
-        self, api: sessions.Sessions, connection: socket.socket, pump: inputs.Pump, request: remote.Connect
+        self,
+        api: sessions.Sessions,
+        connection: socket.socket,
+        pump: inputs.StreamedInput,
+        request: remote.Connect,
     ) -> remote.Session:
         """Move data until the session has ended. Return its last state, whose size is what did not arrive."""
         view, offset, has_reader = _connect(api, request), 0, True
@@ -186,7 +190,7 @@ class Forwarder:
                     api.read({view.server: offset}, stop=True)
         return remote.Session(view.server, view.state, size=max(0, view.size - offset), detail=view.detail)
 
-    def _close(self, connection: socket.socket, pump: inputs.Pump, *, is_reset: bool) -> None:
+    def _close(self, connection: socket.socket, pump: inputs.StreamedInput, *, is_reset: bool) -> None:
         """Close a connection, but only after the thread that reads its descriptor has ended."""
         pump.abandon()
         while tcp.has_unsent(connection):

@@ -62,7 +62,7 @@ class Progress:
             self._console.progress(f"{self._subject}: {text}")
 
 
-def failure(view: remote.Session, action: str) -> errors.TiercastError:
+def unresumable_session_error(view: remote.Session, action: str) -> errors.TiercastError:
     """Return the error for a session that cannot be resumed."""
     kind = errors.NotAllowedError if view.state == exec_messages.FORBIDDEN else errors.TiercastError
     return kind(f"cannot {action} {view.server}: {view.detail}")

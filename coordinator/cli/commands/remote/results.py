@@ -64,7 +64,7 @@ class Result(msgspec.Struct):
         return max(self.last.size, self.received_bytes) - self._header_bytes
 
     @property
-    def causes(self) -> list[str]:
+    def detail_notes(self) -> list[str]:
         """What there is to say beyond the state."""
         code = f"exit code {self.last.exit_code}" if self.last.exit_code else ""
         unread = "the command did not read all of its input" if self.has_unread_input else ""
@@ -77,10 +77,10 @@ class Result(msgspec.Struct):
 
     @property
     def verdict(self) -> str:
-        return self.label + (f" ({'; '.join(self.causes)})" if self.causes else "")
+        return self.label + (f" ({'; '.join(self.detail_notes)})" if self.detail_notes else "")
 
     @property
-    def truncation(self) -> str:
+    def truncation_notice(self) -> str:
         sizes = map(units.format_size, (self.received_bytes - self._header_bytes, self.output_bytes))
         return "[output truncated to the first {} of {}]".format(*sizes) if self.is_truncated else ""
 
@@ -117,8 +117,8 @@ def report(console: session.Session, results: Sequence[Result], form: str, *, is
     elif is_plain:
         (result,) = results
         if result.is_truncated:
-            console.message(result.truncation)
-        if result.state != exec_messages.SUCCEEDED or result.causes:
+            console.message(result.truncation_notice)
+        if result.state != exec_messages.SUCCEEDED or result.detail_notes:
             console.message(f"{result.server}: {result.verdict}")
         return
     else:
@@ -136,7 +136,7 @@ def _print_groups(console: session.Session, results: Sequence[Result]) -> None:
     """Print each distinct result once. The rarest come last, where they stay on the screen."""
     groups: dict[tuple[str, bytes, bytes, str], list[str]] = collections.defaultdict(list)
     for result in results:
-        groups[result.verdict, bytes(result.data), bytes(result.errors), result.truncation].append(
+        groups[result.verdict, bytes(result.data), bytes(result.errors), result.truncation_notice].append(
             result.server
         )
     for (verdict, data, errors, truncation), servers in sorted(

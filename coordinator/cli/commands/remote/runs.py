@@ -40,7 +40,7 @@ class Run:
         self._offsets: dict[str, int] = {}
         """The servers on which the command is running, each with the length of the output that has arrived."""
         self._has_failed = False
-        self.input: inputs.SharedInput | inputs.Pump | None = None
+        self.input: inputs.SharedInput | inputs.StreamedInput | None = None
         self._show: results.Sink | None = None
 
     def perform(self, at_once: int, show: results.Sink | None, *, stop_on_failure: bool) -> None:

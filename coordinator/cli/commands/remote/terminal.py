@@ -40,7 +40,7 @@ def describe(console: session.Session) -> exec_messages.Terminal:
 
 
 @contextlib.contextmanager
-def attach(console: session.Session, session_id: str, server: str) -> Iterator[None]:
+def forward_stdin(console: session.Session, session_id: str, server: str) -> Iterator[None]:
     """Forward standard input for the duration of the `with` block. A terminal is in raw mode during that time."""
     descriptor, done = console.stdin.fileno(), threading.Event()
     saved = termios.tcgetattr(descriptor) if os.isatty(descriptor) else None
@@ -65,7 +65,7 @@ def _forward(console: session.Session, api: sessions.Sessions, server: str, done
             select.select(sources if len(pending) < _PENDING_BYTES else [], [], [], pause_s)[0]
             and not done.is_set()
         ):
-            keys = _keys(descriptor)
+            keys = _read_keystrokes(descriptor)
             sources, pending = sources if keys else [], pending + (keys or END_OF_INPUT)
             recent = recent[-len(LEAVE) :] + keys
             if LEAVE in recent and os.isatty(descriptor):
@@ -83,7 +83,7 @@ def _forward(console: session.Session, api: sessions.Sessions, server: str, done
                 pause_s = 0.0 if accepted and pending else POLL_S
 
 
-def _keys(descriptor: int) -> bytes:
+def _read_keystrokes(descriptor: int) -> bytes:
     try:
         return os.read(descriptor, limits.EXEC_INPUT_BYTES)
     except OSError:

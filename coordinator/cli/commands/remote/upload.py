@@ -62,7 +62,9 @@ class Upload:
             if view.state == exec_messages.CHANGED:
                 raise self._file_changed_error()
             if view.state not in progress.INTERRUPTED or view.detail == exec_messages.TAKEN_OVER:
-                raise progress.failure(view, f"copy to {self._request.role}:{self._request.path} on")
+                raise progress.unresumable_session_error(
+                    view, f"copy to {self._request.role}:{self._request.path} on"
+                )
             self._progress.check_timeout(view.server, self._done_bytes)
             self._console.sleep(progress.RETRY_S)
         return view

@@ -85,12 +85,12 @@ def book_receipts(world, consumers, mishap):
 @contextlib.contextmanager
 def _as_command(process):
     """Have `kv take` call a function for each entry, because a simulated command cannot start a program."""
-    real = kv_outbox._process, watchdog.guard
-    kv_outbox._process, watchdog.guard = process, contextlib.nullcontext
+    real = kv_outbox._process, watchdog.kill_marked_on_death
+    kv_outbox._process, watchdog.kill_marked_on_death = process, contextlib.nullcontext
     try:
         yield
     finally:
-        kv_outbox._process, watchdog.guard = real
+        kv_outbox._process, watchdog.kill_marked_on_death = real
 
 
 def _consume(world, mishap, unlucky, _console, item, entry_id, *_others):

@@ -79,8 +79,8 @@ def test_contexts_complete_without_asking_anybody(tmp_path: pathlib.Path) -> Non
     shown = session.Session.__new__(session.Session)
     shown.environment = cli.environment
     context = click.Context(click.Command("x"), obj=shown)
-    assert completion.known_contexts(context, click.Argument(["x"]), "") == ["demo"]
-    assert completion.known_contexts(context, click.Argument(["x"]), "x") == []
+    assert completion.complete_contexts(context, click.Argument(["x"]), "") == ["demo"]
+    assert completion.complete_contexts(context, click.Argument(["x"]), "x") == []
     assert cli.system.asks == []
 
 

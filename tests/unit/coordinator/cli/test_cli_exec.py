@@ -95,7 +95,9 @@ def test_a_copy_resumes_only_the_same_file(tmp_path, partial, starts_again):
     path.write_bytes(partial)
     with path.open("a+b") as file:
         request = remote.Open(id="", role="backup", path="dump")
-        copy.Copy(console(io.StringIO()), server_with(content, offsets), request, file, 600).perform()
+        copy.ResumableDownload(
+            console(io.StringIO()), server_with(content, offsets), request, file, 600
+        ).perform()
     assert path.read_bytes() == content
     assert (0 in offsets) == starts_again
 

@@ -205,7 +205,7 @@ def test_a_duration_counts_by_the_clock_of_the_system(cli: terminal.Terminal) ->
 def test_a_moment_is_written_as_people_do(text: str, seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TZ", "UTC")
     noon = 1_797_595_200.0  # 2026-12-18 12:00 UTC
-    assert until.fields(text, noon) == {"until": noon + seconds}
+    assert until.to_request_fields(text, noon) == {"until": noon + seconds}
 
 
 def test_a_time_of_day_is_what_the_clock_shows_after_summer_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -213,7 +213,7 @@ def test_a_time_of_day_is_what_the_clock_shows_after_summer_time(monkeypatch: py
     time.tzset()
     try:
         evening = 1_792_864_800.0  # 2026-10-24 20:00 CEST; the night has 25 hours
-        assert until.fields("08:00", evening) == {"until": evening + 13 * 3600}
+        assert until.to_request_fields("08:00", evening) == {"until": evening + 13 * 3600}
     finally:
         monkeypatch.undo()
         time.tzset()
@@ -245,7 +245,7 @@ def test_the_guard_is_omitted_for_a_system_that_does_not_know_it(cli: terminal.T
 )
 def test_what_is_no_moment_is_refused(text: str) -> None:
     with pytest.raises(errors.UsageError):
-        until.fields(text, 0.0)
+        until.to_request_fields(text, 0.0)
 
 
 def test_the_history_of_a_system_that_names_no_parents_is_compared_in_its_order(

@@ -176,8 +176,8 @@ def test_whoever_reads_no_longer_ends_it_quietly_and_a_full_device_is_named() ->
 def test_output_that_is_closed_may_be_closed_again(monkeypatch: pytest.MonkeyPatch) -> None:
     with pathlib.Path("/dev/null").open("w", encoding="utf-8") as out:
         monkeypatch.setattr(sys, "stdout", out)
-        streams.close_output()
-        streams.close_output()
+        streams.redirect_stdout_to_null()
+        streams.redirect_stdout_to_null()
         assert out.writable()
 
 
@@ -216,4 +216,4 @@ def test_no_sentence_of_ours_ends_with_a_full_stop() -> None:
 def test_a_hint_names_the_directory_of_the_addressed_server(
     hint: str, words: str, expected_text: str
 ) -> None:
-    assert usage_hints.in_directory(hint, words.split()) == expected_text
+    assert usage_hints.add_dir_option(hint, words.split()) == expected_text
