@@ -203,12 +203,16 @@ BY_MODULE: dict[str, str] = {
         "option=for_unknown_option"
     ),
     "coordinator.client.https": "address=parse_address shows=find_verified_server",
-    "coordinator.client.key_requests": "ahead=waiters_ahead coded=to_base64 delivery=await_delivery queue_of=lock_queue_prefix",
-    "coordinator.client.local_socket": "checked=check_response unreachable=unreachable_error",
+    "coordinator.client.key_requests": (
+        "ahead=read_queue_blocking await_turn=wait_for_turn_blocking coded=to_base64 "
+        "delivery=wait_for_delivery_blocking poll=poll_changes_blocking queue_of=lock_queue_prefix "
+        "text_of=json_safe_text"
+    ),
+    "coordinator.client.local_socket": "checked=check_response read=read_published_keys unreachable=unreachable_error",
     "coordinator.client.migration_text": "since=format_since waited=format_waiting",
     "coordinator.client.retry": "Patience=RetryBudget RetryBudget.again=wait_for_retry RetryBudget.duration=duration_suffix",
     "coordinator.client.selection": "system=select_context",
-    "coordinator.client.waiting": "Addresses=AddressCallbacks Migration=MigrationWatcher",
+    "coordinator.client.waiting": "Addresses=AddressCallbacks Migration=MigrationWatcher is_scheduled=is_scheduled_everywhere",
     "coordinator.config.active_references": "Holder=ActiveInstance followed=referenced_sets following=resolve subjects=referenced_identities",
     "coordinator.config.addresses": "kept=preserve_spelling",
     "coordinator.config.admin_access": (

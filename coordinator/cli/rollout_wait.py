@@ -103,7 +103,7 @@ class Waiter:
                 return
 
     def _is_complete(self, view: base.RolloutView, level: Level) -> bool:
-        if level is Level.SCHEDULED and waiting.is_scheduled(view):
+        if level is Level.SCHEDULED and waiting.is_scheduled_everywhere(view):
             return True
         is_rest_waiting = view.state == "running" and (
             view.change.state == stages.FROZEN

@@ -32,7 +32,7 @@ only if a direct connection then worked, and later connections to that server sk
 """
 
 
-class ErrorPageError(OSError):
+class ProxyErrorPageError(OSError):
     """A proxy in front of the API has responded with an error of its own. It may have forwarded the request."""
 
 
@@ -86,7 +86,7 @@ class Connection:
                     pass
             await runtimes.send_all(runtime, plain, self._preface, timeout_s)
             if silent_s:
-                _detect_silence(plain, silent_s)
+                _enable_tcp_keepalive(plain, silent_s)
             self._socket = ownership.register(
                 self._tls.wrap_socket(plain, server_hostname=self.server[0], do_handshake_on_connect=False)
             )
@@ -121,7 +121,7 @@ class Connection:
         """Return the next bytes, or no bytes at the end of the connection."""
         return await self._run_tls_operation(runtime, lambda: self._socket.recv(_RECEIVE_BYTES), timeout_s)
 
-    def is_quiet(self) -> bool:
+    def is_reusable(self) -> bool:
         """Return whether this idle connection belongs to this process, and the server has neither closed it nor sent
         anything on it.
         """
@@ -158,7 +158,10 @@ class Pool:
         with contextlib.suppress(LookupError):
             while True:
                 connection = self._idle[server].pop()
-                if time.monotonic() - (connection.idle_since or 0.0) < self._idle_s and connection.is_quiet():
+                if (
+                    time.monotonic() - (connection.idle_since or 0.0) < self._idle_s
+                    and connection.is_reusable()
+                ):
                     return connection
                 connection.close()
         return None
@@ -208,7 +211,7 @@ async def _connect(runtime: runtimes.Runtime, server: Server, timeout_s: float) 
     raise failure
 
 
-def _detect_silence(connected: socket.socket, silent_s: int) -> None:
+def _enable_tcp_keepalive(connected: socket.socket, silent_s: int) -> None:
     """Make the kernel probe an idle connection, and end the connection if the peer acknowledges nothing for `silent_s`
     seconds. A busy server is not affected, because its kernel answers the probes.
     """
@@ -237,7 +240,7 @@ def failure_reason(error: Exception) -> str:
         return f"the TLS connection failed ({cause})" if cause else "the TLS connection failed"
     if isinstance(error, TimeoutError):
         return "timed out"
-    if isinstance(error, ErrorPageError):
+    if isinstance(error, ProxyErrorPageError):
         return redaction.reason(error)
     if isinstance(error, http_messages.NotHttpError):
         return "the response is not HTTP"

@@ -206,7 +206,7 @@ def _check_size(response: http_messages.Response, limit_bytes: int) -> None:
         raise errors.ProtocolError(f"the system's response is too large (limit {limit_bytes} bytes)")
 
 
-class _OwnError(msgspec.Struct):
+class _ApiErrorFields(msgspec.Struct):
     """The fields that every error response of the API has."""
 
     code: str
@@ -214,12 +214,12 @@ class _OwnError(msgspec.Struct):
 
 
 def _reject_error_page(response: http_messages.Response) -> None:
-    """Raise `ErrorPageError` for a server error that does not come from Tiercast."""
+    """Raise `ProxyErrorPageError` for a server error that does not come from Tiercast."""
     if response.status >= 500:
         try:
-            msgspec.json.decode(response.body, type=_OwnError)
+            msgspec.json.decode(response.body, type=_ApiErrorFields)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            raise connections.ErrorPageError(
+            raise connections.ProxyErrorPageError(
                 f"a proxy or another server sent an error page with HTTP status {response.status}"
             ) from None
 
@@ -282,7 +282,7 @@ class _Attempts:
         self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(error, socket.gaierror)
         if connection.idle_since is not None and not isinstance(
-            error, (TimeoutError, connections.ErrorPageError)
+            error, (TimeoutError, connections.ProxyErrorPageError)
         ):
             # The server closed a kept connection just now, so a new connection may well work.
             self._untried.insert(0, connection.server)
@@ -312,7 +312,7 @@ async def _open_connection(
     except ssl.SSLCertVerificationError as error:
         raise errors.IdentityError(
             f"the certificate of {connection.url} could not be verified for this context: {connection.explain(error)}",
-            hint=_hint(error),
+            hint=_certificate_error_hint(error),
         ) from error
 
 
@@ -320,7 +320,7 @@ _NOT_YET_VALID, _EXPIRED = 9, 10  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CE
 _OTHER_ADDRESS = frozenset({62, 64})  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
 
 
-def _hint(error: ssl.SSLCertVerificationError) -> str:
+def _certificate_error_hint(error: ssl.SSLCertVerificationError) -> str:
     if error.verify_code in {_NOT_YET_VALID, _EXPIRED}:
         return "a clock is wrong: compare the output of `date -u` on this machine and on the server"
     if error.verify_code in _OTHER_ADDRESS:

@@ -41,7 +41,7 @@ def _query_value(value: object) -> str:
     return "" if value == "" else urllib.parse.quote_plus(value if isinstance(value, bytes) else str(value))
 
 
-def _long_poll(
+def _build_long_poll(
     path: str, parameters: Mapping[str, object], wait_s: float, *, patient: bool = False
 ) -> api_client.Ask:
     """Build a request for which the server waits up to `wait_s` seconds. A server that takes much longer is frozen."""
@@ -49,7 +49,7 @@ def _long_poll(
     return msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S)
 
 
-class _Cursor:
+class _PageCursor:
     """Builds the requests for the pages of one read."""
 
     def __init__(self, wanted: dict[str, Any], limit: int | None = None, revision: int = 0) -> None:
@@ -74,7 +74,7 @@ def pages(
     """Read the keys that the query `wanted` selects, and yield each page with its raw response body. All pages are
     read at the same revision, and together they contain at most `limit` keys.
     """
-    cursor = _Cursor(wanted, limit, revision)
+    cursor = _PageCursor(wanted, limit, revision)
     while not cursor.has_ended:
         answer = client.call(cursor.request())
         yield cursor.accept(answer), answer.body
@@ -82,7 +82,7 @@ def pages(
 
 async def read_all(send: Send, wanted: dict[str, Any], revision: int = 0) -> kv.Ranged:
     """Return all keys that the query `wanted` selects, as of `revision` or of the current revision."""
-    cursor, read = _Cursor(wanted, None, revision), []
+    cursor, read = _PageCursor(wanted, None, revision), []
     while not cursor.has_ended:
         read.append(cursor.accept(await send(cursor.request())))
     return kv.Ranged(revision=read[0].revision, items=tuple(item for page in read for item in page.items))
@@ -107,10 +107,10 @@ async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool) -> 
     response comes immediately and only reports the current revision.
     """
     wanted = {"key": key, "prefix": prefix, "revision": revision}
-    return (await send(_long_poll("watch", wanted, POLL_S if revision else 0))).as_(kv.Watched)
+    return (await send(_build_long_poll("watch", wanted, POLL_S if revision else 0))).as_(kv.Watched)
 
 
-def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
+def poll_changes_blocking(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
     return runtimes.run(poll_changes(_blocking_sender(client), key, revision, prefix=prefix))
 
 
@@ -123,13 +123,13 @@ async def wait_for_delivery(
     deadline = now() + timeout_s
     while True:
         wait_s = min(POLL_S, max(0.0, deadline - now()))
-        ask = _long_poll("delivery", {"key": key, "revision": revision}, wait_s, patient=True)
+        ask = _build_long_poll("delivery", {"key": key, "revision": revision}, wait_s, patient=True)
         state = (await send(ask)).as_(kv.Delivery)
         if not state.waiting or wait_s < POLL_S:
             return state
 
 
-def await_delivery(
+def wait_for_delivery_blocking(
     client: api_client.Client, key: str, revision: int, timeout_s: float, now: Callable[[], float]
 ) -> kv.Delivery:
     return runtimes.run(wait_for_delivery(_blocking_sender(client), key, revision, timeout_s, now))
@@ -171,7 +171,7 @@ async def read_queue(send: Send, lock: str, revision: int) -> tuple[list[kv.Item
     return [item for item in queue.items if item.create_revision < revision], queue.revision
 
 
-def waiters_ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
+def read_queue_blocking(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
     return runtimes.run(read_queue(_blocking_sender(client), lock, revision))
 
 
@@ -181,14 +181,16 @@ async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s
     """
     last = max(queued, key=lambda item: item.create_revision)
     wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1}
-    await send(_long_poll("watch", wanted, wait_s))
+    await send(_build_long_poll("watch", wanted, wait_s))
 
 
-def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
+def wait_for_turn_blocking(
+    client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float
+) -> None:
     runtimes.run(wait_for_turn(_blocking_sender(client), queued, revision, wait_s))
 
 
-def text_of(data: bytes) -> str | None:
+def json_safe_text(data: bytes) -> str | None:
     """Return a key's value as text for a JSON request. Return None if the value must be sent as base64 instead,
     because it is not UTF-8 or contains too many control characters.
     """

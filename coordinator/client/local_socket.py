@@ -62,7 +62,7 @@ def ask(place: str, request: Mapping[str, object]) -> bytes:
         return runtimes.run(agent.ask(runtimes.BLOCKING, place, request))
 
 
-def read(place: str, key: str, *, prefix: bool) -> kv.LocalKeys:
+def read_published_keys(place: str, key: str, *, prefix: bool) -> kv.LocalKeys:
     """Read published keys from the server agent. Raises the same errors as `ask`."""
     with converting_errors():
         line = runtimes.run(agent.read(runtimes.BLOCKING, place, key, prefix=prefix))

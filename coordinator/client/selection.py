@@ -23,7 +23,7 @@ def select_context(environment: Mapping[str, str], name: str = "", server: str =
     ca = settings.variable(environment, CA)
     return contexts.Context(
         tuple(server.split(",")) if "," in server else server or context.server,
-        _file(ca) if ca else context.ca,
+        _read_ca_file(ca) if ca else context.ca,
         settings.variable(environment, TOKEN).strip() or context.token,
     )
 
@@ -50,7 +50,7 @@ def _stored_context(environment: Mapping[str, str], name: str, server: str) -> c
     )
 
 
-def _file(path: str) -> str:
+def _read_ca_file(path: str) -> str:
     try:
         return pem.certificates(pathlib.Path(path).read_bytes())
     except (OSError, errors.UsageError) as error:

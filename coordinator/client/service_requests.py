@@ -28,7 +28,7 @@ async def fetch_pages(
             return service_messages.build_list(listed)
 
 
-def fetch(client: api_client.Client, template: str = "", site: str = "") -> services.ServiceList:
+def fetch_blocking(client: api_client.Client, template: str = "", site: str = "") -> services.ServiceList:
     """The blocking form of `fetch_pages`."""
 
     async def send(request: api_client.Ask) -> api_client.Answer:
@@ -45,13 +45,13 @@ def watch(
     sleep: Callable[[float], None],
     on_outage: Callable[[str], None] = lambda _reason: None,
 ) -> Iterator[services.ServiceList]:
-    """Yield the result of `fetch` at once and after each change. Later temporary errors are passed to `on_outage`."""
-    previous = fetch(client, template, site)
+    """Yield the result of `fetch_blocking` at once and after each change. Later temporary errors are passed to `on_outage`."""
+    previous = fetch_blocking(client, template, site)
     yield previous
     while True:
         sleep(POLL_S)
         try:
-            current = fetch(client, template, site)
+            current = fetch_blocking(client, template, site)
         except errors.TiercastError as error:
             if api_client.code_of(error) not in errors.TEMPORARY:
                 raise

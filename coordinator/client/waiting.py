@@ -82,7 +82,7 @@ def _with_change_state(view: base.RolloutView) -> base.RolloutView:
     return msgspec.structs.replace(view, state=state)
 
 
-def is_scheduled(view: base.RolloutView) -> bool:
+def is_scheduled_everywhere(view: base.RolloutView) -> bool:
     """Return whether the reachable servers that do not run the revision yet have all stored it for their window."""
     if view.change is not None:
         is_waiting = view.change.state in {stages.SCHEDULED, stages.FROZEN}
@@ -192,7 +192,7 @@ class MigrationWatcher:
     def is_running(self) -> bool:
         view = self.view
         return view is None or (
-            view.state == "running" and view.waiting_for != "confirmation" and self._is_watched(view)
+            view.state == "running" and view.waiting_for != "confirmation" and self._is_same_migration(view)
         )
 
     @property
@@ -200,19 +200,19 @@ class MigrationWatcher:
         """Whether the migration has been replaced or cancelled, or has turned back during the wait."""
         view = self.view
         return view is not None and (
-            not self._is_watched(view)
+            not self._is_same_migration(view)
             or view.back != self._was_returning
             or (view.state == "cancelled") != view.back
         )
 
-    def _is_watched(self, view: migration.MigrationView) -> bool:
+    def _is_same_migration(self, view: migration.MigrationView) -> bool:
         return self._migration_id in {"", view.id}
 
     def _poll_s(self) -> float:
         return TRY_S if self.view and self.view.asks else MIGRATION_POLL_S
 
     def _is_current(self, view: migration.MigrationView) -> bool:
-        return self._is_watched(view) or view.version >= self._first
+        return self._is_same_migration(view) or view.version >= self._first
 
     def _switch_to(self, urls: tuple[str, ...]) -> None:
         """Start using the API's new addresses, for a migration that moves the API.

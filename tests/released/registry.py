@@ -379,7 +379,7 @@ PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "answer cfg.show": (api_answers._WithRevision,),
     "answer servers.enroll": (enroll.Enrollment,),
     "answer domains.export": (domains._Export,),
-    "problem": (api_client.Problem, https._OwnError),
+    "problem": (api_client.Problem, https._ApiErrorFields),
     "server status": (leave_system._Status,),
 }
 """Types that decode a part of a format; they must accept what a released program sends."""

@@ -121,7 +121,9 @@ class Local:
 
     def read(self, key: str, *, prefix: bool = False) -> LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
-        keys = json.loads(runtimes.run(agent.read(runtimes.BLOCKING, self.path, _key(key), prefix=prefix)))
+        keys = json.loads(
+            runtimes.run(agent.read(runtimes.BLOCKING, self.path, _validate_key(key), prefix=prefix))
+        )
         items = tuple(map(_item, keys.get("items", ())))
         return LocalKeys(keys["generation"], keys["revision"], keys["age_s"], items)
 
@@ -131,7 +133,7 @@ class Local:
 
     def watch(self, key: str, *, prefix: bool = False) -> Iterator[LocalChanges]:
         """Yield all current keys, and then batches of changes. The watch survives a restart of the server agent."""
-        return map(_changes, agent.watch(self.path, _key(key), prefix=prefix))
+        return map(_parse_changes, agent.watch(self.path, _validate_key(key), prefix=prefix))
 
     def services(self, template: str = "") -> ServiceList:
         """Return the site's programs with their states, or only those of one role template."""
@@ -162,7 +164,7 @@ class Local:
         that is restarting or, with `retry`, that many seconds even for a stopped one. Raises `NoSpaceError` if the outbox is full.
         """
         sending = agent.Sending(runtimes.BLOCKING, self.path, wait, retry)
-        return _parse_write(runtimes.run(sending.send(_key(prefix), value, id)))
+        return _parse_write(runtimes.run(sending.send(_validate_key(prefix), value, id)))
 
     def send_many(
         self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float | None = None
@@ -171,12 +173,12 @@ class Local:
         call fails, leading entries may have been stored, and you can safely repeat the whole call.
         """
         lines = runtimes.run(
-            agent.Sending(runtimes.BLOCKING, self.path, 0.0, retry).send_many(_key(prefix), entries)
+            agent.Sending(runtimes.BLOCKING, self.path, 0.0, retry).send_many(_validate_key(prefix), entries)
         )
-        return [_confirmation(written) for line in lines for written in json.loads(line)]
+        return [_to_local_write(written) for line in lines for written in json.loads(line)]
 
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> LocalWrite:
-        request = agent.write_request(kind, _key(key), value, wait_s)
+        request = agent.write_request(kind, _validate_key(key), value, wait_s)
         return _parse_write(runtimes.run(agent.write(runtimes.BLOCKING, self.path, request, wait_s)))
 
     def view(self, *, document: bool = False) -> dict[str, Any]:
@@ -194,7 +196,7 @@ def _socket_path(directory: str | os.PathLike[str] | None) -> str:
     return str(root / ("keys.sock" if is_other_user else "run/view.sock"))
 
 
-def _key(key: object) -> str:
+def _validate_key(key: object) -> str:
     if not isinstance(key, str):
         raise UsageError(f"a key must be a str, not {type(key).__name__}")
     try:
@@ -216,14 +218,14 @@ def _parse_services(line: bytes) -> ServiceList:
 
 
 def _parse_write(line: bytes) -> LocalWrite:
-    return _confirmation(json.loads(line))
+    return _to_local_write(json.loads(line))
 
 
-def _confirmation(written: Mapping[str, Any]) -> LocalWrite:
+def _to_local_write(written: Mapping[str, Any]) -> LocalWrite:
     return LocalWrite(**{name: written[name] for name in LocalWrite._fields if name in written})
 
 
-def _changes(line: bytes) -> LocalChanges:
+def _parse_changes(line: bytes) -> LocalChanges:
     batch = json.loads(line)
     events = tuple(Event(event["type"], _item(event["item"])) for event in batch.get("events", ()))
     return LocalChanges(

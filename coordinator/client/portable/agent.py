@@ -140,7 +140,7 @@ def _close_idle() -> None:
 atexit.register(_close_idle)
 
 
-def _kept_exchange(runtime: runtimes.Runtime, place: str) -> Exchange:
+def _take_idle_exchange(runtime: runtimes.Runtime, place: str) -> Exchange:
     with contextlib.suppress(KeyError, IndexError):
         while True:
             exchange = _idle[runtime, place].pop()
@@ -170,7 +170,7 @@ async def view(runtime: runtimes.Runtime, place: str, *, document: bool) -> byte
 async def services(runtime: runtimes.Runtime, place: str, template: str) -> bytes:
     """Return the site's services of a role template, or all services."""
     request = {"get": "services", "like": _check_template(template)}
-    with _explaining_old_agent(request):
+    with _translate_old_agent_error(request):
         return await ask(runtime, place, request)
 
 
@@ -183,7 +183,7 @@ def _check_template(template: object) -> str:
 
 
 @contextlib.contextmanager
-def _explaining_old_agent(request: Mapping[str, object]) -> Iterator[None]:
+def _translate_old_agent_error(request: Mapping[str, object]) -> Iterator[None]:
     try:
         yield
     except exceptions.UsageError as error:
@@ -217,7 +217,9 @@ async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, obj
     Raises `UnknownOutcomeError` if the agent has not responded. After any other `TiercastError`, nothing was written.
     """
     exchange = (
-        _kept_exchange(runtime, place) if "keep" in request else Exchange(runtime, place, RESPONSE_S + wait_s)
+        _take_idle_exchange(runtime, place)
+        if "keep" in request
+        else Exchange(runtime, place, RESPONSE_S + wait_s)
     )
     with contextlib.ExitStack() as closing:
         closing.callback(exchange.close)
@@ -386,7 +388,7 @@ class Watch:
                 if self._exchange is None:
                     self._exchange = Exchange(self._runtime, self._socket_path, None)
                     await self._exchange.send(self._request)
-                with _explaining_old_agent(self._request):
+                with _translate_old_agent_error(self._request):
                     line = await self._exchange.line()
             except exceptions.UnreachableError as error:
                 self.close()

@@ -406,7 +406,7 @@ class ChangeSubmitter:
             self._console.message(f"{servers} will restart later, as `tiercast status` shows")
 
     def _is_scheduled(self, view: base.RolloutView) -> bool:
-        return self._choice.level is rollout_wait.Level.SCHEDULED and waiting.is_scheduled(view)
+        return self._choice.level is rollout_wait.Level.SCHEDULED and waiting.is_scheduled_everywhere(view)
 
     def _closing_line(self, view: base.RolloutView) -> str:
         view = msgspec.structs.replace(view, state="scheduled") if self._is_scheduled(view) else view

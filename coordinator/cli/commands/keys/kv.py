@@ -182,7 +182,7 @@ def put(  # noqa: PLR0913 one for each option
         data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
         return kv_outbox.write(socket, "put", key, data, wait_s, form)
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
-    request = {"key": key, "value": key_requests.text_of(data), "lease": lease}
+    request = {"key": key, "value": key_requests.json_safe_text(data), "lease": lease}
     if request["value"] is None:
         coded = [key_requests.to_base64(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}

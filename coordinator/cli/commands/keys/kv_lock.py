@@ -193,7 +193,7 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
     announced: str | None = None
     while True:
         try:
-            before, revision = key_requests.waiters_ahead(console.client(), key, lease.revision)
+            before, revision = key_requests.read_queue_blocking(console.client(), key, lease.revision)
             if not before:
                 lease.renew()
                 return
@@ -209,7 +209,7 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
                     f"{key} is still locked after the timeout",
                     hint=blocker or "run `tiercast kv lease list` to see who holds the lock's lease",
                 )
-            key_requests.await_turn(console.client(), before, revision, left_s)
+            key_requests.wait_for_turn_blocking(console.client(), before, revision, left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:
             if api_client.code_of(error) not in errors.RECOVERABLE:
                 raise

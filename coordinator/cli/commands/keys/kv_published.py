@@ -99,7 +99,7 @@ def read_local_page(
     """Read published keys from the local server's copy, and return them in the same format as a page from the API.
     Print a warning if the copy is stale.
     """
-    keys = local_socket.read(socket, key, prefix=prefix)
+    keys = local_socket.read_published_keys(socket, key, prefix=prefix)
     if keys.age_s > limits.STALE_S:
         session.current().message(describe_stale_copy(keys))
     items = tuple(
@@ -153,7 +153,7 @@ def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[
 
 def require_published(console: session.Session, key: str) -> None:
     """Raise an error if the key is not published. `kv put --wait` calls this function before it writes the key."""
-    key_requests.await_delivery(console.client(), key, 1, 0.0, console.clock.monotonic)
+    key_requests.wait_for_delivery_blocking(console.client(), key, 1, 0.0, console.clock.monotonic)
 
 
 def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: float, form: str) -> int:
@@ -161,7 +161,7 @@ def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: fl
     if form == "plain":
         console.say(f"revision {done.revision}")
     try:
-        state = key_requests.await_delivery(
+        state = key_requests.wait_for_delivery_blocking(
             console.client(), key, done.revision, wait_s, console.clock.monotonic
         )
     except errors.TiercastError:

@@ -30,7 +30,10 @@ def watch_changes(
     """
     client = console.client()
     while True:
-        batch = retry(console, functools.partial(key_requests.poll, client, key, revision, prefix=prefix))
+        batch = retry(
+            console,
+            functools.partial(key_requests.poll_changes_blocking, client, key, revision, prefix=prefix),
+        )
         yield batch
         revision = batch.revision + 1
 

@@ -138,7 +138,7 @@ def test_a_local_rendering_is_consistent_although_every_read_finds_a_new_revisio
         selected = tuple(item for item in items if selection.contains(item.key))
         return kv.LocalKeys(generation=1, revision=revision, age_s=0, items=selected)
 
-    monkeypatch.setattr(local_socket, "read", read)
+    monkeypatch.setattr(local_socket, "read_published_keys", read)
     (cli.folder / "t.j2").write_text("{{ key('a') }} {{ key('b') }}")
     assert (cli.render("--local").exit, cli.file.read_text()) == (0, "3 3")
 

@@ -205,7 +205,7 @@ class Coordinator(Source):
         self.stop_watches([target for target in self._watches if not isinstance(target, str)])
 
     def _fetch_services(self, site: str) -> services.ServiceList:
-        return service_requests.fetch(self._client, site=site)
+        return service_requests.fetch_blocking(self._client, site=site)
 
     def _plan_watches(self) -> set[snapshot.Selection]:
         return snapshot.plan_watches(self._selections, self._denied) if self._snapshot.revision else set()
@@ -268,7 +268,7 @@ class Local(Source):
         super().update_watches()
 
     def _fetch_keys(self, selection: snapshot.Selection) -> snapshot.Values:
-        keys = local_socket.read(self._socket, selection.name, prefix=selection.prefix)
+        keys = local_socket.read_published_keys(self._socket, selection.name, prefix=selection.prefix)
         if keys.age_s > limits.STALE_S and not self._is_stale:
             self._console.message(kv_published.describe_stale_copy(keys))
         self._is_stale = keys.age_s > limits.STALE_S
@@ -276,7 +276,9 @@ class Local(Source):
             return {key: value for key, value in self._whole_copy.items() if selection.contains(key)}
         if self._snapshot.values and keys.revision != self._snapshot.revision:
             # A server keeps no history. One read of all keys is consistent, however quickly they change.
-            self._whole_copy = snapshot.values_of(local_socket.read(self._socket, "", prefix=True).items)
+            self._whole_copy = snapshot.values_of(
+                local_socket.read_published_keys(self._socket, "", prefix=True).items
+            )
             self._snapshot = snapshot.Snapshot()
             raise SnapshotExpiredError
         self._snapshot.revision = keys.revision
