@@ -114,7 +114,7 @@ def _operations(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act
     known, after = role_types.load(), workload.touched(before)
     findings = [finding for finding in validation.validate(before, known) if finding.severity == "error"]
     assert not findings, f"the workload is not valid: {findings[0].message}"
-    live = (transition.LiveDocument(None, before),)
+    live = (transition.DocumentInUse(None, before),)
     everywhere = transition.plan(live, _change_every_program(before), known, today=TODAY)
     body = model.canonical(before)
     as_yaml = (reading.Source("bench.yaml", path.read_bytes()),)
@@ -127,7 +127,7 @@ def _operations(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act
         "validate": lambda: validation.validate(before, known),
         "difference": lambda: diff.difference(_fresh(before), _fresh(after), known),
         "plan": lambda: transition.plan(
-            (transition.LiveDocument(None, _fresh(before)),), _fresh(after), known, today=TODAY
+            (transition.DocumentInUse(None, _fresh(before)),), _fresh(after), known, today=TODAY
         ),
         "steps": functools.partial(_steps, before, _with_moved(before), known),
         "canonical": lambda: model.canonical(after),
@@ -171,7 +171,7 @@ def _steps(before: model.Document, after: model.Document, known: role.Catalogue)
     """Plan all steps of a migration."""
     before, after = _fresh(before), _fresh(after)
     migration = steps.plan_migration(
-        before, after, kinds.ObservedState(known, (transition.LiveDocument(None, before),), today=TODAY)
+        before, after, kinds.ObservedState(known, (transition.DocumentInUse(None, before),), today=TODAY)
     )
     assert migration.steps, migration.refusals
     assert not migration.refusals, migration.refusals

@@ -155,7 +155,7 @@ async def _deliver(
     """Simulate every server fetching the new secret. Return the coordinator's CPU seconds, and the total bytes of
     the requests and responses.
     """
-    reference = secret_references.newest(coordinator.ctx.state.expanded)[NAME]
+    reference = secret_references.newest_versions(coordinator.ctx.state.expanded)[NAME]
     cpu_s, size_bytes = 0.0, 0
     for start in range(0, len(identities), AT_ONCE):
         batch = identities[start : start + AT_ONCE]

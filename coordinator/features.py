@@ -118,7 +118,7 @@ IN_DOCUMENTS: Final = (
     *parameters(6, "process", "identity", "group_identity", readers=_SERVED),
     *parameters(6, "job", "identity", "group_identity", readers=_SERVED),
 
-    # Rollouts. No server receives the keys of protocol 4: `rollout_settings.to_portable` moves them into labels.
+    # Rollouts. No server receives the keys of protocol 4: `rollout_settings.for_older_servers` moves them into labels.
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),
     *keys(4, "Site.timezone", "Site.bandwidth"),
     *keys(4, "Rollout.by", "Rollout.keep_per", "Rollout.window", "Rollout.auto_revert"),

@@ -213,113 +213,207 @@ BY_MODULE: dict[str, str] = {
     "coordinator.client.retry": "Patience=RetryBudget RetryBudget.again=wait_for_retry RetryBudget.duration=duration_suffix",
     "coordinator.client.selection": "system=select_context",
     "coordinator.client.waiting": "Addresses=AddressCallbacks Migration=MigrationWatcher is_scheduled=is_scheduled_everywhere",
-    "coordinator.config.active_references": "Holder=ActiveInstance followed=referenced_sets following=resolve subjects=referenced_identities",
+    "coordinator.config.active_references": (
+        "Holder=ActiveInstance followed=referenced_sets following=resolve "
+        "hidden_changes=changes_after_failover instances=standby_instances subjects=referenced_identities"
+    ),
     "coordinator.config.addresses": "kept=preserve_spelling",
     "coordinator.config.admin_access": (
         "AdminEndpoint.place=address_and_port Lost=Lockout Way=AdminEndpoint linked=prefer_connected "
-        "lost=find_lockout places=listen_addresses ways=endpoints"
+        "lost=find_lockout places=listen_addresses serves_every_site=is_system_wide_role ways=endpoints"
     ),
-    "coordinator.config.artifact_references": "abbreviated=abbreviate of=from_params pinned=pin_digests",
+    "coordinator.config.artifact_references": "abbreviated=abbreviate check=validate_parameter of=from_params pinned=pin_digests",
+    "coordinator.config.changes.as_written": "difference=without_internal_labels",
     "coordinator.config.changes.change_summary": "Summary.of=for_server",
-    "coordinator.config.changes.data_sets": "unguarded=unguarded_warnings",
-    "coordinator.config.changes.diff": (
-        "Spot=Placement Spots=Placements applied=apply_difference changed=changed_values "
-        "running=running_roles"
+    "coordinator.config.changes.data_sets": (
+        "obstacles=data_loss_obstacles risk_on=describe_data_risk_on unguarded=no_longer_stateful_warnings"
     ),
-    "coordinator.config.changes.excerpt": "Told=Rendered",
-    "coordinator.config.changes.groups": "Group.sites=site_count essence=grouping_key spot=placement_of",
+    "coordinator.config.changes.diff": (
+        "Action=RoleAction ItemChange=SiteOrServerChange Spot=Placement Spots=Placements "
+        "applied=apply_difference between=compare_expanded changed=changed_values running=running_roles"
+    ),
+    "coordinator.config.changes.excerpt": (
+        "Told=Rendered difference=render_difference of_difference=encode_difference_json "
+        "of_plan=encode_plan_json"
+    ),
+    "coordinator.config.changes.exec_warnings": "warnings=coordinator_exec_warnings",
+    "coordinator.config.changes.group_summary": "Value=DisplayedValueChange",
+    "coordinator.config.changes.groups": (
+        "Group.sites=site_count essence=grouping_key general_path=site_independent_path "
+        "of_items=group_item_changes spot=placement_of"
+    ),
+    "coordinator.config.changes.line_diff": "regions=changed_regions",
+    "coordinator.config.changes.removal_guard": "removals=count_removals",
     "coordinator.config.changes.renames": "merged=merge_renames",
-    "coordinator.config.changes.text_changes": "Shared=SharedTextChange SharedTextChange.told=compute_diff found=find_all",
+    "coordinator.config.changes.rendering": (
+        "difference_page=render_diff_with_omissions plan_page=render_plan_with_omissions "
+        "render_pointed=render_finding_with_line"
+    ),
+    "coordinator.config.changes.text_changes": (
+        "Shared=SharedTextChange SharedTextChange.told=compute_diff difference=differing_lines "
+        "found=find_all inline=format_inline is_text=needs_line_diff"
+    ),
     "coordinator.config.changes.text_merge": "merged=merge",
-    "coordinator.config.changes.text_rendering": "Room=LineBudget visible=escape_invisible",
-    "coordinator.config.changes.transition": "AbsentServer.told=description Live=LiveDocument Warned=RuleWarning",
-    "coordinator.config.changes.undone": "Change.narrowed=narrow Found=UndonePaths holding=reset_paths places=find_paths told=format_path",
-    "coordinator.config.compiler.defaults": "completed=apply",
+    "coordinator.config.changes.text_rendering": "Room=LineBudget block=format_diff_block visible=escape_invisible",
+    "coordinator.config.changes.transition": "AbsentServer.told=description Live=DocumentInUse Warned=RuleWarning of_adoption=plan_adoption",
+    "coordinator.config.changes.undone": (
+        "Change.narrowed=narrow Found=UndonePaths holding=paths_reset_to_older places=find_undone_paths "
+        "told=format_path touches=change_touches_paths"
+    ),
+    "coordinator.config.compiler.core_roles": (
+        "CoreRoleCompleter.has_programs=has_non_core_roles CoreRoleCompleter.is_written=is_declared "
+        "CoreRoles=CoreRoleCompleter"
+    ),
+    "coordinator.config.compiler.defaults": "completed=apply with_stand_in_address=with_placeholder_address",
     "coordinator.config.compiler.file_templates": "rendered=render_file",
     "coordinator.config.compiler.flatten": "compiled=compile_source",
-    "coordinator.config.compiler.late_values": "found=find_placeholders lowered=to_lower url_encoded=url_encode with_place=fill_placement",
-    "coordinator.config.compiler.layout": "Layout.dissolve=break_cycles named=format_name of=build",
-    "coordinator.config.compiler.origins": "Origins.dissolve=clear Origins.of=source_path",
-    "coordinator.config.compiler.parameters": "assigned=with_value contains=matching_depth layered=overlay",
-    "coordinator.config.compiler.placeholders": "known=known_names",
-    "coordinator.config.compiler.running": "Running=RunningSystem System.known=known_document",
-    "coordinator.config.compiler.sandbox": (
-        "ExceededError=LimitExceededError compiled=compile_template rendered=render words=referenced_names"
+    "coordinator.config.compiler.late_values": (
+        "File=RenderedFileInfo for_json=mark_secrets_for_json found=find_unresolved_placeholders "
+        "is_port=is_port_placeholder lowered=to_lower rejection=placeholder_error "
+        "require_known=warn_if_placeholder require_no_secret=warn_if_secret url_encoded=url_encode "
+        "with_place=fill_placement"
     ),
-    "coordinator.config.compiler.site_memo": "Memo.reusable=reusable_results Work=SiteResult",
+    "coordinator.config.compiler.layout": (
+        "Blueprint=ResolvedSiteTemplate Definition=RoleDefinition Layout.dissolve=break_cycles "
+        "named=format_name of=build"
+    ),
+    "coordinator.config.compiler.origins": (
+        "Origins.dissolve=clear Origins.of=source_path Origins.of_role=role_value_path "
+        "Origins.of_server=server_value_path"
+    ),
+    "coordinator.config.compiler.parameters": (
+        "Leaf=PerRoleValue PlaceholderScanner.leaves=per_role_values "
+        "PlaceholderScanner.varies=has_placeholders Scanner=PlaceholderScanner assigned=with_value "
+        "contains=matching_depth fillers=fillable_values layered=overlay"
+    ),
+    "coordinator.config.compiler.placeholders": "Filler=FillingComponent Slot=Placeholder known=known_names",
+    "coordinator.config.compiler.running": (
+        "Running=RunningSystem RunningSystemLookup.known=untracked_document "
+        "RunningSystemLookup.note_dependence=mark_consulted System=RunningSystemLookup"
+    ),
+    "coordinator.config.compiler.sandbox": (
+        "ExceededError=LimitExceededError Meter=StepCounter compiled=compile_template "
+        "doubtful_comments=suspicious_comment_lines rendered=render words=referenced_names"
+    ),
+    "coordinator.config.compiler.site_memo": "Memo.forget=clear Memo.reusable=reusable_results Work=SiteResult",
+    "coordinator.config.compiler.source": "has_key=schema_allows_key",
     "coordinator.config.compiler.template_dialect": "Checking=CheckInserter through=apply_filter",
     "coordinator.config.compiler.template_filters": "compared=check_comparison method=check_method operands=check_operands tested=check_condition",
-    "coordinator.config.compiler.template_spacing": "adjusted=adjust",
+    "coordinator.config.compiler.template_spacing": "adjusted=trim_tag_whitespace",
     "coordinator.config.compiler.template_values": (
-        "Spelled=SpelledNumber converted=to_text printed=to_output rounded=round_half_up "
+        "Spelled=SpelledNumber Value=TemplateObject boolean=bool_filter converted=to_text "
+        "literal=number_literal of_variable=variable_for_template printed=to_output rounded=round_half_up "
         "spelled=with_spelling"
     ),
-    "coordinator.config.compiler.template_warnings": "Doubt=TemplateWarning",
+    "coordinator.config.compiler.template_warnings": "Doubt=TemplateWarning follows_0_3=uses_0_3_rules",
     "coordinator.config.compiler.type_names": "resolved=resolve",
-    "coordinator.config.compiler.upgrade": "printable=make_printable upgraded=to_source",
-    "coordinator.config.compiler.values": "Account=SiteUsage Shared=SharedState too_large=too_large_error",
+    "coordinator.config.compiler.upgrade": "printable=make_round_trippable upgraded=to_source",
+    "coordinator.config.compiler.values": (
+        "Account=SiteUsage Context=PlaceholderFiller PlaceholderFiller.full_names=expand_short_names "
+        "Shared=SharedState SharedState.consult=record_site_dependency subject_of=error_subject_of "
+        "too_large=too_large_error"
+    ),
     "coordinator.config.document_index": "Section.mentioning=containing Section.named=by_names Section.tagged=with_tags",
-    "coordinator.config.document_keys": "newer=unknown_keys",
+    "coordinator.config.document_keys": "newer=keys_newer_than_protocol",
     "coordinator.config.document_pair": (
-        "Entry=RequestOrigin Through=EntryRole master_moved=has_master_moved moved=moved_roles "
-        "replaced_in_place=is_replaced_in_place stateful=is_stateful stood_by=moves_to_standby"
+        "Entry=RequestOrigin Pair=ChangeRuleInput Through=EntryRole master_moved=has_master_moved "
+        "moved=moved_roles replaced_in_place=is_replaced_in_place stateful=is_stateful "
+        "stood_by=moves_to_standby"
     ),
     "coordinator.config.equivalence": "kept=preserve_notation",
-    "coordinator.config.exec_policy": "Need=Requirements",
-    "coordinator.config.expansion": "listens=listen_addresses merged=merge_params replaced=replace_aliases",
-    "coordinator.config.findings": "Findings.near=suggest Pointed=WordFinding dotted=format_path invalid=has_errors near=suggest",
-    "coordinator.config.identities": "carried_over=carry_over",
-    "coordinator.config.migration.admin_endpoints": "Ways=AdminEndpoints fact=fact_key place=entry_address",
-    "coordinator.config.migration.edits": "emptied=evacuate_server placed=place_server role_at=place_role unplaced=unplace_server",
-    "coordinator.config.migration.free_ports": "fact=fact_key gates=preconditions needed=needed_ports",
-    "coordinator.config.migration.kinds": (
-        "Gate=Precondition Observed=ObservedState ObservedState.about=restrict_to "
-        "ObservedState.holders=outdated_servers Precondition.is_open=is_met Turn=PlanInput "
-        "running=require_ready settled=require_settled"
+    "coordinator.config.excerpts": "of_sites=excerpt_for_sites of_worker=excerpt_for_worker sites_of=site_of_server",
+    "coordinator.config.exec_policy": (
+        "Consent=SiteExecPermissions Need=SessionNeeds SiteExecPermissions.denial=denial_reason "
+        "consent=site_permissions"
     ),
-    "coordinator.config.migration.merge": "DisagreementError.places=paths Merged=MergeResult merged=merge_with_conflicts",
+    "coordinator.config.expansion": (
+        "listens=listen_addresses merged=merge_params replaced=replace_aliases value_of=resolve_reference "
+        "with_unresolved_references=unresolved_programs"
+    ),
+    "coordinator.config.findings": (
+        "Findings.near=suggest Findings.without_hint=remove_hints_at Pointed=WordFinding "
+        "SharedPath=InheritedTemplatePath dotted=format_path invalid=has_errors near=suggest"
+    ),
+    "coordinator.config.identities": "carried_over=carry_over_identities respellings=renamed_variants",
+    "coordinator.config.job_parameters": "check=validate_declarations",
+    "coordinator.config.leases": "of_group=group_lease_duration",
+    "coordinator.config.migration.admin_endpoints": "Ways=AdminEndpoints fact=reached_fact_key is_waited_for=waits_for_clients place=entry_address",
+    "coordinator.config.migration.edits": (
+        "emptied=unplace_keeping_roles free_name=unused_role_name placed=place_server role_at=place_role "
+        "unplaced=unplace_server"
+    ),
+    "coordinator.config.migration.free_ports": "fact=listen_error_fact_key gates=busy_port_preconditions needed=needed_ports",
+    "coordinator.config.migration.kinds": (
+        "Action=NonDocumentStep Gate=Precondition Observed=ObservedState ObservedState.about=restrict_to "
+        "ObservedState.holders=outdated_servers Precondition.is_open=is_met Turn=PlanInput "
+        "running=all_ready_preconditions settled=all_settled_preconditions"
+    ),
+    "coordinator.config.migration.merge": (
+        "DisagreementError=MergeConflictError MergeConflictError.places=paths Merged=MergeResult "
+        "merged=merge_with_conflicts"
+    ),
     "coordinator.config.migration.mic": "places=member_addresses told=format_members",
     "coordinator.config.migration.offline": "refused=update_refusals way=plan_migration",
-    "coordinator.config.migration.outdated": "contexts=context_commands",
-    "coordinator.config.migration.reduction": "Reduction.reduced=reduce Reduction.restored=restore of=build",
-    "coordinator.config.migration.rendering": "back=undo_text waits=precondition_texts",
-    "coordinator.config.migration.stateful": "fact=state_key failure=failure_key reason=reason_key",
+    "coordinator.config.migration.outdated": "contexts=context_update_commands join_address=replacement_join_address",
+    "coordinator.config.migration.reduction": (
+        "OmittedParts.reduced=reduce OmittedParts.restored=restore Reduction=OmittedParts "
+        "of=find_omittable_parts"
+    ),
+    "coordinator.config.migration.rendering": "back=undo_text difference=render_step_changes page=render_migration waits=precondition_texts",
+    "coordinator.config.migration.stateful": "fact=state_key failure=handover_failure_key reason=handover_wait_reason_key",
     "coordinator.config.migration.steps": "Way=MigrationPlan standing=permanent_obstacles way=plan_migration",
     "coordinator.config.model": (
         "derived=cached_on_argument described=describe differing=changed_names normalised=normalise "
         "replaced=replaced_names"
     ),
-    "coordinator.config.networks": "across=for_change dialling=dialling_servers shadowing=shadowing_sites",
-    "coordinator.config.notation": "a_list=flow_list flow=flow_item items=split_items shown=format_value",
+    "coordinator.config.networks": (
+        "across=private_servers_for_change dialling=possible_client_servers "
+        "shadowing=sites_with_address_overlap"
+    ),
+    "coordinator.config.notation": "a_list=flow_list flow=flow_item items=split_items shown=format_value stream=join_yaml_files",
     "coordinator.config.old_addresses": "Left=StaleAddress left=find_stale",
     "coordinator.config.public_addresses": "Public=PublicAddress of=of_server",
-    "coordinator.config.published_keys": "Matcher.of=matching_prefixes common=intersection",
+    "coordinator.config.published_keys": (
+        "Matcher.of=matching_prefixes absolute=absolute_key common=intersection of_site=prefixes_for_site "
+        "outermost=drop_nested_prefixes"
+    ),
     "coordinator.config.reading.document": "Traced=TracedReading TracedReading.place=position traced=read_traced",
     "coordinator.config.reading.document_stream": (
         "Lost=RejectedPaths RejectedPaths.places=paths Text.again=fresh_copy Text.take=copy_findings "
-        "Text.wrong=report_error"
+        "Text.wrong=report_error texts=split_documents"
     ),
-    "coordinator.config.reading.empty_parts": "filled=fill",
+    "coordinator.config.reading.empty_parts": "filled=fill_empty_keys",
+    "coordinator.config.reading.explanation": "of_role=explain_role",
     "coordinator.config.reading.json_text": "marked=parse_with_marks",
-    "coordinator.config.reading.merge": "Part.place=position Part.word=word_position Part.written=spelling joined=join",
-    "coordinator.config.reading.positions": "Place=Position following=next_position",
+    "coordinator.config.reading.merge": (
+        "ParsedPart.place=position ParsedPart.word=word_position ParsedPart.written=spelling "
+        "Part=ParsedPart joined=join"
+    ),
+    "coordinator.config.reading.positions": "Mark=PositionNode Place=Position following=next_position",
     "coordinator.config.reading.repair": "Mended=RepairResult fitted=convert",
-    "coordinator.config.reading.scalars": "floating=parse_float integer=parse_int",
+    "coordinator.config.reading.scalars": "ScalarError=NumberRangeError floating=parse_float integer=parse_int",
     "coordinator.config.reading.syntax_errors": "Told=ParseError explained=explain",
-    "coordinator.config.receivers": "of=of_document",
-    "coordinator.config.references": "filled=fill found=in_text of=in_params",
+    "coordinator.config.receivers": "of=of_document url_fault=invalid_url_reason",
+    "coordinator.config.references": (
+        "filled=fill found=in_text in_body=may_be_in_body is_text=is_likely_literal "
+        "job_type=builtin_job_type_name of=in_params texts=referencing_strings"
+    ),
     "coordinator.config.release_labels": "of=of_document",
-    "coordinator.config.replica_sets": "changing=changing_roles postponing=postponing_roles to_keep=min_available",
-    "coordinator.config.rollout_settings": "of=of_document portable=to_portable zone_named=find_zone",
+    "coordinator.config.replica_sets": (
+        "Layout=ReplicaDistribution at_other_sites=count_at_other_sites changing=changing_roles "
+        "is_rearranged=is_placement_changing postpones_s=max_postponement_s postponing=postponing_roles "
+        "to_keep=min_available turns=restart_order"
+    ),
+    "coordinator.config.rollout_settings": "of=of_document portable=for_older_servers zone_named=find_zone",
     "coordinator.config.rules.following_jobs": "placed_with_instances=check_placement",
-    "coordinator.config.rules.key_prefixes": "distinct=check_distinct",
+    "coordinator.config.rules.key_prefixes": "distinct=check_no_overlap",
     "coordinator.config.rules.naming": (
         "bounds=check_limits ids=check_ids master_domain=check_master_domain names_of_things=check_names "
         "schema=check_schema structure=check_structure unused=warn_unused"
     ),
     "coordinator.config.rules.parameters": (
         "aliases=check_aliases nested_references=warn_nested_references nothing=warn_nulls "
-        "overrides=check_overrides params=check_params token_ids=check_token_ids types=check_types"
+        "overrides=check_overrides params=check_params token_ids=check_no_token_secrets types=check_types"
     ),
     "coordinator.config.rules.placement": (
         "addresses=check_addresses dcs=check_dcs domains=check_domains ics=check_ics "
@@ -329,22 +423,42 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.rules.private_sites": "reachable=check_reachable",
     "coordinator.config.rules.role_references": "resolve=warn_unresolved",
     "coordinator.config.rules.rollouts": "settings=check_settings time_zones=check_time_zones",
-    "coordinator.config.rules.rule_input": "enabled=enabled_roles located=locate of=build of_type=count_of_type",
+    "coordinator.config.rules.rule_input": (
+        "enabled=enabled_roles located=locate of=build of_changed_servers=narrow_to_changed_servers "
+        "of_type=count_of_type written_at=source_path_of"
+    ),
     "coordinator.config.rules.server_addresses": "automatic=check_automatic public=check_public",
     "coordinator.config.rules.site_bandwidth": "valid=check",
     "coordinator.config.rules.site_heartbeats": "valid=check",
     "coordinator.config.rules.standbys": "second_servers=check_standby_servers",
     "coordinator.config.rules.start_order": "possible=check",
-    "coordinator.config.rules.versions": "Installed=InstalledVersions Users.of=from_roles lacking=outdated_servers listed=format_servers",
-    "coordinator.config.secret_references": "abbreviated=abbreviate are_taken=uses_secrets pinned=pin_versions",
+    "coordinator.config.rules.versions": (
+        "Installed=InstalledVersions Use=FeatureUse Users.depend_on=needs_support_from "
+        "Users.of=from_roles components=outdated_components lacking=outdated_servers "
+        "listed=format_servers upgrade_step=upgrade_advice uses=newer_feature_uses"
+    ),
+    "coordinator.config.second_schema": "features=paths_requiring_schema_2",
+    "coordinator.config.secret_references": (
+        "abbreviated=abbreviate are_taken=uses_secrets newest=newest_versions pinned=pin_versions "
+        "users=references_with_roles"
+    ),
     "coordinator.config.shape": "steps=parse_path",
-    "coordinator.config.shape_hints": "a_map=map_hint",
+    "coordinator.config.shape_hints": (
+        "a_map=map_hint braces=misparsed_placeholder missing_key=missing_key_hint same_key=equivalent_key "
+        "unknown_key=unknown_key_hint"
+    ),
+    "coordinator.config.site_heartbeat": "with_standbys=sites_with_standbys",
     "coordinator.config.standby": (
         "Contest=StandbyGroup StandbyGroup.grouped=is_role_group contest_of=group_of contests=groups "
-        "following=with_previous_instances recorded_contests=recorded_groups remaining=remaining_group"
+        "following=with_previous_instances recorded_contests=groups_by_identity remaining=remaining_group "
+        "title=display_name"
     ),
-    "coordinator.config.taken_addresses": "exchanged=cyclic_waiters",
-    "coordinator.config.topology": "Place=ServerPlacement place=placement_of places=site_by_server",
+    "coordinator.config.taken_addresses": "exchanged=cyclic_waiters waits=takeover_dependencies",
+    "coordinator.config.topology": (
+        "Place=ServerPlacement agents=reachable_agents coordinator_parents=master_site_coordinators "
+        "coordinators_from=coordinators_for_site coordinators_of=coordinators_for_server ics=site_relays "
+        "instances=roles_of_type place=placement_of places=site_by_server shell_name=agent_name"
+    ),
     "coordinator.config.unknown_parts": (
         "Doubt=UnknownParts UnknownParts.fields=has_unknown_field UnknownParts.names_of=has_unknown_names "
         "of=find"

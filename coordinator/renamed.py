@@ -529,7 +529,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.mic.config.document_source:judged": "coordinator.mic.config.compiling:validate_files",
     "coordinator.mic.config.document_source:INLINE_BYTES": "coordinator.mic.config.compiling:INLINE_BYTES",
     "coordinator.propagation.parent.authorization:unreadable": "coordinator.propagation.site_reader:check_readable",
-    "coordinator.config.compiler.sandbox:Value": "coordinator.config.compiler.template_values:Value",
+    "coordinator.config.compiler.sandbox:Value": "coordinator.config.compiler.template_values:TemplateObject",
     "coordinator.runtime.credentials:newest": "coordinator.runtime.authority_keys:load_newest",
     "coordinator.runtime.credentials:pin": "coordinator.runtime.authority_keys:refresh_pinned_keys",
     "coordinator.runtime.credentials:rotated": "coordinator.runtime.authority_keys:start_rotation",

@@ -21,11 +21,11 @@ def to_api_steps(way: steps.MigrationPlan, *, full: bool) -> tuple[apitypes_step
 
 
 def _step(step: steps.Step, step_count: int, *, full: bool) -> apitypes_steps.Step:
-    rendered = rendering.difference(step, full=full, room=limits.PLAN_TEXT_BYTES // step_count)
+    rendered = rendering.render_step_changes(step, full=full, room=limits.PLAN_TEXT_BYTES // step_count)
     data = (
         msgspec.Raw(b"null")
         if step.plan is None
-        else excerpt.of_plan(step.plan, limits.PLAN_BYTES // step_count)
+        else excerpt.encode_plan_json(step.plan, limits.PLAN_BYTES // step_count)
     )
     waits_for = tuple(dict.fromkeys(server for gate in step.gates for server in gate.servers))[:NAMED]
     needed = {server for gate in step.gates if gate.protects_data for server in gate.servers}

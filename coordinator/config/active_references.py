@@ -32,14 +32,16 @@ def referenced_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) 
     """Return the identities of the standby sets that a program refers to with `{address:ROLE}` or `{port:ROLE}`. These
     references resolve to the set's active instance.
     """
-    return frozenset(standby.identity_of(one) for _reference, one in _targets(expanded, placed) if one.lease)
+    return frozenset(
+        standby.identity_of(one) for _reference, one in _referenced_programs(expanded, placed) if one.lease
+    )
 
 
 def referenced_identities(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
     """Return the identities of the sets that a program refers to, and of the stateful programs that it refers to,
     because those may belong to a set in another revision.
     """
-    targets = (one for _reference, one in _targets(expanded, placed))
+    targets = (one for _reference, one in _referenced_programs(expanded, placed))
     stateful = {one.identity for one in targets if one.params.get("stateful") or "standby" in one.params}
     return referenced_sets(expanded, placed) | stateful
 
@@ -59,17 +61,23 @@ def resolve(
 ) -> expansion.PlacedRole:
     """Return the role with its references resolved to the instances that are active now."""
     values = dict(placed.references)
-    for reference, target in _targets(expanded, placed) if active else ():
+    for reference, target in _referenced_programs(expanded, placed) if active else ():
         holder = active.get(standby.identity_of(target)) if target.lease else None
-        holder = holder or next((one for one in _holders(active) if target.identity in one.roles), None)
+        holder = holder or next(
+            (one for one in _active_instances(active) if target.identity in one.roles), None
+        )
         if holder is not None and not (
             isinstance(holder, ActiveInstance) and placed.identity in holder.roles
         ):
-            values[reference] = _value(expanded, holder, reference, (placed, target)) or values[reference]
+            values[reference] = (
+                _resolve_reference(expanded, holder, reference, (placed, target)) or values[reference]
+            )
     return placed if values == placed.references else msgspec.structs.replace(placed, references=values)
 
 
-def instances(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Sequence[expansion.PlacedRole]:
+def standby_instances(
+    expanded: expansion.Expanded, placed: expansion.PlacedRole
+) -> Sequence[expansion.PlacedRole]:
     """Return the instances of a role's standby set, or nothing if the role belongs to no set."""
     return _instances_by_set(expanded.document).get(standby.name_of(placed), ()) if placed.lease else ()
 
@@ -83,7 +91,7 @@ def _instances_by_set(document: model.Document) -> Mapping[str, Sequence[expansi
     return result
 
 
-def hidden_changes(
+def changes_after_failover(
     old: expansion.Expanded, new: expansion.Expanded, role: names.RoleName
 ) -> dict[str, tuple[str, str]]:
     """Return the old and the new value of each reference of a role that changes only if another instance than the
@@ -92,12 +100,12 @@ def hidden_changes(
     before, after, result = old.roles.get(role), new.roles.get(role), dict[str, tuple[str, str]]()
     if before is None or after is None:
         return result
-    for reference, target in _targets(old, before):
+    for reference, target in _referenced_programs(old, before):
         is_unchanged = before.references[reference] == after.references.get(reference)
-        for instance in map(_instance, instances(old, target) if is_unchanged else ()):
+        for instance in map(_instance, standby_instances(old, target) if is_unchanged else ()):
             if standby.role_of(new, instance) is not None:
-                was = _value(old, instance, reference, (before, target))
-                becomes = _value(new, instance, reference, (after, target))
+                was = _resolve_reference(old, instance, reference, (before, target))
+                becomes = _resolve_reference(new, instance, reference, (after, target))
                 if was and becomes and was != becomes:
                     result[reference] = was, becomes
     return result
@@ -129,14 +137,19 @@ def _endpoint(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> tup
 
 def addresses(active: Active) -> dict[str, str]:
     """Return the value of `{address:ROLE}` for each role of a set, without the help of a document."""
-    return {f"address:{role}": one.address for one in _holders(active) for role in one.roles if one.address}
+    return {
+        f"address:{role}": one.address
+        for one in _active_instances(active)
+        for role in one.roles
+        if one.address
+    }
 
 
-def _holders(active: Active) -> Iterator[ActiveInstance]:
+def _active_instances(active: Active) -> Iterator[ActiveInstance]:
     return (one for one in active.values() if isinstance(one, ActiveInstance))
 
 
-def _targets(
+def _referenced_programs(
     expanded: expansion.Expanded, placed: expansion.PlacedRole
 ) -> Iterator[tuple[str, expansion.PlacedRole]]:
     """Yield each reference from the role `placed` to a program, together with that program. References within the
@@ -148,7 +161,7 @@ def _targets(
             yield reference, target
 
 
-def _value(
+def _resolve_reference(
     expanded: expansion.Expanded,
     holder: standby.Instance,
     reference: str,

@@ -20,8 +20,10 @@ def preserve_spelling(old: model.Document, new: model.Document) -> model.Documen
         before = old.servers.get(name)
         if before is None or before.interfaces == server.interfaces:
             continue
-        written = {_value(text): text for text in before.interfaces.values()}
-        interfaces = {alias: written.get(_value(text), text) for alias, text in server.interfaces.items()}
+        written = {_normalize_address(text): text for text in before.interfaces.values()}
+        interfaces = {
+            alias: written.get(_normalize_address(text), text) for alias, text in server.interfaces.items()
+        }
         if interfaces != server.interfaces:
             changed[name] = msgspec.structs.replace(server, interfaces=interfaces)
     return msgspec.structs.replace(new, servers={**new.servers, **changed}) if changed else new
@@ -37,7 +39,7 @@ def with_control_address(document: model.Document, server: names.ServerName, add
     return msgspec.structs.replace(document, servers={**document.servers, server: moved})
 
 
-def _value(text: str) -> str:
+def _normalize_address(text: str) -> str:
     try:
         return str(ipaddress.ip_address(text))
     except ValueError:  # found by rule S14

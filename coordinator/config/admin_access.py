@@ -51,7 +51,7 @@ def endpoints(expanded: expansion.Expanded) -> tuple[AdminEndpoint, ...]:
     """
     master = document_pair.master_site(expanded)
     result = []
-    for placed in topology.instances(expanded, core_params.WS):
+    for placed in topology.roles_of_type(expanded, core_params.WS):
         if placed.server is None or not (placed.site == master or placed.params.get("admin") is True):
             continue
         former = expansion.listen_addresses(expanded.document.servers[placed.server], placed.interface)[1:]
@@ -59,7 +59,7 @@ def endpoints(expanded: expansion.Expanded) -> tuple[AdminEndpoint, ...]:
     return tuple(result)
 
 
-def serves_every_site(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> bool:
+def is_system_wide_role(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> bool:
     """Return whether a role is a coordinator, a domain centre, or a web role with the administration API."""
     if placed.type == core_params.WS:
         return any(endpoint.role == placed.name for endpoint in endpoints(expanded))
@@ -88,7 +88,7 @@ def listen_addresses(some: Iterable[AdminEndpoint]) -> frozenset[tuple[str, int]
     )
 
 
-def find_lockout(between: document_pair.Pair) -> Lockout | None:
+def find_lockout(between: document_pair.ChangeRuleInput) -> Lockout | None:
     """Check whether a change would lock administrators out of the API (rule D12). Return the reason, or None if a
     working admin endpoint remains.
     """
@@ -98,12 +98,12 @@ def find_lockout(between: document_pair.Pair) -> Lockout | None:
     through = (
         ()
         if entry.through is None
-        else tuple(endpoint for endpoint in old if _forwarded_request(endpoint, entry.through))
+        else tuple(endpoint for endpoint in old if _is_request_endpoint(endpoint, entry.through))
     )
     working = prefer_connected(old, between.away - {endpoint.server for endpoint in through})
     after = listen_addresses(new)
     if not new:
-        return _no_endpoint_left(old)
+        return _no_endpoint_lockout(old)
     if not any(endpoint.address_and_port in after for endpoint in working):
         return _all_endpoints_replaced(working, new)
     if through and not any(endpoint.address_and_port in after for endpoint in through):
@@ -113,11 +113,11 @@ def find_lockout(between: document_pair.Pair) -> Lockout | None:
     return None
 
 
-def _forwarded_request(endpoint: AdminEndpoint, through: document_pair.EntryRole) -> bool:
+def _is_request_endpoint(endpoint: AdminEndpoint, through: document_pair.EntryRole) -> bool:
     return (endpoint.server, endpoint.role) == (through.server, through.role)
 
 
-def _no_endpoint_left(old: tuple[AdminEndpoint, ...]) -> Lockout:
+def _no_endpoint_lockout(old: tuple[AdminEndpoint, ...]) -> Lockout:
     return Lockout(
         f"no web server would serve the administration API (currently {_format_endpoints(old)}), so administrators could not connect",
         (

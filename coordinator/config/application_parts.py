@@ -24,7 +24,7 @@ _OWNERS: Mapping[str, Callable[..., str]] = {
 }
 
 
-def compose(
+def merge_applications(
     base: model.Document, other: model.Document, wanted: Collection[str], *, with_shared: bool = False
 ) -> model.Document:
     """Return `base` with the parts of the `wanted` applications from `other`. With `with_shared`, the shared sections
@@ -34,7 +34,7 @@ def compose(
     if frame is base and not wanted:
         return base
     sections = {
-        section: _entries(base, other, section, frozenset(wanted))
+        section: _merge_section(base, other, section, frozenset(wanted))
         for section in ("applications", "templates")
     }
     taken = {name for name in other.roles if applications.of_role(other, name) in wanted}
@@ -51,12 +51,14 @@ def compose(
         frame,
         **sections,
         roles=_merge_entries(base.roles, other.roles, kept, taken),
-        structure=_shared_with(structure, base.structure, other.structure),
+        structure=_reuse_equal_entries(structure, base.structure, other.structure),
     )
     for one in (base, other):
         if all(getattr(document, name) is getattr(one, name) for name in (*_DIVIDED, *_SHARED)):
             return one
-    is_second = model.SOURCE_SCHEMA in {base.schema, other.schema} and any(second_schema.features(document))
+    is_second = model.SOURCE_SCHEMA in {base.schema, other.schema} and any(
+        second_schema.paths_requiring_schema_2(document)
+    )
     return msgspec.structs.replace(document, schema=model.SOURCE_SCHEMA if is_second else model.SCHEMA)
 
 
@@ -77,7 +79,8 @@ def changed_applications(one: model.Document, other: model.Document) -> frozense
         old, new = one.structure.get(site, {}), other.structure.get(site, {})
         for server in model.changed_names(old, new):
             result |= model.changed_names(
-                _group_roles(one, old.get(server, ())), _group_roles(other, new.get(server, ()))
+                _roles_by_application(one, old.get(server, ())),
+                _roles_by_application(other, new.get(server, ())),
             )
     return frozenset(result)
 
@@ -93,14 +96,14 @@ def shared_parts_differ(one: model.Document, other: model.Document) -> bool:
         if old is None or new is None or old.keys() != new.keys():
             return True
         if any(
-            _group_roles(one, old[name]) == _group_roles(other, new[name])
+            _roles_by_application(one, old[name]) == _roles_by_application(other, new[name])
             for name in model.changed_names(old, new)
         ):
             return True
     return False
 
 
-def _group_roles(document: model.Document, roles: _Listed) -> Mapping[str, Sequence[names.RoleName]]:
+def _roles_by_application(document: model.Document, roles: _Listed) -> Mapping[str, Sequence[names.RoleName]]:
     result: dict[str, list[names.RoleName]] = {}
     for name in roles:
         result.setdefault(applications.of_role(document, name), []).append(name)
@@ -111,7 +114,7 @@ def _by_server(document: model.Document) -> Mapping[names.ServerName, _Listed]:
     return {server: roles for servers in document.structure.values() for server, roles in servers.items()}
 
 
-def _entries(
+def _merge_section(
     base: model.Document, other: model.Document, section: str, wanted: frozenset[str]
 ) -> Mapping[str, object]:
     old, new, owner = getattr(base, section), getattr(other, section), _OWNERS[section]
@@ -126,7 +129,9 @@ def _merge_entries(
     return next((one for one in (old, new) if not model.replaced_names(one, result)), result)
 
 
-def _shared_with(result: Mapping[_Name, _Entry], *others: Mapping[_Name, _Entry]) -> Mapping[_Name, _Entry]:
+def _reuse_equal_entries(
+    result: Mapping[_Name, _Entry], *others: Mapping[_Name, _Entry]
+) -> Mapping[_Name, _Entry]:
     """Return a map that equals `result`, and that is one of `others` or at least shares the equal entries with them."""
     for other in others:
         if other == result:

@@ -46,7 +46,7 @@ def restrict_roles(
     return msgspec.structs.replace(expanded, by_server=by_server)
 
 
-def membership(
+def membership_predicate(
     document: model.Document, active: model.Document, wanted: Collection[str]
 ) -> Callable[[expansion.PlacedRole], bool]:
     """Return a function that tells whether a role of `document` belongs to one of the `wanted` applications.
@@ -58,7 +58,7 @@ def membership(
 
 
 def owner(document: model.Document, active: model.Document, placed: expansion.PlacedRole) -> str:
-    """Return the application of a role of `document`; see `membership`."""
+    """Return the application of a role of `document`; see `membership_predicate`."""
     return _by_identity(active).get(placed.identity) or of_role(document, placed.name)
 
 

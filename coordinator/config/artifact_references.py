@@ -62,7 +62,7 @@ def abbreviate(text: str) -> str:
     return text if reference is None else f"{reference.name}@{reference.digest[:12]}"
 
 
-def check(declared: Mapping[str, str]) -> None:
+def validate_parameter(declared: Mapping[str, str]) -> None:
     """Raise `ValueError` if the value of the `artifacts` parameter is invalid."""
     if len(declared) > limits.ARTIFACTS_PER_ROLE:
         raise ValueError(

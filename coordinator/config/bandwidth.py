@@ -1,6 +1,6 @@
 """Reads the bandwidth limits of a site.
 
-Each limit is stored in a site label (see `rollout_settings.to_portable`), because older servers accept any label but
+Each limit is stored in a site label (see `rollout_settings.for_older_servers`), because older servers accept any label but
 reject unknown keys.
 """
 

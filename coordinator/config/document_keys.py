@@ -16,22 +16,22 @@ from coordinator.support import units
 _OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 
 
-def unknown_keys(document: model.Document, protocol: int) -> tuple[str, ...]:
+def keys_newer_than_protocol(document: model.Document, protocol: int) -> tuple[str, ...]:
     """Return the keys in the document that a server with this protocol version does not know. Each key is listed
     once, in a form such as `servers.notes`.
     """
     lacks_keys = any(one.kind == "key" and one.since > protocol for one in features.IN_DOCUMENTS)
-    keys = tuple(dict.fromkeys(_used(document, "", protocol))) if lacks_keys else ()
+    keys = tuple(dict.fromkeys(_newer_keys_in(document, "", protocol))) if lacks_keys else ()
     stage_time = document.rollout.stage_time if document.rollout else ""
     if protocol < units.PROTOCOL and stage_time and not _OLD_STAGE_TIME.fullmatch(stage_time):
         return (*keys, f"rollout.stage_time={stage_time}")
     return keys
 
 
-def _used(value: object, path: str, protocol: int) -> Iterator[str]:
+def _newer_keys_in(value: object, path: str, protocol: int) -> Iterator[str]:
     if isinstance(value, Mapping):
         for item in value.values():
-            yield from _used(item, path, protocol)
+            yield from _newer_keys_in(item, path, protocol)
     elif isinstance(value, msgspec.Struct):
         unknown = features.newer_features("key", type(value).__name__, protocol)
         written = msgspec.to_builtins(value) if unknown else {}
@@ -40,5 +40,5 @@ def _used(value: object, path: str, protocol: int) -> Iterator[str]:
             yield from (
                 (f"{path}{name}",)
                 if name in used
-                else _used(getattr(value, name), f"{path}{name}.", protocol)
+                else _newer_keys_in(getattr(value, name), f"{path}{name}.", protocol)
             )

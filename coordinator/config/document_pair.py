@@ -33,7 +33,7 @@ class RequestOrigin(msgspec.Struct, frozen=True):
     """Whether the request came from the coordinator's own machine, which needs no web server."""
 
 
-class Pair(msgspec.Struct, frozen=True):
+class ChangeRuleInput(msgspec.Struct, frozen=True):
     """The input of a change rule: a document that some server currently uses (`old`), the document that should
     replace it (`new`), and the state of the system.
     """
@@ -89,7 +89,7 @@ def renamed_sites(
     return result
 
 
-def moved_roles(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
+def moved_roles(pair: ChangeRuleInput) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
     """Yield the old and the new definition of each role that moves to another server."""
     return moved_between(pair.old, pair.new)
 
@@ -108,7 +108,7 @@ def moved_between(
             yield roles[name], after.roles[name]
 
 
-def is_stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
+def is_stateful(pair: ChangeRuleInput, placed: expansion.PlacedRole) -> bool:
     """Return whether a role leaves data behind when it is removed. Return True if the answer is unknown."""
     if placed.type in core_params.STATEFUL:
         return True
@@ -121,7 +121,7 @@ def is_stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
         return True
 
 
-def is_replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
+def is_replaced_in_place(pair: ChangeRuleInput, new: expansion.PlacedRole) -> bool:
     """Return whether a site relay or domain centre replaces another role in a migration step. This is the case if
     the role's new server already runs a role of the same type.
     """
@@ -140,7 +140,7 @@ def moves_to_standby(old: expansion.PlacedRole, new: expansion.PlacedRole) -> bo
 
 def servers_of_mic(expanded: expansion.Expanded) -> tuple[names.ServerName, ...]:
     """Return the server of each coordinator instance, sorted by name."""
-    result = (placed.server for placed in topology.instances(expanded, core_params.MIC))
+    result = (placed.server for placed in topology.roles_of_type(expanded, core_params.MIC))
     return tuple(sorted(server for server in result if server is not None))
 
 
@@ -150,7 +150,7 @@ def master_site(expanded: expansion.Expanded) -> names.SiteName | None:
     return next((name for name in sorted(sites) if sites[name].type != "communication"), None)
 
 
-def has_master_moved(pair: Pair) -> bool:
+def has_master_moved(pair: ChangeRuleInput) -> bool:
     """Return whether another site becomes the master site. Renaming the master site does not count."""
     old, new = master_site(pair.old), master_site(pair.new)
     return old is not None and new is not None and pair.renamed.get(old, old) != new
@@ -159,7 +159,7 @@ def has_master_moved(pair: Pair) -> bool:
 def sites_with_ic(expanded: expansion.Expanded) -> frozenset[names.SiteName]:
     """Return the sites that have a relay."""
     return frozenset(
-        placed.site for placed in topology.instances(expanded, core_params.IC) if placed.site is not None
+        placed.site for placed in topology.roles_of_type(expanded, core_params.IC) if placed.site is not None
     )
 
 

@@ -24,12 +24,12 @@ from coordinator.config import document_index, expansion, model, public_addresse
 _Structure = dict[names.SiteName, dict[names.ServerName, tuple[names.RoleName, ...]]]
 
 
-def sites_of(index: document_index.Index, server: names.ServerName) -> frozenset[names.SiteName]:
+def site_of_server(index: document_index.Index, server: names.ServerName) -> frozenset[names.SiteName]:
     """Return the site on which the document places a server, or no site."""
     return frozenset(site for site, servers in index.structure.containing((server,)) if server in servers)
 
 
-def of_sites(index: document_index.Index, sites: Collection[names.SiteName]) -> expansion.Expanded:
+def excerpt_for_sites(index: document_index.Index, sites: Collection[names.SiteName]) -> expansion.Expanded:
     """Return the expanded excerpt for the servers of these sites."""
     own = index.structure.by_names(sites)
     own_servers = {server for servers in own.values() for server in servers}
@@ -38,12 +38,12 @@ def of_sites(index: document_index.Index, sites: Collection[names.SiteName]) -> 
     tags.update(map(document_index.standby_tag, own_servers))
     roles = index.roles.by_names(own_roles) | _tagged_roles(index, tags)
     structure: _Structure = {site: dict(servers) for site, servers in own.items()}
-    for site, server in itertools.islice(_reachable_servers(index, sites), topology.PARENTS):
+    for site, server in itertools.islice(_candidate_parent_servers(index, sites), topology.PARENTS):
         structure.setdefault(site, {})[server] = ()
     known_roles, known_servers = own_roles, set(own_servers)
     new_servers: set[names.ServerName] = set()
     while True:  # each round adds what the roles of the previous round need
-        _place(index, structure, roles, {*(roles.keys() - known_roles), *new_servers})
+        _copy_placements(index, structure, roles, {*(roles.keys() - known_roles), *new_servers})
         known_roles, known_servers = known_roles | roles.keys(), known_servers | new_servers
         expanded = expansion.expand(_document(index, sites, structure, roles))
         referred = _referenced_names(
@@ -57,7 +57,7 @@ def of_sites(index: document_index.Index, sites: Collection[names.SiteName]) -> 
             return expanded
 
 
-def of_worker(expanded: expansion.Expanded, node: topology.Node) -> model.Document:
+def excerpt_for_worker(expanded: expansion.Expanded, node: topology.Node) -> model.Document:
     """Return the excerpt for one worker process: its roles, the roles to which they refer or which they may follow, and
     all instances of the standby sets of these roles. `expanded` is the excerpt of the site.
     """
@@ -111,7 +111,7 @@ def _with_template(role: model.Role, template: model.Template | None) -> model.R
     return model.Role(type=role.type or template.type, group=group, params={**template.params, **role.params})
 
 
-def _reachable_servers(
+def _candidate_parent_servers(
     index: document_index.Index, own: Collection[names.SiteName]
 ) -> Iterator[tuple[names.SiteName, names.ServerName]]:
     """Yield the servers of other sites that can be a parent, in the order of `topology.parents`."""
@@ -125,7 +125,7 @@ def _reachable_servers(
                 yield site, name
 
 
-def _place(
+def _copy_placements(
     index: document_index.Index,
     structure: _Structure,
     roles: Mapping[names.RoleName, model.Role],

@@ -15,7 +15,7 @@ LABELS = (LABEL, ROLES_LABEL, UPLOAD_LABEL, PORTS_LABEL)
 USER = r"^[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}$(?!\n)"
 
 
-class Requirements(NamedTuple):
+class SessionNeeds(NamedTuple):
     """What a session needs beyond the consent to commands and downloads."""
 
     role: str = ""
@@ -24,7 +24,7 @@ class Requirements(NamedTuple):
     port: int = 0
 
 
-class Consent(NamedTuple):
+class SiteExecPermissions(NamedTuple):
     """The `exec` setting of one site. Without a user, the site allows nothing."""
 
     user: str = ""
@@ -32,7 +32,7 @@ class Consent(NamedTuple):
     upload: bool = False
     ports: frozenset[int] = frozenset()
 
-    def denial(self, need: Requirements) -> str:
+    def denial_reason(self, need: SessionNeeds) -> str:
         """Return why a session is not allowed, or an empty string if it is."""
         if not self.user:
             return "the document has no `exec` for the server's site"
@@ -62,12 +62,12 @@ def user(document: model.Document, site: names.SiteName) -> str:
     return name if re.match(USER, name) else ""
 
 
-def consent(document: model.Document, site: names.SiteName) -> Consent:
+def site_permissions(document: model.Document, site: names.SiteName) -> SiteExecPermissions:
     if not (name := user(document, site)):
-        return Consent()
+        return SiteExecPermissions()
     labels = document.sites[site].labels
     roles, ports = (labels.get(key, "").split(",") for key in (ROLES_LABEL, PORTS_LABEL))
-    return Consent(
+    return SiteExecPermissions(
         name,
         frozenset(filter(None, roles)),
         labels.get(UPLOAD_LABEL) == "true",

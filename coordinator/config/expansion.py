@@ -165,7 +165,7 @@ def expand(
     return Expanded(document, *kept.fields)
 
 
-def with_unresolved_references(document: model.Document) -> list[PlacedRole]:
+def unresolved_programs(document: model.Document) -> list[PlacedRole]:
     """Return the programs that contain a reference without a value, sorted by name."""
     roles, kept = expand(document).roles, _cached_expansion(document)
     assert kept is not None
@@ -208,7 +208,7 @@ def _compute_expansion(
     is_placed_alike = earlier is not None and earlier.structure == document.structure
     placements = before.placements if before and is_placed_alike else _placements_of(document)
     similar = (
-        {} if earlier is None or before is None else _with_same_params(document, placements, earlier, before)
+        {} if earlier is None or before is None else _reusable_roles(document, placements, earlier, before)
     )
     redefined = set() if len(similar) == len(document.roles) else document.roles.keys() - similar.keys()
     changed = set(redefined)
@@ -265,7 +265,7 @@ def _placements_of(document: model.Document) -> Mapping[names.RoleName, _Placeme
     }
 
 
-def _with_same_params(
+def _reusable_roles(
     document: model.Document,
     placements: Mapping[names.RoleName, _Placement],
     earlier: model.Document,
@@ -371,7 +371,9 @@ def _standby_members(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[Pla
             )
         elif len(members) > 1:
             for one in members:
-                yield msgspec.structs.replace(one, lease=leases.of_group(one.params), contest=name)
+                yield msgspec.structs.replace(
+                    one, lease=leases.group_lease_duration(one.params), contest=name
+                )
 
 
 def _second_instances(
@@ -398,11 +400,11 @@ def _second_instances(
                 interface=interface,
                 address=_listening_address(server, interface),
                 second=True,
-                refresh=_refresh_request(server, placed.name),
+                refresh=_worker_refresh_id(server, placed.name),
             )
 
 
-def _refresh_request(server: model.Server, role: names.RoleName) -> str:
+def _worker_refresh_id(server: model.Server, role: names.RoleName) -> str:
     if model.REFRESH_LABEL not in server.labels:
         return ""
     request, _, roles = server.labels[model.REFRESH_LABEL].partition(" ")
@@ -471,12 +473,14 @@ def _resolve_references(
 ) -> PlacedRole:
     """Return a program with the values of those references in `listed` that resolve."""
     values = {
-        reference: value for reference in listed if (value := value_of(roles, name, reference, document))
+        reference: value
+        for reference in listed
+        if (value := resolve_reference(roles, name, reference, document))
     }
     return msgspec.structs.replace(roles[name], references=values)
 
 
-def value_of(
+def resolve_reference(
     roles: Mapping[names.RoleName, PlacedRole],
     own: names.RoleName,
     reference: str,
@@ -601,31 +605,31 @@ class _Expander:
             node=template.node if role.node is None else role.node,
             site=site,
             server=server_name,
-            refresh=_refresh_request(server, name),
+            refresh=_worker_refresh_id(server, name),
         )
 
     def _params(self, role: model.Role, server: model.Server, name: names.ServerName | None) -> Params:
         own_paths = name if server.paths else None
         params = self._params_of.get((id(role), own_paths))
         if params is None:
-            params = self._inherited(role.like or "", own_paths)
+            params = self._template_params_for(role.like or "", own_paths)
             if role.params:
-                paths = self._paths(own_paths)
+                paths = self._alias_paths(own_paths)
                 own = replace_aliases(role.params, paths) if self._aliased and paths else role.params
                 assert isinstance(own, Mapping)
                 params = merge_params(params, own)
             self._params_of[id(role), own_paths] = params
         return params
 
-    def _inherited(self, like: str, own_paths: names.ServerName | None) -> Params:
+    def _template_params_for(self, like: str, own_paths: names.ServerName | None) -> Params:
         if (like, own_paths) not in self._template_params:
             params = replace_aliases(
-                self._document.templates.get(like, _NO_TEMPLATE).params, self._paths(own_paths)
+                self._document.templates.get(like, _NO_TEMPLATE).params, self._alias_paths(own_paths)
             )
             assert isinstance(params, Mapping)
             self._template_params[like, own_paths] = merge_params({}, params)
         return self._template_params[like, own_paths]
 
-    def _paths(self, own_paths: names.ServerName | None) -> Mapping[str, str]:
+    def _alias_paths(self, own_paths: names.ServerName | None) -> Mapping[str, str]:
         shared = self._document.aliases.paths
         return shared if own_paths is None else {**shared, **self._document.servers[own_paths].paths}

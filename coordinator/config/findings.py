@@ -51,7 +51,7 @@ class Subject(msgspec.Struct, frozen=True):
     role: str = ""
 
 
-class SharedPath(tuple[str | int, ...]):  # noqa: SLOT001 a tuple cannot have slots
+class InheritedTemplatePath(tuple[str | int, ...]):  # noqa: SLOT001 a tuple cannot have slots
     """The path of a value in a role template. The attribute `role` names the role that inherits the value and was
     being validated.
     """
@@ -113,7 +113,7 @@ class Findings:
         subject = subject or located
         exact, general = (
             (finding.rule, path, finding.message),
-            (finding.rule, path, _generalise(finding.message, subject)),
+            (finding.rule, path, _mask_subject_names(finding.message, subject)),
         )
         entry = self._entries.get(exact) or self._entries.get(general)
         if entry is None:
@@ -133,7 +133,7 @@ class Findings:
         """Return the path at which the user wrote a value, for a message that names a second place."""
         return self._locate(path)[0]
 
-    def without_hint(self, path: Path) -> None:
+    def remove_hints_at(self, path: Path) -> None:
         """Remove the hints from the errors at this path. This is used if the value has a second error, which would
         make those hints misleading.
         """
@@ -165,7 +165,7 @@ class Findings:
         return tuple((sorted(errors, key=_by_rule) + sorted(warnings, key=_by_rule))[: limits.FINDINGS])
 
 
-def _generalise(message: str, subject: Subject | None) -> str:
+def _mask_subject_names(message: str, subject: Subject | None) -> str:
     """Replace the names of the role, server and site in a message with `*`. The same mistake in a template then
     gives the same message for every role that uses the template.
     """

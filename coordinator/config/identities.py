@@ -35,7 +35,7 @@ _INCIDENTAL = frozenset((
 """Roles that differ only in these parameters may or may not be the same program."""
 
 
-class Rename(msgspec.Struct, frozen=True):
+class InferredRename(msgspec.Struct, frozen=True):
     """A rename that the document does not state."""
 
     kind: str
@@ -69,7 +69,7 @@ class Resolution(msgspec.Struct, frozen=True):
     """A new document with its identities."""
 
     document: model.Document
-    renames: tuple[Rename, ...] = ()
+    renames: tuple[InferredRename, ...] = ()
     ambiguities: tuple[Ambiguity, ...] = ()
 
 
@@ -80,7 +80,7 @@ def is_stateful(placed: _Role) -> bool:
     )
 
 
-def carry_over(
+def carry_over_identities(
     old: expansion.Expanded,
     new: expansion.Expanded,
     older: Collection[names.ServerName] = (),
@@ -98,7 +98,7 @@ def resolve(
     """
     if not set(older).isdisjoint(document_pair.servers_of_mic(old)):
         older = new.document.servers.keys()
-    matching = _Matching(old, new, older, history)
+    matching = _PredecessorMatcher(old, new, older, history)
     chosen = matching.identities()
     params: dict[names.RoleName, dict[str, str]] = collections.defaultdict(dict)
     for name, identity in chosen.items():
@@ -134,11 +134,11 @@ def renamed_secrets(old: expansion.Expanded, new: expansion.Expanded) -> Iterato
             continue
         known = {key: name for key, name, _pin in secret_references.entries(before.params)}
         for key, name, _pin in secret_references.entries(placed.params):
-            if key in known and name in respellings(known[key], before, placed, sites):
+            if key in known and name in renamed_variants(known[key], before, placed, sites):
                 yield known[key], name
 
 
-def respellings(text: str, old: _Role, new: _Role, sites: _Sites) -> set[str]:
+def renamed_variants(text: str, old: _Role, new: _Role, sites: _Sites) -> set[str]:
     """Return what a text may have become if it is derived from the name of a role or of its site."""
     result = {text}
     for before, after in ((old.name, new.name), (old.site, sites.get(old.site) if old.site else None)):
@@ -148,13 +148,13 @@ def respellings(text: str, old: _Role, new: _Role, sites: _Sites) -> set[str]:
 
 
 def _with_word_replaced(text: str, old: str, new: str) -> Iterator[str]:
-    word = _word(old)
+    word = _whole_word_pattern(old)
     yield word.sub(new, text)
     for match in itertools.islice(word.finditer(text), 8):
         yield text[: match.start()] + new + text[match.end() :]
 
 
-def _word(name: str) -> re.Pattern[str]:
+def _whole_word_pattern(name: str) -> re.Pattern[str]:
     return re.compile(rf"(?<![A-Za-z0-9]){re.escape(name)}(?![A-Za-z0-9])")
 
 
@@ -162,7 +162,7 @@ def _programs(roles: Iterable[_Role]) -> list[_Role]:
     return [one for one in roles if one.type in references.PROGRAMS]
 
 
-class _Matching:
+class _PredecessorMatcher:
     """Finds the role of the old document whose data each program of the new one continues. Every program has a state
     directory, so a program need not be declared stateful to keep it.
     """
@@ -207,12 +207,19 @@ class _Matching:
             used.add(chosen[name])
         return chosen
 
-    def renames(self) -> tuple[Rename, ...]:
+    def renames(self) -> tuple[InferredRename, ...]:
         """Return the renames that rest on equal settings. Roles of one site template share their line."""
-        patterns = [_word(old.site or "").sub("{site}", old.identity) for old, _new in self._inferred]
+        patterns = [
+            _whole_word_pattern(old.site or "").sub("{site}", old.identity) for old, _new in self._inferred
+        ]
         counts = collections.Counter(patterns)
         return tuple(
-            Rename("role", old.name, new.name, _line(pattern if counts[pattern] > 1 else old.identity))
+            InferredRename(
+                "role",
+                old.name,
+                new.name,
+                _identity_yaml_line(pattern if counts[pattern] > 1 else old.identity),
+            )
             for (old, new), pattern in zip(self._inferred, patterns, strict=True)
         )
 
@@ -236,7 +243,7 @@ class _Matching:
         for old in list(gone.values()):
             candidates = (
                 old.identity,
-                *sorted(respellings(old.name, old, old, sites)),
+                *sorted(renamed_variants(old.name, old, old, sites)),
                 returning.get(old.identity),
             )
             new = next((added[names.RoleName(one)] for one in candidates if one and one in added), None)
@@ -251,9 +258,16 @@ class _Matching:
         servers = {one.server for one in gone}
         for side, roles in enumerate((gone, added)):
             for placed in (one for one in roles if one.server in servers):
-                alike[placed.server, placed.type, _settings(placed, _INCIDENTAL)][side].append(placed)
+                alike[placed.server, placed.type, _rename_invariant_params(placed, _INCIDENTAL)][side].append(
+                    placed
+                )
         for olds, new_roles in alike.values():
-            equal = {new.name: [old for old in olds if _settings(old) == _settings(new)] for new in new_roles}
+            equal = {
+                new.name: [
+                    old for old in olds if _rename_invariant_params(old) == _rename_invariant_params(new)
+                ]
+                for new in new_roles
+            }
             counts = collections.Counter(old.name for some in equal.values() for old in some)
             unpaired = []
             for new in new_roles:
@@ -272,22 +286,22 @@ class _Matching:
         removed = " or ".join(one.name for one in others)
         readings = (
             *(
-                f"to give {placed.name} the data of {one.name}, add `{_line(one.identity)}` to its params"
+                f"to give {placed.name} the data of {one.name}, add `{_identity_yaml_line(one.identity)}` to its params"
                 for one in others
             ),
-            f"to let {placed.name} use state/{own}/, add `{_line(own)}`",
+            f"to let {placed.name} use state/{own}/, add `{_identity_yaml_line(own)}`",
         )
         message = f"the removed role {removed} on {placed.server} {relation} {placed.name}"
         self.ambiguities.append(Ambiguity(message, readings, forbids=any(map(is_stateful, others))))
 
 
-def _line(identity: str) -> str:
+def _identity_yaml_line(identity: str) -> str:
     return f'{expansion.IDENTITY}: "{identity}"' if "{" in identity else f"{expansion.IDENTITY}: {identity}"
 
 
-def _settings(placed: _Role, ignored: Collection[str] = ()) -> bytes:
+def _rename_invariant_params(placed: _Role, ignored: Collection[str] = ()) -> bytes:
     """Encode the parameters that a plain rename leaves unchanged, without what the coordinator adds to them."""
-    params, word = dict(placed.params), _word(placed.name)
+    params, word = dict(placed.params), _whole_word_pattern(placed.name)
     params[secret_references.PARAMETER] = {
         key: word.sub("", name) for key, name, _pin in secret_references.entries(placed.params)
     }
@@ -305,7 +319,7 @@ def _unused_name(name: str, used: Container[str]) -> str:
     return next(one for one in itertools.chain([name], numbered) if one not in used)
 
 
-def _groups(expanded: expansion.Expanded) -> dict[str, list[_Role]]:
+def _standby_groups(expanded: expansion.Expanded) -> dict[str, list[_Role]]:
     result = collections.defaultdict(list)
     for placed in expanded.roles.values() if expansion.has_parameter(expanded, "standby") else ():
         if placed.group and placed.type == references.PROCESS and "standby" in placed.params:
@@ -320,7 +334,7 @@ def _group_identities(
     older: Collection[names.ServerName],
 ) -> Iterator[tuple[names.RoleName, str]]:
     """Yield each role whose group needs an identity, with that identity. `roles` has the identities of the roles."""
-    before, after = _groups(old), _groups(new)
+    before, after = _standby_groups(old), _standby_groups(new)
     if before.keys() <= after.keys() and not any(
         expansion.has_parameter(one, expansion.GROUP_IDENTITY) for one in (old, new)
     ):

@@ -52,7 +52,7 @@ def of_role(params: Mapping[str, Any]) -> Declared:
     return declared
 
 
-def check(declared: Declared, variables: Collection[str], *, is_scheduled: bool) -> None:
+def validate_declarations(declared: Declared, variables: Collection[str], *, is_scheduled: bool) -> None:
     """Raise `ValueError` if a job's declarations are invalid. `variables` are the job's other environment variables."""
     if len(declared) > limits.JOB_PARAMETERS:
         raise ValueError(f"too many parameters: {len(declared)} (limit {limits.JOB_PARAMETERS})")
@@ -62,7 +62,7 @@ def check(declared: Declared, variables: Collection[str], *, is_scheduled: bool)
             raise ValueError(
                 f"invalid parameter name {name[:80]!r}: use at most 64 letters, digits, '_' and '-', and begin with a letter"
             )
-        variable = _variable(name, parameter)
+        variable = _environment_variable_name(name, parameter)
         if _VARIABLE.fullmatch(variable) is None or variable.startswith("TIERCAST_"):
             raise ValueError(
                 f"parameters.{name}.environment must be the name of a variable that does not begin with TIERCAST_"
@@ -96,10 +96,13 @@ def environment(declared: Declared, values: Mapping[str, str]) -> dict[str, str]
         raise errors.RefusedError(
             f"the job requires a value for {wording.listing(missing, limits.JOB_PARAMETERS)}"
         )
-    return {_variable(name, one): values.get(name, str(one.default)) for name, one in parameters.items()}
+    return {
+        _environment_variable_name(name, one): values.get(name, str(one.default))
+        for name, one in parameters.items()
+    }
 
 
-def _variable(name: str, parameter: Parameter) -> str:
+def _environment_variable_name(name: str, parameter: Parameter) -> str:
     return name.upper().replace("-", "_") if parameter.environment is None else parameter.environment
 
 

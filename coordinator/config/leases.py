@@ -11,7 +11,7 @@ ABOVE_STOP_S = 20.0  # besides the time in which the program ends
 FOR_EVER = "0s"
 
 
-def of_group(params: Mapping[str, Any]) -> str:
+def group_lease_duration(params: Mapping[str, Any]) -> str:
     """Return the lease duration for the active instance of a standby group, such as `30s`. Unless the role sets
     `lease`, the duration is derived from the role's stop timeout.
     """

@@ -12,7 +12,7 @@ from coordinator.config import leases, references
 DRAINING = "draining"
 
 
-def timeout_s(role_type: str, params: Mapping[str, object]) -> float:
+def excessive_timeout_s(role_type: str, params: Mapping[str, object]) -> float:
     """Return a program's `stop.timeout` if it exceeds the usual limit, and otherwise 0. `params` need not be valid."""
     stop = params.get("stop") if role_type in references.PROGRAMS else None
     seconds = leases.seconds(stop.get("timeout"), 0.0) if isinstance(stop, Mapping) else 0.0

@@ -77,7 +77,7 @@ class Window(msgspec.Struct, frozen=True):
         """Return the first local time, from the Unix time `wall` onwards, at which the window is open."""
         if self.is_open(wall, zone):
             return dt.datetime.fromtimestamp(wall, zone)
-        openings = _openings(self, dt.datetime.fromtimestamp(wall, zone).date(), zone)
+        openings = _upcoming_opening_times(self, dt.datetime.fromtimestamp(wall, zone).date(), zone)
         return dt.datetime.fromtimestamp(min(time for time in openings if time > wall), zone)
 
     def __str__(self) -> str:
@@ -85,7 +85,7 @@ class Window(msgspec.Struct, frozen=True):
 
 
 @functools.lru_cache(maxsize=1024)  # an agent whose change waits for the window asks after every event
-def _openings(window: Window, today: dt.date, zone: dt.tzinfo) -> tuple[float, ...]:
+def _upcoming_opening_times(window: Window, today: dt.date, zone: dt.tzinfo) -> tuple[float, ...]:
     openings: list[float] = []
     for date in (today + dt.timedelta(days) for days in range(15)):  # summer time can skip one opening
         for period in (period for period in window.periods if date.weekday() in period.days):

@@ -33,7 +33,7 @@ def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
     }
 
 
-def for_change(old: model.Document, new: model.Document) -> Mapping[names.ServerName, str]:
+def private_servers_for_change(old: model.Document, new: model.Document) -> Mapping[names.ServerName, str]:
     """Map each server on a private site to its network, for a change from `old` to `new`. The network is taken from
     `new`, because the change may rename the site. For a server that the change removes, the network is taken from
     `old`.
@@ -49,7 +49,7 @@ def reaches(document: model.Document, origin: names.SiteName | None, target: nam
     return origin == target or of_site(document, target) == ROUTED
 
 
-def shadowing_sites(document: model.Document, server: names.ServerName) -> list[str]:
+def sites_with_address_overlap(document: model.Document, server: names.ServerName) -> list[str]:
     """Return the private sites that probably cannot reach a server, because they use its addresses themselves. The
     document has no netmasks, so each network is assumed to be a /24.
     """
@@ -67,7 +67,7 @@ def shadowing_sites(document: model.Document, server: names.ServerName) -> list[
     )
 
 
-def dialling_servers(
+def possible_client_servers(
     document: model.Document, targets: Iterable[names.ServerName]
 ) -> frozenset[names.ServerName] | None:
     """Return the servers that may connect to the interface addresses of `targets`, or None if all servers may. Other

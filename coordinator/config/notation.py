@@ -1,7 +1,7 @@
 """Formats documents and their values as text, for hints that can be copied and for showing uploaded files. The
 module is pure.
 
-Any YAML parser reads the output of `flow_item` as the original value, and the output of `stream` as the original
+Any YAML parser reads the output of `flow_item` as the original value, and the output of `join_yaml_files` as the original
 files.
 """
 
@@ -59,7 +59,7 @@ def flow_list(values: Sequence[str]) -> str:
     return f"[{', '.join(flow_item(value) for value in values)}]"
 
 
-def stream(files: Sequence[tuple[str, str]]) -> str:
+def join_yaml_files(files: Sequence[tuple[str, str]]) -> str:
     """Join files into one YAML stream, with each file's name above its text. A single file is returned unchanged."""
     if len(files) == 1:
         return files[0][1]

@@ -35,10 +35,10 @@ def find_stale(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Sta
     changed = model.replaced_names(old.roles, new.roles) & old.roles.keys() & new.roles.keys()
     if all(old.roles[name].address == new.roles[name].address for name in changed):
         return
-    if not (searched := _with_addresses(new)):
+    if not (searched := _params_containing_addresses(new)):
         return
-    private = networks.for_change(old.document, new.document)
-    moved = _moved(old, new, private)
+    private = networks.private_servers_for_change(old.document, new.document)
+    moved = _roles_by_vacated_address(old, new, private)
     current_addresses = {
         (private.get(name), address)
         for name, server in new.document.servers.items()
@@ -51,12 +51,12 @@ def find_stale(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Sta
         for address in addresses:
             key = (private.get(placed.server), address)
             key = key if key in moved or key in current_addresses else (None, address)
-            targets = [role for role in moved.get(key, ()) if _names_port(body, role)]
+            targets = [role for role in moved.get(key, ()) if _mentions_port(body, role)]
             if key in moved and (targets or key not in current_addresses):
                 yield StaleAddress(placed.name, address, (targets or moved[key])[0].name)
 
 
-def _with_addresses(expanded: expansion.Expanded) -> Mapping[int, tuple[bytes, Sequence[str]]]:
+def _params_containing_addresses(expanded: expansion.Expanded) -> Mapping[int, tuple[bytes, Sequence[str]]]:
     """Return the encoding and the addresses of each map of parameters that has any, by the map's identity. The roles of
     a template share their parameters.
     """
@@ -76,7 +76,7 @@ def _addresses(body: bytes) -> Iterator[str]:
         yield from {word, word.rpartition(":")[0], word.partition(":")[0]}
 
 
-def _moved(
+def _roles_by_vacated_address(
     old: expansion.Expanded, new: expansion.Expanded, private: Mapping[names.ServerName, str]
 ) -> Mapping[tuple[str | None, str], Sequence[expansion.PlacedRole]]:
     """Return the roles that move away from each address, keyed by private network and address."""
@@ -95,6 +95,6 @@ def _moved(
     return result
 
 
-def _names_port(body: bytes, role: expansion.PlacedRole) -> bool:
+def _mentions_port(body: bytes, role: expansion.PlacedRole) -> bool:
     port = references.port(role.type, role.params)
     return port is not None and re.search(rb"(?<![0-9.])%d(?![0-9.])" % port, body) is not None

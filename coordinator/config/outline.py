@@ -24,7 +24,10 @@ which data a role keeps.
 def outline(document: model.Document) -> names.Digest:
     """Return the digest of the document, ignoring the parameters that no change rule reads."""
     distinct = {id(role): role for role in document.roles.values()}
-    roles = {key: msgspec.structs.replace(role, params=_bare(role.params)) for key, role in distinct.items()}
+    roles = {
+        key: msgspec.structs.replace(role, params=_rule_relevant_params(role.params))
+        for key, role in distinct.items()
+    }
     bare = msgspec.structs.replace(
         document,
         aliases=model.Aliases(),
@@ -33,7 +36,7 @@ def outline(document: model.Document) -> names.Digest:
         transition=None,
         rollout=None,
         templates={
-            name: msgspec.structs.replace(template, params=_bare(template.params))
+            name: msgspec.structs.replace(template, params=_rule_relevant_params(template.params))
             for name, template in document.templates.items()
         },
         roles={name: roles[id(role)] for name, role in document.roles.items()},
@@ -41,5 +44,5 @@ def outline(document: model.Document) -> names.Digest:
     return names.Digest(hashlib.sha256(model.canonical(bare)).hexdigest())
 
 
-def _bare(params: Mapping[str, Any]) -> Mapping[str, Any]:
+def _rule_relevant_params(params: Mapping[str, Any]) -> Mapping[str, Any]:
     return {key: params[key] for key in _SEEN if key in params}

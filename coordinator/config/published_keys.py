@@ -8,13 +8,13 @@ from coordinator.config import model
 ROOT = b"/kv/"
 
 
-def absolute(name: str) -> bytes:
+def absolute_key(name: str) -> bytes:
     """Convert a key name to its absolute form in the store. A name without a leading slash is relative to `/kv/`."""
     key = name.encode(errors="surrogateescape")
     return key if key.startswith(b"/") else ROOT + key
 
 
-def outermost(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
+def drop_nested_prefixes(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
     """Return the prefixes in sorted order, omitting each prefix that starts with another one."""
     result: list[bytes] = []
     for prefix in sorted(prefixes):
@@ -25,22 +25,22 @@ def outermost(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
 
 def intersection(first: tuple[bytes, ...], second: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Return the prefixes of the keys that lie both under one of the `first` and under one of the `second`."""
-    return outermost(
+    return drop_nested_prefixes(
         prefix for prefix in (*first, *second) if prefix.startswith(first) and prefix.startswith(second)
     )
 
 
-def of_site(document: model.Document, site: str) -> tuple[bytes, ...]:
+def prefixes_for_site(document: model.Document, site: str) -> tuple[bytes, ...]:
     """Return the published key prefixes that a site receives, as absolute store keys."""
     written = document.keys.publish if document.keys else ()
-    return outermost(absolute(prefix.replace("{site}", site)) for prefix in written)
+    return drop_nested_prefixes(absolute_key(prefix.replace("{site}", site)) for prefix in written)
 
 
 def by_site(document: model.Document) -> dict[names.SiteName, tuple[bytes, ...]]:
     """Return the published key prefixes that each site receives. The result is empty if the document publishes no
     keys.
     """
-    return {site: prefixes for site in document.sites if (prefixes := of_site(document, site))}
+    return {site: prefixes for site in document.sites if (prefixes := prefixes_for_site(document, site))}
 
 
 class Matcher:

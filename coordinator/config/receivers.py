@@ -136,7 +136,7 @@ def of_document(document: model.Document) -> Receivers:
     return {}
 
 
-def url_fault(url: str, *, is_mail: bool = False) -> str:
+def invalid_url_reason(url: str, *, is_mail: bool = False) -> str:
     """Return what is wrong with a URL, or an empty string. The result never quotes the URL."""
     if len(url) > URL_CHARACTERS:
         return f"is too long: {len(url):,} characters (limit {URL_CHARACTERS:,})"
@@ -162,7 +162,7 @@ def _split(url: str) -> urllib.parse.SplitResult:
     return urllib.parse.urlsplit("")
 
 
-def format_advice(url: str, receiver: Receiver) -> str:
+def suggest_format(url: str, receiver: Receiver) -> str:
     """Return which format to set if a URL belongs to a service that does not accept the receiver's format."""
     for needed, service, pattern in _SERVICES:
         if receiver.format != needed and re.match(pattern, url, re.IGNORECASE):
@@ -223,12 +223,12 @@ def _check_url(name: str, receiver: Receiver, collector: findings.Findings) -> N
         if not re.fullmatch(role.SECRET_NAME, receiver.secret):
             message = f"the receiver {name} has an invalid secret name"  # it may be the URL itself
             collector.error(RULE, (*path, "url", "secret"), message, role.SECRET_NAME_RULE)
-    elif fault := url_fault(receiver.url, is_mail=receiver.is_mail):
+    elif fault := invalid_url_reason(receiver.url, is_mail=receiver.is_mail):
         collector.error(RULE, (*path, "url"), f"the URL of the receiver {name} {fault}")
     elif "@" in urllib.parse.urlsplit(receiver.url).netloc:
         hint = "store the URL with `tiercast secret put NAME`, and write `url: {secret: NAME}`"
         collector.error(RULE, (*path, "url"), f"the URL of the receiver {name} contains credentials", hint)
-    elif advice := format_advice(receiver.url, receiver):
+    elif advice := suggest_format(receiver.url, receiver):
         collector.warn(RULE, (*path, "url"), f"the receiver {name} will reject its messages", advice)
     elif advice := url_advice(receiver.url, receiver):
         collector.warn(RULE, (*path, "url"), f"the URL of the receiver {name} is probably wrong", advice)
@@ -260,8 +260,10 @@ def _setting_faults(receiver: Receiver) -> Iterator[tuple[str, str]]:
     if receiver.proxy and receiver.is_mail:
         yield "proxy", "cannot be used for e-mail"
     elif receiver.proxy and (
-        url_fault(receiver.proxy) or proxy.scheme != "http" or not proxy.port or "@" in proxy.netloc
+        invalid_url_reason(receiver.proxy) or proxy.scheme != "http" or not proxy.port or "@" in proxy.netloc
     ):
         yield "proxy", "must have the form http://HOST:PORT, without credentials"
-    if receiver.web_url and (url_fault(receiver.web_url) or "@" in web.netloc or web.query or web.fragment):
+    if receiver.web_url and (
+        invalid_url_reason(receiver.web_url) or "@" in web.netloc or web.query or web.fragment
+    ):
         yield "web_url", "must have the form https://HOST[:PORT]"

@@ -46,7 +46,7 @@ Path = tuple[str | int, ...]
 Params = Mapping[str, Any]
 
 
-def in_body(body: bytes) -> bool:
+def may_be_in_body(body: bytes) -> bool:
     """Check quickly, without decoding, whether an encoded document may contain `{address:...}` or `{port:...}`
     references. False means that it certainly does not.
     """
@@ -68,7 +68,7 @@ def role_of(reference: str) -> names.RoleName:
     return names.RoleName(reference.partition(":")[2])
 
 
-def is_text(reference: str) -> bool:
+def is_likely_literal(reference: str) -> bool:
     """Return whether an apparent reference to an unknown role is probably just the program's own syntax. An example
     is the Python format field `{port:d}`.
     """
@@ -78,24 +78,24 @@ def is_text(reference: str) -> bool:
 def in_params(params: Params) -> frozenset[str]:
     """Return all references in the parameters of a program."""
     try:
-        if not in_body(_encode(params)):  # ten times faster than searching each text
+        if not may_be_in_body(_encode(params)):  # ten times faster than searching each text
             return frozenset()
     except (ValueError, OverflowError):  # these parameters cannot be encoded; S19 reports why
         return frozenset()
-    return frozenset(reference for _path, text in texts(params) for reference in in_text(text))
+    return frozenset(reference for _path, text in referencing_strings(params) for reference in in_text(text))
 
 
-def texts(params: Params) -> Iterator[tuple[Path, str]]:
+def referencing_strings(params: Params) -> Iterator[tuple[Path, str]]:
     """Yield the path and value of each string in a program's parameters that may contain references: command
     arguments, environment values and file contents.
     """
     for name in COMMANDS:
         if name in params:
-            yield from _words((name,), params[name])
+            yield from _string_items((name,), params[name])
     for name in PROBES:
         probe = params.get(name)
         if probe is not None and isinstance(probe, Mapping):
-            yield from _words((name, "exec"), probe.get("exec"))
+            yield from _string_items((name, "exec"), probe.get("exec"))
     for section in ("environment", "files"):
         below = params.get(section)
         for name, value in below.items() if isinstance(below, Mapping) else ():
@@ -110,7 +110,7 @@ def texts(params: Params) -> Iterator[tuple[Path, str]]:
 def fill(params: Params, values: Mapping[str, str]) -> Params:
     """Return a copy of the parameters with references replaced. `values` gives the replacement for each reference."""
     result: Any = params
-    for path, text in texts(params) if values else ():
+    for path, text in referencing_strings(params) if values else ():
         if "{" not in text:
             continue
         changed = _REFERENCE.sub(
@@ -138,7 +138,7 @@ def port(kind: names.RoleTypeName, params: Params) -> int | None:
     return next(known, _CORE_PORTS.get(kind))
 
 
-def _words(path: Path, words: object) -> Iterator[tuple[Path, str]]:
+def _string_items(path: Path, words: object) -> Iterator[tuple[Path, str]]:
     if isinstance(words, list | tuple):
         yield from (((*path, index), word) for index, word in enumerate(words) if isinstance(word, str))
 
@@ -162,6 +162,6 @@ def _with_text(value: Any, path: Path, text: str) -> Any:  # noqa: ANN401 plain 
     ]
 
 
-def job_type(catalogue: Container[names.RoleTypeName]) -> names.RoleTypeName:
+def builtin_job_type_name(catalogue: Container[names.RoleTypeName]) -> names.RoleTypeName:
     """Return the name under which the installed role types include the built-in type `job`."""
     return BUILTIN_JOB if BUILTIN_JOB in catalogue else JOB

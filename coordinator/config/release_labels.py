@@ -18,11 +18,11 @@ LABEL: Final = "tiercast.release"
 PREVIOUS_LABEL: Final = "tiercast.previous-release"
 """A label of the master site that names the release to which `tiercast upgrade rollback` returns."""
 REQUEST_LABEL: Final = "tiercast.refresh-request"
-"""A label of the master site that holds a `Refresh`."""
+"""A label of the master site that holds a `WorkerRefreshRequest`."""
 _SITE_LABELS = (LABEL, PREVIOUS_LABEL, REQUEST_LABEL)
 
 
-class Refresh(NamedTuple):
+class WorkerRefreshRequest(NamedTuple):
     """A request to replace the outdated worker processes of each server, once its agent runs `version`."""
 
     version: str
@@ -40,7 +40,7 @@ class Releases(NamedTuple):
     current: Reference | None = None
     """None if every server runs the version that was installed on it by hand."""
     previous: Reference | None = None
-    refresh: Refresh | None = None
+    refresh: WorkerRefreshRequest | None = None
     refreshed: Mapping[names.ServerName, str] = {}
     """The value of `model.REFRESH_LABEL` on each server that has the label."""
 
@@ -63,10 +63,10 @@ def current(document: model.Document) -> Reference | None:
     return _from_label(document, LABEL)
 
 
-def requested_refresh(document: model.Document) -> Refresh | None:
+def requested_refresh(document: model.Document) -> WorkerRefreshRequest | None:
     texts = (site.labels[REQUEST_LABEL] for site in document.sites.values() if REQUEST_LABEL in site.labels)
     try:
-        return msgspec.json.decode(next(texts, ""), type=Refresh)
+        return msgspec.json.decode(next(texts, ""), type=WorkerRefreshRequest)
     except msgspec.DecodeError:
         return None
 

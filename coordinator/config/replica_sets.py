@@ -47,7 +47,7 @@ def others_at_site(
                 yield other, role.name
 
 
-def at_other_sites(expanded: expansion.Expanded, site: names.SiteName, replica_set: str) -> int:
+def count_at_other_sites(expanded: expansion.Expanded, site: names.SiteName, replica_set: str) -> int:
     """Return how many replicas of a set the document places outside a site."""
     roles = (role for role in expanded.roles.values() if role.running and role.site != site)
     return sum(name_of(expanded, role) == replica_set for role in roles)
@@ -65,11 +65,11 @@ def changing_roles(
         for node in topology.nodes(current, server)
         for role in node.roles
         if after.get(role.name) != (node.name, role)
-        or active_references.hidden_changes(current, wanted, role.name)
+        or active_references.changes_after_failover(current, wanted, role.name)
     )
 
 
-def is_rearranged(
+def is_placement_changing(
     current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName, sets: Collection[str]
 ) -> bool:
     """Return whether a server hands a role over, takes one over, or gets its first replica of one of the `sets`. Such a
@@ -116,7 +116,7 @@ def _is_depended_on(expanded: expansion.Expanded, role: expansion.PlacedRole) ->
     )
 
 
-def postpones_s(role: expansion.PlacedRole) -> float:
+def max_postponement_s(role: expansion.PlacedRole) -> float:
     """Return for how long a role may postpone a planned restart (`restart_when`), or 0."""
     check = role.params.get("restart_when") if role.type == _PROCESS else None
     return units.seconds(check.get("give_up", GIVE_UP)) if isinstance(check, Mapping) else 0.0
@@ -127,7 +127,7 @@ def postponing_roles(document: model.Document) -> frozenset[names.RoleName]:
     """Return the roles that may postpone a planned restart."""
     roles = [role for role in expansion.expand(document).roles.values() if "restart_when" in role.params]
     distinct = {(role.type, id(role.params)): role for role in roles}
-    keys = {key for key, role in distinct.items() if postpones_s(role)}
+    keys = {key for key, role in distinct.items() if max_postponement_s(role)}
     return frozenset(role.name for role in roles if (role.type, id(role.params)) in keys)
 
 
@@ -148,7 +148,7 @@ def min_available(key: Key, keep: int, keep_per: str) -> int:
     return min(keep, 1) if key[1] and not keep_per else keep
 
 
-def turns(
+def restart_order(
     expanded: expansion.Expanded, keep: int, keep_per: str, promoted: Collection[names.ServerName] = ()
 ) -> dict[names.ServerName, int]:
     """Compute the order in which servers restart during a maintenance window. Return a turn number for each server,
@@ -211,7 +211,7 @@ def active_server(
     return next((server for server in servers[1:] if server in promoted), servers[0])
 
 
-class Layout:
+class ReplicaDistribution:
     """Knows at which sites the replicas of each set run, and therefore who can tell when a server's turn has come."""
 
     def __init__(self, expanded: expansion.Expanded, promoted: Collection[names.ServerName]) -> None:
@@ -226,7 +226,7 @@ class Layout:
         """Return whether the site relay sees everything that must precede a server's restart of these replica sets."""
         others = {other for name in sets for other, _ in others_at_site(self._expanded, server, name)}
         return (
-            bool(not others or topology.ics(self._expanded, server))
+            bool(not others or topology.site_relays(self._expanded, server))
             and others.issuperset(self.standbys.get(server, ()))
             and all(self._sites_keep_enough(name, keep, keep_per) for name in sets)
         )

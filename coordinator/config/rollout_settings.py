@@ -1,6 +1,6 @@
 """Checks stages, and reads the rollout settings and the site time zones of a document.
 
-Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `to_portable` therefore moves the
+Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `for_older_servers` therefore moves the
 newer rollout settings into site labels, which every release accepts. Read them with `of_document` and `zone_name`,
 never from the fields of the document.
 """
@@ -55,10 +55,10 @@ def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
                 "`rest` must be the last stage of a rollout", hint=f"move stage {stage[:64]} before `rest`"
             )
         if stage[0].isdigit():
-            _check_number(stage, () if lenient else earlier)
+            _check_numeric_stage(stage, () if lenient else earlier)
 
 
-def _check_number(stage: str, earlier: Sequence[str]) -> None:
+def _check_numeric_stage(stage: str, earlier: Sequence[str]) -> None:
     number, is_share = int(stage.removesuffix("%")), stage.endswith("%")
     if is_share and number > 100:
         raise errors.UsageError(f"the rollout stage {stage} exceeds 100%")
@@ -120,17 +120,17 @@ def matching_stages(server: str, site: str, labels: Mapping[str, str]) -> tuple[
     return f"site:{site}", f"server:{server}", *(f"label:{key}={value}" for key, value in labels.items())
 
 
-def only_watches(rollout: model.Rollout) -> bool:
+def has_only_auto_revert(rollout: model.Rollout) -> bool:
     """Return whether a `rollout` section has `auto_revert`, and no setting that asks for gradual restarts."""
     return rollout == model.Rollout(stage_time=rollout.stage_time, auto_revert=True)
 
 
-def states_keep(document: model.Document) -> bool:
-    """Return whether the stored form of a section that `only_watches` has the key `keep`."""
+def has_explicit_keep(document: model.Document) -> bool:
+    """Return whether the stored form of a section that `has_only_auto_revert` has the key `keep`."""
     return any('"keep":' in site.labels.get(ROLLOUT_LABEL, "") for site in document.sites.values())
 
 
-def to_portable(document: model.Document, *, has_keep: bool = False) -> model.Document:
+def for_older_servers(document: model.Document, *, has_keep: bool = False) -> model.Document:
     """Return a form of the document that older servers accept. Settings that those servers would reject as unknown
     keys are moved into site labels. `has_keep` says whether the user has written the key `keep`, which the model
     cannot show if the key has its default value.
@@ -142,8 +142,8 @@ def to_portable(document: model.Document, *, has_keep: bool = False) -> model.Do
             labels = {**site.labels, **{label: value for label, value in moved.items() if value}}
             sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
-    if rollout is not None and master is not None and _is_new(rollout):
-        stated = {"keep": rollout.keep} if has_keep and only_watches(rollout) else {}
+    if rollout is not None and master is not None and _uses_newer_settings(rollout):
+        stated = {"keep": rollout.keep} if has_keep and has_only_auto_revert(rollout) else {}
         text = msgspec.json.encode(msgspec.to_builtins(rollout) | stated).decode()
         labels = {**sites[master].labels, ROLLOUT_LABEL: text}
         sites[master], rollout = msgspec.structs.replace(sites[master], labels=labels), None
@@ -152,7 +152,7 @@ def to_portable(document: model.Document, *, has_keep: bool = False) -> model.Do
     return msgspec.structs.replace(document, sites=sites, rollout=rollout)
 
 
-def _is_new(rollout: model.Rollout) -> bool:
+def _uses_newer_settings(rollout: model.Rollout) -> bool:
     has_labels = any(str(stage).startswith("label:") for stage in rollout.stages)
     if has_labels or not _RELEASED_STAGE_TIME.fullmatch(rollout.stage_time):
         return True

@@ -20,14 +20,14 @@ _VARIABLE = {"type": "string", "pattern": r"\{var:"}
 def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
     """Return the schema, including the parameters of every role type in the catalogue."""
     kinds = sorted(catalogue)
-    structs = [kind for kind in kinds if _is_described(catalogue[kind])]
+    structs = [kind for kind in kinds if _has_json_schema(catalogue[kind])]
     (flat, compiled, *schemas), components = msgspec.json.schema_components(
         (model.Document, source.SourceDocument, *(catalogue[kind].params for kind in structs)),
         ref_template="#/$defs/{name}",
     )
     components = dict(components)
     params_schemas = {
-        kind: _by_reference(schema, components) for kind, schema in zip(structs, schemas, strict=True)
+        kind: _resolve_ref(schema, components) for kind, schema in zip(structs, schemas, strict=True)
     }
     for kind in kinds:
         if pydantic_params.is_model(catalogue[kind].params):
@@ -36,11 +36,13 @@ def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
         params_schemas.setdefault(kind, {"type": "object"})
     components["Role"] = {
         **components["Role"],
-        "allOf": [_when(kind, params_schemas[kind], own=True) for kind in kinds],
+        "allOf": [_if_type_clause(kind, params_schemas[kind], own=True) for kind in kinds],
     }
     components["Template"] = {
         **components["Template"],
-        "allOf": [_when(kind, _partial(params_schemas[kind]), own=False) for kind in kinds],
+        "allOf": [
+            _if_type_clause(kind, _without_required(params_schemas[kind]), own=False) for kind in kinds
+        ],
     }
     components |= _source_components(components)
     is_flat = {"properties": {"schema": {"const": model.SCHEMA}}, "required": ["schema"]}
@@ -103,7 +105,7 @@ def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str,
     return result
 
 
-def _is_described(role_type: role.RoleType) -> bool:
+def _has_json_schema(role_type: role.RoleType) -> bool:
     """Return whether msgspec can generate a JSON Schema for the parameters of this role type. msgspec supports
     some types only for decoding.
     """
@@ -116,20 +118,20 @@ def _is_described(role_type: role.RoleType) -> bool:
     return True
 
 
-def _by_reference(schema: Mapping[str, Any], components: Mapping[str, Any]) -> Mapping[str, Any]:
+def _resolve_ref(schema: Mapping[str, Any], components: Mapping[str, Any]) -> Mapping[str, Any]:
     name = str(schema.get("$ref", "")).rpartition("/")[2]
     values: Mapping[str, Any] = components.get(name, schema)
     return values
 
 
-def _partial(schema: Mapping[str, Any]) -> Mapping[str, Any]:
+def _without_required(schema: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the schema for a template's parameters. No parameter is required, because roles may add the missing
     ones.
     """
     return {key: value for key, value in schema.items() if key != "required"}
 
 
-def _when(kind: str, params: Mapping[str, Any], *, own: bool) -> dict[str, Any]:
+def _if_type_clause(kind: str, params: Mapping[str, Any], *, own: bool) -> dict[str, Any]:
     """Return a JSON Schema `if`/`then` clause: if a role has the type `kind`, its parameters must match the schema
     `params`. If `own` is set, the clause does not apply to roles that use a template.
     """

@@ -91,7 +91,7 @@ def of_server(expanded: expansion.Expanded, server: names.ServerName) -> frozens
     )
 
 
-def users(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.PlacedRole]]:
+def references_with_roles(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.PlacedRole]]:
     """Yield each secret version in the document, paired with each running role instance that uses it."""
     known: dict[int, frozenset[Reference]] = {}  # equal roles share their parameters
     for roles in expanded.by_server.values():
@@ -103,7 +103,7 @@ def users(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.P
                     yield reference, placed
 
 
-def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
+def newest_versions(expanded: expansion.Expanded) -> dict[str, Reference]:
     """Return the version of each secret that the document uses. If roles use different versions, as they may
     during a migration, return the newest.
     """
@@ -112,7 +112,7 @@ def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
 
 @model.cached_on_argument
 def _in_use(document: model.Document) -> Sequence[Reference]:
-    references = {reference for reference, _placed in users(expansion.expand(document))}
+    references = {reference for reference, _placed in references_with_roles(expansion.expand(document))}
     return sorted(references, key=lambda item: item.version)
 
 

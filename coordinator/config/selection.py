@@ -66,7 +66,9 @@ def select(
     placed = [(server, role.name) for server in sites for role in expanded.by_server.get(server, ())]
     templates = {role: document.roles[role].like or "" for _, role in placed}
     roles = frozenset(
-        role for pattern in name_lists.split(selector.like) for role in _like(templates, pattern)
+        role
+        for pattern in name_lists.split(selector.like)
+        for role in _match_template_or_name(templates, pattern)
     )
     return Selection(
         frozenset(server for server, role in placed if role in roles and server in servers), roles
@@ -131,7 +133,7 @@ def _match_label(
     return labels.keys() - servers if negated else servers
 
 
-def _like(templates: Mapping[names.RoleName, str], pattern: str) -> list[names.RoleName]:
+def _match_template_or_name(templates: Mapping[names.RoleName, str], pattern: str) -> list[names.RoleName]:
     """Return the roles whose template matches the pattern or, if there are none, the roles whose name matches it."""
     roles = [
         role for role, template in templates.items() if template and fnmatch.fnmatchcase(template, pattern)

@@ -63,38 +63,38 @@ class Fault(msgspec.Struct, frozen=True):
 
 def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]:  # noqa: ANN401 any data, any type
     """Yield each place where `value` does not fit the type `kind`."""
-    kind = _plain(kind)
+    kind = _unwrap_type(kind)
     origin = typing.get_origin(kind)
     if kind is Any:
         return
     if origin is Annotated:
         yield from _constraint_faults(value, kind, path)
     elif origin in {typing.Union, types.UnionType}:
-        yield from _union(value, kind, path)
+        yield from _union_faults(value, kind, path)
     elif origin is typing.Literal:
-        yield from _literal(value, typing.get_args(kind), path)
+        yield from _literal_faults(value, typing.get_args(kind), path)
     elif _is_struct(kind):
-        yield from _struct(value, kind, path)
+        yield from _struct_faults(value, kind, path)
     elif origin in {dict, Mapping} and isinstance(value, Mapping):
         for key, item in value.items():
             yield from faults(item, typing.get_args(kind)[1], (*path, key))
-    elif origin in {tuple, list} and isinstance(value, list | tuple) and _of_one_kind(kind):
+    elif origin in {tuple, list} and isinstance(value, list | tuple) and _is_homogeneous_sequence(kind):
         for index, item in enumerate(value):
             yield from faults(item, typing.get_args(kind)[0], (*path, index))
     else:
-        yield from _leaf(value, kind, path)
+        yield from _conversion_faults(value, kind, path)
 
 
-def _plain(kind: Any) -> Any:  # noqa: ANN401
+def _unwrap_type(kind: Any) -> Any:  # noqa: ANN401
     """Return a type without its `NewType` wrappers and descriptive annotations. Annotations that constrain the
     value are kept.
     """
-    while isinstance(kind, typing.NewType) or _only_described(kind):
+    while isinstance(kind, typing.NewType) or _has_no_constraints(kind):
         kind = kind.__supertype__ if isinstance(kind, typing.NewType) else typing.get_args(kind)[0]
     return kind
 
 
-def _only_described(kind: Any) -> bool:  # noqa: ANN401
+def _has_no_constraints(kind: Any) -> bool:  # noqa: ANN401
     if typing.get_origin(kind) is not typing.Annotated:
         return False
     return all(
@@ -104,7 +104,7 @@ def _only_described(kind: Any) -> bool:  # noqa: ANN401
     )
 
 
-def _of_one_kind(kind: Any) -> bool:  # noqa: ANN401
+def _is_homogeneous_sequence(kind: Any) -> bool:  # noqa: ANN401
     arguments = typing.get_args(kind)
     return typing.get_origin(kind) is list or (len(arguments) == 2 and arguments[1] is Ellipsis)
 
@@ -118,7 +118,9 @@ def _constraint_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[F
         has_type_fault = True
         yield _check_suggestion(fault, kind) if fault.path == path else fault
     if not has_type_fault:
-        yield from (_by_example(fault, kind, value) for fault in _leaf(value, kind, path))
+        yield from (
+            _reword_pattern_error(fault, kind, value) for fault in _conversion_faults(value, kind, path)
+        )
 
 
 def _check_suggestion(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
@@ -136,7 +138,7 @@ def _check_suggestion(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
     return fault
 
 
-def _by_example(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN401
+def _reword_pattern_error(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN401
     """Reword an error about a value that does not match a regular expression. The new message describes the
     expected form in words, or shows examples of the type.
     """
@@ -157,7 +159,7 @@ def _examples(kind: Any) -> str:  # noqa: ANN401
     return " or ".join(str(item) for examples in example_lists for item in examples or ())
 
 
-def _union(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
+def _union_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
     others = [item for item in typing.get_args(kind) if item is not types.NoneType]
     if len(others) == 1 and value is not None:
         yield from faults(value, others[0], path)
@@ -174,14 +176,17 @@ def _union(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # no
         example_type = next(
             (item for item in others if typing.get_origin(item) is Annotated and _examples(item)), kind
         )
-        yield from (_by_example(fault, example_type, value) for fault in _leaf(value, kind, path))
+        yield from (
+            _reword_pattern_error(fault, example_type, value)
+            for fault in _conversion_faults(value, kind, path)
+        )
 
 
 def _is_struct(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, msgspec.Struct) and kind.__struct_config__.tag is None
 
 
-def _literal(value: object, known: Collection[str], path: findings.Path) -> Iterator[Fault]:
+def _literal_faults(value: object, known: Collection[str], path: findings.Path) -> Iterator[Fault]:
     if value not in known:
         near = findings.nearest(value, known) if isinstance(value, str) else ""
         hint = f"did you mean {near!r}?" if near else ""
@@ -189,12 +194,14 @@ def _literal(value: object, known: Collection[str], path: findings.Path) -> Iter
         yield Fault(path, message, hint, meant=near or msgspec.UNSET)
 
 
-def _struct(value: object, kind: type[msgspec.Struct], path: findings.Path) -> Iterator[Fault]:
+def _struct_faults(value: object, kind: type[msgspec.Struct], path: findings.Path) -> Iterator[Fault]:
     if not isinstance(value, Mapping):
-        yield from _leaf(value, kind, path)
+        yield from _conversion_faults(value, kind, path)
         return
     result = list(_fields(value, kind, path))
-    yield from result or _leaf(value, kind, path)  # faults that only the struct's __post_init__ finds
+    yield from result or _conversion_faults(
+        value, kind, path
+    )  # faults that only the struct's __post_init__ finds
 
 
 def _fields(value: Mapping[Any, Any], kind: type[msgspec.Struct], path: findings.Path) -> Iterator[Fault]:
@@ -205,38 +212,38 @@ def _fields(value: Mapping[Any, Any], kind: type[msgspec.Struct], path: findings
             yield from faults(item, fields[key].type, (*path, key))
         elif kind.__struct_config__.forbid_unknown_fields:
             near = (
-                shape_hints.same_key(key, fields)
+                shape_hints.equivalent_key(key, fields)
                 or findings.nearest(key, sorted(absent))
                 or findings.nearest(key, fields)
             )
-            hint = f"did you mean {near!r}?" if near else shape_hints.unknown_key(key, fields)
+            hint = f"did you mean {near!r}?" if near else shape_hints.unknown_key_hint(key, fields)
             intended_key = near if near in absent else msgspec.UNSET
             absent.discard(near)
             yield Fault((*path, key), f"unknown key {key!r}", hint, at_key=True, meant=intended_key)
     for name, field in fields.items():
         if field.required and name in absent:
-            hint = shape_hints.missing_key(name, _literals(field.type))
+            hint = shape_hints.missing_key_hint(name, _literals(field.type))
             yield Fault(path, f"the key {name!r} is missing", hint, missing=name)
 
 
 def _literals(kind: Any) -> tuple[str, ...]:  # noqa: ANN401
-    plain = _plain(kind)
+    plain = _unwrap_type(kind)
     return typing.get_args(plain) if typing.get_origin(plain) is typing.Literal else ()
 
 
-def _leaf(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
+def _conversion_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
     try:
         msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
         message, _, dotted = str(error).partition(" - at `$")
         below = parse_path(dotted.rstrip("`"))
-        part = _part(value, below)
+        part = _value_at_path(value, below)
         sentence, _, near = _reword_message(message, part).partition("; did you mean ")
         intended_value, hint = _suggest_value(message, part, (*path, *below))
         yield Fault((*path, *below), sentence, f"did you mean {near}" if near else hint, meant=intended_value)
 
 
-def _part(value: Any, path: findings.Path) -> Any:  # noqa: ANN401 plain data of any shape
+def _value_at_path(value: Any, path: findings.Path) -> Any:  # noqa: ANN401 plain data of any shape
     """Return the nested value at the path that a msgspec error reports. If the path cannot be followed to its end,
     return the last value that was reached.
     """
@@ -287,7 +294,7 @@ def _suggest_value(message: str, value: Any, path: findings.Path) -> tuple[objec
     if wanted == "str" and isinstance(value, bool | int | float):
         text = notation.format_value(value)
         return text, f'write it in quotes: "{text}"'
-    if wanted == "str" and (text := shape_hints.braces(value)):
+    if wanted == "str" and (text := shape_hints.misparsed_placeholder(value)):
         return text, f'write it in quotes: "{text}"'
     if wanted == "object" and value is not None:
         return msgspec.UNSET, shape_hints.map_hint(value, path)
@@ -297,13 +304,13 @@ def _suggest_value(message: str, value: Any, path: findings.Path) -> tuple[objec
     if wanted in _EMPTY and value is None:
         return msgspec.UNSET, f"write an empty {_WORDS[wanted].split()[-1]} as {_EMPTY[wanted]}"
     if wanted in {"int", "float", "bool"} and isinstance(value, str):
-        return _unquoted(value, wanted)
+        return _suggest_unquoted_value(value, wanted)
     if wanted == "int" and isinstance(value, float) and value.is_integer():
         return int(value), f"write it as {int(value)}"
     return msgspec.UNSET, ""
 
 
-def _unquoted(text: str, wanted: str) -> tuple[object, str]:
+def _suggest_unquoted_value(text: str, wanted: str) -> tuple[object, str]:
     """Convert a string to the number or boolean that the author probably meant. Return that value and a hint that
     shows the correct spelling.
     """

@@ -53,24 +53,24 @@ _SETTING = re.compile(r"(\w+)=(.*)", re.DOTALL)
 _SHOWN = 3  # items of a list that a hint repeats
 
 
-def same_key(key: str, known: Collection[str]) -> str:
+def equivalent_key(key: str, known: Collection[str]) -> str:
     """If `key` is the name of a setting in another tool, such as Compose or Kubernetes, return the equivalent
     Tiercast key from `known`. Otherwise, return an empty string.
     """
-    equivalent = _SAME.get(_plain(key), "")
+    equivalent = _SAME.get(_normalize_key(key), "")
     return equivalent if equivalent in known else ""
 
 
-def unknown_key(key: str, known: Collection[str]) -> str:
+def unknown_key_hint(key: str, known: Collection[str]) -> str:
     """Return the hint for a key that resembles no known key."""
-    valid_key, hint = _INSTEAD.get(_plain(key), ("", ""))
+    valid_key, hint = _INSTEAD.get(_normalize_key(key), ("", ""))
     if valid_key in known:
         return hint
     params_hint = "; put the parameters of the role type under `params`" if "params" in known else ""
     return f"the valid keys here are {', '.join(sorted(known))}{params_hint}" if known else ""
 
 
-def missing_key(name: str, words: Sequence[str]) -> str:
+def missing_key_hint(name: str, words: Sequence[str]) -> str:
     """Return the hint for a missing key. `words` are the values that the key may have."""
     return f"{name} must be one of {', '.join(words)}" if words else _MISSING.get(name, "")
 
@@ -82,13 +82,13 @@ def map_hint(value: object, path: findings.Path) -> str:
     if path[:1] == ("structure",):
         return "list each site, its servers and their roles: {central: {c1: [mic1]}}"
     if isinstance(value, list | tuple):
-        return _without_dashes(value)
+        return _list_as_map_hint(value)
     if path[-1:] == ("interfaces",) and isinstance(value, str):
         return f"write it as {{lan: {notation.flow_item(value)}}}"
     return ""
 
 
-def _without_dashes(items: Sequence[Any]) -> str:
+def _list_as_map_hint(items: Sequence[Any]) -> str:
     settings = [_SETTING.fullmatch(item) for item in items[:_SHOWN] if isinstance(item, str)]
     if settings and all(settings):
         written = ", ".join(f"{match[1]}: {_text(match[2])}" for match in settings if match)
@@ -107,7 +107,7 @@ def _text(value: str) -> str:
     return notation.flow_item(value) if value else '""'
 
 
-def braces(value: object) -> str:
+def misparsed_placeholder(value: object) -> str:
     """If YAML has parsed an unquoted placeholder as a map, as in `[--bind, {address}]`, return the placeholder's
     text. Otherwise, return an empty string.
     """
@@ -117,5 +117,5 @@ def braces(value: object) -> str:
     return f"{{{word}}}" if below is None else ""
 
 
-def _plain(key: str) -> str:
+def _normalize_key(key: str) -> str:
     return key.lower().replace("_", "").replace("-", "")

@@ -34,7 +34,7 @@ class SharedSecret(msgspec.Struct, frozen=True):
         return frozenset(user.server for user in self.users if user.server)
 
 
-def connects_programs(users: Collection[_Role], expanded: expansion.Expanded) -> bool:
+def needs_matching_versions(users: Collection[_Role], expanded: expansion.Expanded) -> bool:
     """Return whether the users of a secret may depend on each other's version of it. That is not assumed for the replicas
     of one stateless program, so a staged rollout can try a new key on one of them.
     """
@@ -58,7 +58,7 @@ def rotated_secrets(
                 yield shared
 
 
-def providers(
+def serving_users(
     shared: SharedSecret,
     current: expansion.Expanded,
     wanted: expansion.Expanded,
@@ -87,7 +87,7 @@ def _follows_active(
     wanted: expansion.Expanded,
     promoted: Collection[names.ServerName],
 ) -> bool:
-    instances = active_references.instances(wanted, user)
+    instances = active_references.standby_instances(wanted, user)
     if not instances or not _change_only_secrets(instances, current):
         return False
     standby_group = standby.groups(wanted).get(standby.name_of(user))
@@ -96,10 +96,11 @@ def _follows_active(
 
 def _change_only_secrets(roles: Sequence[_Role], current: expansion.Expanded) -> bool:
     return all(
-        role.name in current.roles and _other_params(current.roles[role.name]) == _other_params(role)
+        role.name in current.roles
+        and _params_without_secrets(current.roles[role.name]) == _params_without_secrets(role)
         for role in roles
     )
 
 
-def _other_params(role: _Role) -> dict[str, object]:
+def _params_without_secrets(role: _Role) -> dict[str, object]:
     return {name: value for name, value in role.params.items() if name != secret_references.PARAMETER}

@@ -34,11 +34,11 @@ def intervals_s(expanded: expansion.Expanded) -> Mapping[names.SiteName, int]:
     """Return the heartbeat interval in seconds of each site whose interval is longer than the default."""
     document = expanded.document
     wanted = {site: seconds for site in document.sites if (seconds := interval_s(document, site))}
-    excluded = with_standbys(expanded) if wanted else {}
+    excluded = sites_with_standbys(expanded) if wanted else {}
     return {site: seconds for site, seconds in wanted.items() if site not in excluded}
 
 
-def with_standbys(expanded: expansion.Expanded) -> Mapping[names.SiteName, names.RoleName]:
+def sites_with_standbys(expanded: expansion.Expanded) -> Mapping[names.SiteName, names.RoleName]:
     """Return the sites that run an instance of a standby set, each with the name of one such role.
 
     These sites must keep the default heartbeat interval. If a coordinator fails, the site relay has to switch to

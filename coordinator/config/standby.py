@@ -88,12 +88,12 @@ def groups(expanded: expansion.Expanded) -> Mapping[str, StandbyGroup]:
     return {name: _build_group(name, roles) for name, roles in sorted(members.items())}
 
 
-def recorded_groups(expanded: expansion.Expanded) -> Mapping[str, StandbyGroup]:
+def groups_by_identity(expanded: expansion.Expanded) -> Mapping[str, StandbyGroup]:
     """Return the standby sets as their voters know them, which is by the identities of the sets and of their roles."""
     members: dict[str, list[expansion.PlacedRole]] = {}
     for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
         if placed.lease:
-            members.setdefault(identity_of(placed), []).append(_as_recorded(placed))
+            members.setdefault(identity_of(placed), []).append(_named_by_identity(placed))
     return {name: _build_group(name, roles) for name, roles in sorted(members.items())}
 
 
@@ -129,7 +129,9 @@ def remaining_group(
         return None
     others = ((one, placed) for one, placed in former.items() if placed is not roles[0])
     independent = tuple(one for one, placed in others if placed and "standby" not in placed.params)
-    return msgspec.structs.replace(_build_group(name, [_as_recorded(roles[0])]), independent=independent)
+    return msgspec.structs.replace(
+        _build_group(name, [_named_by_identity(roles[0])]), independent=independent
+    )
 
 
 def with_previous_instances(contest: StandbyGroup, previous: expansion.Expanded) -> StandbyGroup:
@@ -160,17 +162,17 @@ def identity_of(placed: expansion.PlacedRole) -> str:
     return f"{GROUP}{placed.params.get(expansion.GROUP_IDENTITY) or placed.group}"
 
 
-def _as_recorded(placed: expansion.PlacedRole) -> expansion.PlacedRole:
+def _named_by_identity(placed: expansion.PlacedRole) -> expansion.PlacedRole:
     return placed if placed.identity == placed.name else msgspec.structs.replace(placed, name=placed.identity)
 
 
-def title(name: str) -> str:
+def display_name(name: str) -> str:
     """Return the name of a standby set as users see it, which is the name of its group or its role."""
     return name.removeprefix(GROUP)
 
 
 def _build_group(name: str, roles: list[expansion.PlacedRole]) -> StandbyGroup:
-    ordered = sorted(roles, key=_preference)
+    ordered = sorted(roles, key=_preference_sort_key)
     addresses = {_instance(placed): placed.address for placed in ordered}
     lease_s = max(leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S) for placed in ordered)
     primary_servers = {placed.name: _instance(placed).server for placed in ordered if not placed.second}
@@ -193,5 +195,5 @@ def _instance(placed: expansion.PlacedRole) -> Instance:
     return Instance(placed.server, placed.name)
 
 
-def _preference(placed: expansion.PlacedRole) -> tuple[bool, int, str]:
+def _preference_sort_key(placed: expansion.PlacedRole) -> tuple[bool, int, str]:
     return (placed.second, _LAST if placed.order is None else placed.order, placed.name)

@@ -8,7 +8,7 @@ from coordinator.config import model, networks
 Waits = Mapping[names.ServerName, names.ServerName]
 
 
-def waits(old: model.Document, new: model.Document) -> Waits:
+def takeover_dependencies(old: model.Document, new: model.Document) -> Waits:
     """Map each server that takes over an address to the server that must first release the address. A removed
     server has already released its addresses.
     """

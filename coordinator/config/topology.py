@@ -68,7 +68,7 @@ def roles_by_node(
     groups: dict[tuple[str, str], list[expansion.PlacedRole]] = {}
     for role in expanded.by_server.get(server, ()):
         if role.enabled:
-            groups.setdefault(_group(role), []).append(role)
+            groups.setdefault(_worker_grouping_key(role), []).append(role)
     address = _control_address(expanded.document, server)
     return [(node_name(map(_by_name, roles), address), roles) for roles in groups.values()]
 
@@ -86,7 +86,7 @@ def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
     return names.NodeName(f"{joined[:max_length]}~{tail}@{address}")
 
 
-def shell_name(place: ServerPlacement) -> str:
+def agent_name(place: ServerPlacement) -> str:
     """Return the name of a server agent, in the form `server@address`."""
     return f"{place.server}@{place.control_address}"
 
@@ -117,7 +117,7 @@ def servers_of(document: model.Document, site: names.SiteName) -> tuple[names.Se
     return tuple(sorted(server for server in document.structure.get(site, {}) if server in document.servers))
 
 
-def instances(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[expansion.PlacedRole, ...]:
+def roles_of_type(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[expansion.PlacedRole, ...]:
     """Return the enabled, placed roles of a type, sorted by `order` and then by name. Roles without an order come
     last.
     """
@@ -145,27 +145,31 @@ def parents(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Par
     return tuple(itertools.islice(_parents(expanded, server), PARENTS))
 
 
-def coordinator_parents(expanded: expansion.Expanded) -> tuple[Parent, ...]:
-    """Return the addresses of the coordinators within the master site. For other sites, see `coordinators_from`."""
+def master_site_coordinators(expanded: expansion.Expanded) -> tuple[Parent, ...]:
+    """Return the addresses of the coordinators within the master site. For other sites, see `coordinators_for_site`."""
     return services(expanded, core_params.MIC)
 
 
-def coordinators_from(expanded: expansion.Expanded, site: names.SiteName | None) -> tuple[Parent, ...]:
+def coordinators_for_site(expanded: expansion.Expanded, site: names.SiteName | None) -> tuple[Parent, ...]:
     """Return the addresses at which a server of this site reaches the coordinators. If the site is not known, return
     the public addresses, followed by the addresses within the master site.
     """
-    placed = instances(expanded, core_params.MIC)
-    seen = (_service(role, expanded.document, site) for role in placed)
-    return tuple(dict.fromkeys((*seen, *(() if site in expanded.document.sites else map(_service, placed)))))
+    placed = roles_of_type(expanded, core_params.MIC)
+    seen = (_parent_for_role(role, expanded.document, site) for role in placed)
+    return tuple(
+        dict.fromkeys((*seen, *(() if site in expanded.document.sites else map(_parent_for_role, placed))))
+    )
 
 
-def coordinators_of(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
+def coordinators_for_server(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
     """Return the addresses at which this server reaches the coordinators."""
     server_place = placement_of(expanded.document, server)
-    return coordinators_from(expanded, None if server_place is None else server_place.site)
+    return coordinators_for_site(expanded, None if server_place is None else server_place.site)
 
 
-def agents(document: model.Document, site: names.SiteName, origin: names.SiteName | None) -> Iterator[Parent]:
+def reachable_agents(
+    document: model.Document, site: names.SiteName, origin: names.SiteName | None
+) -> Iterator[Parent]:
     """Yield the server agents of `site` to which a server of the site `origin` can connect."""
     is_reachable = networks.reaches(document, origin, site)
     for server in servers_of(document, site) if is_reachable else ():
@@ -181,29 +185,31 @@ def agents(document: model.Document, site: names.SiteName, origin: names.SiteNam
             yield Parent("shell", server, address, limits.PORT_SHELL)
 
 
-def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
+def site_relays(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
     """Return the relays of this server's site, sorted by `order`."""
     server_place = placement_of(expanded.document, server)
     site = None if server_place is None else server_place.site
-    return tuple(_service(role) for role in instances(expanded, core_params.IC) if role.site == site)
+    return tuple(
+        _parent_for_role(role) for role in roles_of_type(expanded, core_params.IC) if role.site == site
+    )
 
 
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:
     """Return the addresses from which coordinators or site relays serve the configuration. `kind` is `mic` for the
     coordinators, and `ic` for the site relays.
     """
-    return tuple(_service(role) for role in instances(expanded, kind))
+    return tuple(_parent_for_role(role) for role in roles_of_type(expanded, kind))
 
 
 def _parents(expanded: expansion.Expanded, server: names.ServerName) -> Iterator[Parent]:
     document = expanded.document
     server_place = placement_of(document, server)
     own_site = servers_of(document, server_place.site) if server_place else ()
-    yield from (_service(role) for role in _ics(expanded, own_site))
+    yield from (_parent_for_role(role) for role in _ics(expanded, own_site))
     origin = None if server_place is None else server_place.site
-    yield from coordinators_from(expanded, origin)
+    yield from coordinators_for_site(expanded, origin)
     for site in sorted(document.structure, key=lambda site: (site != origin, site)):
-        yield from (agent for agent in agents(document, site, origin) if agent.server != server)
+        yield from (agent for agent in reachable_agents(document, site, origin) if agent.server != server)
 
 
 def _ics(
@@ -215,7 +221,7 @@ def _ics(
     )
 
 
-def _service(
+def _parent_for_role(
     role: expansion.PlacedRole, document: model.Document | None = None, origin: names.SiteName | None = None
 ) -> Parent:
     """Return a coordinator or relay as the site `origin` sees it, or without a document as its own site does."""
@@ -230,7 +236,7 @@ def _control_address(document: model.Document, server: names.ServerName) -> str:
     return expansion.control_address(definition) if definition else ""
 
 
-def _group(role: expansion.PlacedRole) -> tuple[str, str]:
+def _worker_grouping_key(role: expansion.PlacedRole) -> tuple[str, str]:
     if role.type == core_params.MIC or role.separate:
         return ("alone", role.name)
     if role.node is not None:

@@ -51,7 +51,9 @@ def find(
     could not be read.
     """
     document = expanded.document
-    unresolved = {site for site, servers in document.structure.items() if _unresolved(document, servers)}
+    unresolved = {
+        site for site, servers in document.structure.items() if _lists_undefined_roles(document, servers)
+    }
     placed = set(itertools.chain.from_iterable(document.structure.values()))
     misnamed = {"roles"} if unresolved else set[str]()
     misnamed |= {"servers"} if placed - document.servers.keys() else set()
@@ -59,11 +61,15 @@ def find(
     if "sites" in misnamed or any((section,) in lost for section in _OF_ROLES):
         sites = frozenset[str]((*document.sites, *document.structure))
     else:
-        sites = frozenset[str]((*unresolved, *_by_role(expanded), *_by_loss(expanded, lost)))
-    return UnknownParts(tuple(lost), sites, frozenset(misnamed), _misspelt(expanded, catalogue))
+        sites = frozenset[str](
+            (*unresolved, *_sites_with_untyped_roles(expanded), *_sites_with_unreadable_parts(expanded, lost))
+        )
+    return UnknownParts(
+        tuple(lost), sites, frozenset(misnamed), _roles_with_misspelt_type(expanded, catalogue)
+    )
 
 
-def _misspelt(
+def _roles_with_misspelt_type(
     expanded: expansion.Expanded, catalogue: role.Catalogue
 ) -> Mapping[names.RoleTypeName, Sequence[expansion.PlacedRole]]:
     result: dict[names.RoleTypeName, list[expansion.PlacedRole]] = {}
@@ -75,20 +81,22 @@ def _misspelt(
     return result
 
 
-def _unresolved(
+def _lists_undefined_roles(
     document: model.Document, servers: Mapping[names.ServerName, Sequence[names.RoleName]]
 ) -> bool:
     return not all(map(document.roles.__contains__, itertools.chain.from_iterable(servers.values())))
 
 
-def _by_role(expanded: expansion.Expanded) -> Iterator[str]:
+def _sites_with_untyped_roles(expanded: expansion.Expanded) -> Iterator[str]:
     """Yield the sites whose set of role types is uncertain, because one of their roles has no type."""
     return (
         placed.site for placed in expanded.by_type.get(names.RoleTypeName(""), ()) if placed.site is not None
     )
 
 
-def _by_loss(expanded: expansion.Expanded, lost: Sequence[findings.Path]) -> Iterator[str]:
+def _sites_with_unreadable_parts(
+    expanded: expansion.Expanded, lost: Sequence[findings.Path]
+) -> Iterator[str]:
     for path in lost:
         section, name, field = (*map(str, path), "", "", "")[:3]
         if section == "structure":

@@ -39,7 +39,7 @@ def of_document(document: model.Document) -> Templates:
 
 
 def absolute(written: str) -> str:
-    return published_keys.absolute(written).decode()
+    return published_keys.absolute_key(written).decode()
 
 
 def prefix(template: str, site: names.SiteName, server: names.ServerName) -> bytes:

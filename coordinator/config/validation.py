@@ -49,7 +49,7 @@ _RULES: tuple[_Rule, ...] = (
     start_order.check,
     following_jobs.check_placement,
     standbys.check_standby_servers,
-    standbys.takeovers,
+    standbys.warn_unstated_data_need,
     application_boundaries.check_independent,
     placement.check_mics,
     placement.check_ics,
@@ -62,7 +62,7 @@ _RULES: tuple[_Rule, ...] = (
     server_addresses.check_automatic,
     parameters.check_params,
     parameters.warn_nulls,
-    parameters.check_token_ids,
+    parameters.check_no_token_secrets,
     placement.check_domains,
     placement.check_requirements,
     rollouts.check_settings,
@@ -70,8 +70,8 @@ _RULES: tuple[_Rule, ...] = (
     rollouts.check_time_zones,
     site_bandwidth.check,
     site_heartbeats.check,
-    key_prefixes.check_distinct,
-    key_prefixes.check_matched,
+    key_prefixes.check_no_overlap,
+    key_prefixes.warn_unmatched_prefixes,
 )
 _LOCAL: frozenset[_Rule] = frozenset(
     (
@@ -135,8 +135,8 @@ def validate(
         scope.checks.update((key, check) for key, check in last.checks.items() if key[1] in in_use)
     collector = findings.Findings(functools.partial(rule_input.locate, scope, origin))
     # A fault in `structure`, such as a server on two sites, makes it unclear where a role belongs.
-    is_divisible = not lost and _is_well_placed(scope)
-    changed = rule_input.of_changed_servers(scope, earlier) if earlier and is_divisible else scope
+    is_divisible = not lost and _lists_defined_servers_once(scope)
+    changed = rule_input.narrow_to_changed_servers(scope, earlier) if earlier and is_divisible else scope
     passed = set()
     for rule in _RULES:
         reports = collector.reports
@@ -149,6 +149,6 @@ def validate(
     return result
 
 
-def _is_well_placed(scope: rule_input.Scope) -> bool:
+def _lists_defined_servers_once(scope: rule_input.Scope) -> bool:
     """Return whether `structure` lists only defined servers, and each of them once."""
     return sum(map(len, scope.document.structure.values())) == len(scope.places)

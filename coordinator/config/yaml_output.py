@@ -33,7 +33,7 @@ def dump(value: Mapping[str, Any]) -> str:
 def _map(value: Mapping[str, Any], margin: str) -> Iterator[str]:
     """Yield the YAML lines of a mapping, each indented by `margin`."""
     for key, item in value.items():
-        written = _word(key)
+        written = _format_string(key)
         head = f"{margin}{written}:" if len(written) <= _KEY_CHARACTERS else f"{margin}? {written}\n{margin}:"
         yield from _value_lines(head, item, margin)
 
@@ -59,7 +59,7 @@ def _value_lines(head: str, value: Any, margin: str) -> Iterator[str]:  # noqa: 
         yield head
         yield from _list(value, margin + _STEP)
     elif isinstance(value, str) and "\n" in value and value.strip("\n") and not _NOT_IN_BLOCK.search(value):
-        yield f"{head} {_block(value, margin + _STEP)}"
+        yield f"{head} {_literal_block(value, margin + _STEP)}"
     else:
         yield f"{head} {_flow(value)}"
 
@@ -69,7 +69,7 @@ def _fits_a_line(values: Sequence[Any]) -> bool:
     return short and not any(isinstance(item, dict | list) for item in values)
 
 
-def _block(text: str, margin: str) -> str:
+def _literal_block(text: str, margin: str) -> str:
     """Format a multi-line string as a YAML literal block (`|`). The block's header gets the indicators that
     preserve leading spaces and trailing line breaks.
     """
@@ -82,7 +82,7 @@ def _block(text: str, margin: str) -> str:
 
 def _flow(value: Any) -> str:  # noqa: ANN401 a scalar, or a list or map that fits a line
     if isinstance(value, str):
-        return _word(value)
+        return _format_string(value)
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(_flow, value))}]"
     if isinstance(value, float):
@@ -91,16 +91,16 @@ def _flow(value: Any) -> str:  # noqa: ANN401 a scalar, or a list or map that fi
     return msgspec.json.encode(value).decode()
 
 
-def _word(text: str) -> str:
+def _format_string(text: str) -> str:
     """Format a string as a YAML scalar. Quote it unless every YAML parser would read it as a string without
     quotes.
     """
     if _PLAIN.fullmatch(text) and text.lower() not in _MEANS_MORE:
         return text
-    return f'"{_ESCAPED.sub(_as_number, text)}"'
+    return f'"{_ESCAPED.sub(_escape_character, text)}"'
 
 
-def _as_number(match: re.Match[str]) -> str:
+def _escape_character(match: re.Match[str]) -> str:
     character = match[0]
     code = ord(character)
     return _SHORT.get(character) or (

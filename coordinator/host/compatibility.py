@@ -147,7 +147,7 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
     """
     from coordinator.config import references  # noqa: PLC0415 every command imports this module, and few need that one
 
-    texts = references.texts(role.params) if role.type == references.PROCESS else ()
+    texts = references.referencing_strings(role.params) if role.type == references.PROCESS else ()
     placeholders = {match[0] for _path, text in texts for match in _DIFFERING.finditer(text)}
     return sorted(placeholders.union(f"{{{reference}}}" for reference in role.references))
 

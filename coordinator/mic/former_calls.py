@@ -99,7 +99,9 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
     )
     return await plan.run_in_thread_if_large(
         ctx.state,
-        lambda: replica_sets.turns(expansion.expand(document), keep, record.policy.keep_per, promoted),
+        lambda: replica_sets.restart_order(
+            expansion.expand(document), keep, record.policy.keep_per, promoted
+        ),
     )
 
 
@@ -116,7 +118,7 @@ def standby_obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Itera
     for standby_group in standby.groups(new).values():
         roles = {str(one): role for one in standby_group.instances if (role := standby.role_of(old, one))}
         if len({role.contest or role.name for role in roles.values()}) > 1:
-            title = standby.title(standby_group.name)
+            title = standby.display_name(standby_group.name)
             message = f"{wording.listing(roles)} would form the group {title}, but they have not been replicating each other's data"
             step = (
                 "set `enabled: false` for the roles whose data may be replaced, and apply that change first"

@@ -46,10 +46,10 @@ def read(body: bytes, server: names.ServerName, site: names.SiteName | None = No
     """
     entry = _entry(body)
     if server not in entry.sites:
-        entry.sites[server] = excerpts.sites_of(entry.index, server)
+        entry.sites[server] = excerpts.site_of_server(entry.index, server)
     sites = entry.sites[server] | {site} if site else entry.sites[server]
     if sites not in entry.excerpts:
-        entry.excerpts[sites] = excerpts.of_sites(entry.index, sites)
+        entry.excerpts[sites] = excerpts.excerpt_for_sites(entry.index, sites)
     return entry.excerpts[sites]
 
 

@@ -157,7 +157,7 @@ def coordinators(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
     own = home.content.admissions.get(home.identity.server_id)
     if body:
         server = own.content.name if own else site_reader.NO_SERVER
-        result = topology.coordinators_of(site_reader.read(body, server), server)
+        result = topology.coordinators_for_server(site_reader.read(body, server), server)
         if result:
             return tuple(events.Parent(parent.server, parent.address, parent.port) for parent in result)
     parents = () if own is None else own.content.parents

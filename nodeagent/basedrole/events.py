@@ -50,7 +50,7 @@ class DesiredRole(msgspec.Struct, frozen=True):
     @property
     def long_stop_s(self) -> float:
         """How long the role may drain, or 0 if it stops within the usual time."""
-        return long_stops.timeout_s(self.type, self.params)
+        return long_stops.excessive_timeout_s(self.type, self.params)
 
     @property
     def artifacts(self) -> tuple[artifact_references.Reference, ...]:

@@ -332,7 +332,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             raise ValueError(
                 "a command, an environment variable or the working directory contains a NUL character, which is not allowed"
             )
-        artifact_references.check(self.artifacts)
+        artifact_references.validate_parameter(self.artifacts)
         if self.directory and not self.directory.startswith(
             ("/", *(f"{{artifact:{key}}}" for key in self.artifacts))
         ):
@@ -540,6 +540,6 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
 
 def unsupported_params(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
     """Return the durations and sizes that a server with this protocol version does not accept."""
-    is_too_long = protocol < features.LONG_STOP.since and long_stops.timeout_s("process", params)
+    is_too_long = protocol < features.LONG_STOP.since and long_stops.excessive_timeout_s("process", params)
     too_long = (f"stop.timeout={params['stop']['timeout']}",) if is_too_long else ()
     return tuple(dict.fromkeys((*units.unsupported_spellings(params, _WITH_UNITS, protocol), *too_long)))

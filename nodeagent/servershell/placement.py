@@ -48,7 +48,7 @@ def parents(
         listed = (
             topology.parents(expanded, own.name)
             if placed and own is not None
-            else topology.coordinators_from(expanded, None)
+            else topology.coordinators_for_site(expanded, None)
         )
         result += [events.Parent(p.server, p.address, p.port) for p in listed]
     if own is not None:
@@ -66,7 +66,10 @@ def stream_parents(
         return (), ()
     relays, coordinators = (
         tuple(events.Parent(p.server, p.address, p.port) for p in listed)
-        for listed in (topology.ics(expanded, own.name), topology.coordinators_of(expanded, own.name))
+        for listed in (
+            topology.site_relays(expanded, own.name),
+            topology.coordinators_for_server(expanded, own.name),
+        )
     )
     return relays, coordinators
 
@@ -79,5 +82,5 @@ def referrals(
     """
     if own is None or expanded is None:
         return ()
-    listed = (*topology.coordinators_from(expanded, None), *topology.ics(expanded, own.name))
+    listed = (*topology.coordinators_for_site(expanded, None), *topology.site_relays(expanded, own.name))
     return tuple(objects.ParentAddress(p.server, p.address, p.port) for p in listed[: limits.REFERRALS])

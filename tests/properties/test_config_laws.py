@@ -141,9 +141,9 @@ def test_a_role_of_a_node_whose_name_stays_never_restarts_without_a_reason(
     old: model.Document, new: model.Document
 ) -> None:
     for change in diff.difference(old, new, builders.CATALOGUE).roles:
-        if change.action in {diff.Action.HOT, diff.Action.RESTART}:
+        if change.action in {diff.RoleAction.HOT, diff.RoleAction.RESTART}:
             assert change.changes
-        if change.action is diff.Action.HOT:
+        if change.action is diff.RoleAction.HOT:
             assert change.old == change.new
 
 
@@ -159,8 +159,8 @@ def test_a_plan_is_total_and_its_verdict_the_worst(
 ) -> None:
     absent = frozenset(names.ServerName(name) for name in away)
     live = [
-        transition.LiveDocument(names.Version(1, 2), active, frozenset({names.ServerName("c1")})),
-        transition.LiveDocument(names.Version(1, 1), older, absent),
+        transition.DocumentInUse(names.Version(1, 2), active, frozenset({names.ServerName("c1")})),
+        transition.DocumentInUse(names.Version(1, 1), older, absent),
     ]
     both = transition.plan(live, target, builders.CATALOGUE, absent=absent)
     alone = transition.plan(live[:1], target, builders.CATALOGUE, absent=absent)
@@ -203,7 +203,7 @@ def test_a_faulty_document_is_validated_without_an_exception(plain: Any) -> None
     if read.document is None:
         assert findings.has_errors(read.findings)
     else:
-        assert fits(empty_parts.fill(plain))
+        assert fits(empty_parts.fill_empty_keys(plain))
         assert read.findings == reading.check([reading.Source("a.json", text)], builders.CATALOGUE).findings
 
 

@@ -101,8 +101,8 @@ def test_an_excerpt_gives_every_server_and_worker_process_what_the_whole_documen
     groups = standby.groups(whole)
     active = {name: group.instances[-1] for name, group in groups.items()}
     for server in (*whole.document.servers, "unknown"):
-        site = excerpts.of_sites(index, excerpts.sites_of(index, server))
-        for derive in (topology.nodes, topology.ics, topology.coordinators_of):
+        site = excerpts.excerpt_for_sites(index, excerpts.site_of_server(index, server))
+        for derive in (topology.nodes, topology.site_relays, topology.coordinators_for_server):
             assert derive(site, server) == derive(whole, server)
         assert topology.parents(site, server) == topology.parents(whole, server)
         assert site.by_server.get(server) == whole.by_server.get(server)
@@ -111,7 +111,7 @@ def test_an_excerpt_gives_every_server_and_worker_process_what_the_whole_documen
             for name in active_references.referenced_sets(whole, placed):
                 assert standby.groups(site)[name] == groups[name]
         for node in topology.nodes(site, server):
-            own = expansion.expand(model.decode(model.canonical(excerpts.of_worker(site, node))))
+            own = expansion.expand(model.decode(model.canonical(excerpts.excerpt_for_worker(site, node))))
             wanted = follower.desired_roles(whole, server, node.name, active)
             assert node in topology.nodes(own, server)
             assert follower.desired_roles(own, server, node.name, active) == wanted
@@ -173,4 +173,4 @@ def test_a_site_does_not_decode_the_standbys_of_other_sites_that_share_its_templ
         "structure": {"a": {"a1": ["dba"], "a2": []}, "b": {"b1": ["dbb"], "b2": []}},
     }
     index = document_index.build(model.canonical(msgspec.convert(content, model.Document)))
-    assert list(excerpts.of_sites(index, {"a"}).roles) == ["dba"]
+    assert list(excerpts.excerpt_for_sites(index, {"a"}).roles) == ["dba"]

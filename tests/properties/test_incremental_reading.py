@@ -94,7 +94,7 @@ def check_full_and_incremental(files, memo, earlier=None):
 def check_difference(old, new):
     before, after = (expansion.expand(model.decode(model.canonical(one))) for one in (old, new))
     difference = diff.difference(old, new, CATALOGUE)
-    assert difference == diff.between(before, after, CATALOGUE)
+    assert difference == diff.compare_expanded(before, after, CATALOGUE)
     assert diff.apply_difference(difference, diff.running_roles(before)) == diff.running_roles(after)
     nodes = [
         {
@@ -122,7 +122,9 @@ def test_a_series_of_edits_gives_the_same_results_with_and_without_a_memo(edits)
     for before, after in zip(bodies, [*bodies[1:], active], strict=False):
         change = undone.Change(active, bodies[0])
         narrowed = (change.narrow(before), change.narrow(after), change.active, change.target)
-        assert undone.find_paths(*narrowed) == undone.find_paths(before, after, active, bodies[0])
+        assert undone.find_undone_paths(*narrowed) == undone.find_undone_paths(
+            before, after, active, bodies[0]
+        )
 
 
 @pytest.mark.parametrize("template", SYSTEM_EDITS[-2:])

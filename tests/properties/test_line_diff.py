@@ -58,5 +58,5 @@ def test_a_few_changes_of_a_large_text_stay_few() -> None:
     new = list(old)
     for place in range(1, 60_000, 6000):
         new[place] = "changed"
-    regions = line_diff.regions(old, new)
+    regions = line_diff.changed_regions(old, new)
     assert len(regions) == 10

@@ -152,8 +152,8 @@ def _seen(
 ) -> kinds.ObservedState:
     held = mic.member_addresses(expansion.expand(active)) if members is None else members
     everyone = frozenset({*topology.site_by_server(_base())})
-    live = [world.transition.LiveDocument(names.Version(1, 9), active)]
-    live += [world.transition.LiveDocument(names.Version(1, 8), document, everyone) for document in older]
+    live = [world.transition.DocumentInUse(names.Version(1, 9), active)]
+    live += [world.transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in older]
     facts = {mic.FACT: mic.format_members(held)}
     return kinds.ObservedState(
         CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=world.TODAY

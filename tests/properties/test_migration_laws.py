@@ -57,8 +57,8 @@ def changed(draw: st.DrawFn) -> model.Document:
 
 def seen(*documents: model.Document) -> kinds.ObservedState:
     everyone = frozenset(topology.site_by_server(BEFORE))
-    live = [transition.LiveDocument(names.Version(1, 9), documents[0])]
-    live += [transition.LiveDocument(names.Version(1, 8), document, everyone) for document in documents[1:]]
+    live = [transition.DocumentInUse(names.Version(1, 9), documents[0])]
+    live += [transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in documents[1:]]
     return kinds.ObservedState(builders.CATALOGUE, tuple(live))
 
 
@@ -104,11 +104,13 @@ def test_no_step_follows_while_a_server_holds_what_the_step_would_strand(goal: m
 
 @given(changed(), st.booleans())
 def test_what_is_left_out_comes_back_as_it_was(goal: model.Document, servers_too: bool) -> None:
-    left_out = reduction.build((BEFORE, goal), servers_too=servers_too)
+    left_out = reduction.find_omittable_parts((BEFORE, goal), servers_too=servers_too)
     for document in (BEFORE, goal):
         assert left_out.restore(left_out.reduce(document)) == document
 
 
 def test_something_is_left_out() -> None:
-    assert len(reduction.build((BEFORE, BEFORE)).roles) == SITES * SERVERS * 2
-    assert len(reduction.build((BEFORE, BEFORE), servers_too=True).servers) == SITES * (SERVERS - 1)
+    assert len(reduction.find_omittable_parts((BEFORE, BEFORE)).roles) == SITES * SERVERS * 2
+    assert len(reduction.find_omittable_parts((BEFORE, BEFORE), servers_too=True).servers) == SITES * (
+        SERVERS - 1
+    )

@@ -96,7 +96,7 @@ class RelayProcess(process.Process):
     def configured(self, view: role.View) -> None:
         """Where MIC is."""
         expanded = expansion.expand(model.decode(view.body))
-        listed = topology.coordinator_parents(expanded)
+        listed = topology.master_site_coordinators(expanded)
         parents = tuple(events.Parent(p.server, p.address, p.port) for p in listed)
         self.call(lambda now: self.machine.set_parents(parents, now))
 

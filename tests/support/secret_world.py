@@ -72,7 +72,7 @@ class System(shops.Shops):
 
     @property
     def active(self):
-        return secret_references.newest(self.at.ctx.state.expanded).get(NAME)
+        return secret_references.newest_versions(self.at.ctx.state.expanded).get(NAME)
 
     async def respond(self, request):
         carried = join_messages.encode(join_messages.RelayedRequest("", request))

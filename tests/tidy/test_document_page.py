@@ -104,7 +104,7 @@ WORLD: dict[str, dict[str, Any]] = {"D10": {"absent": frozenset({names.ServerNam
 
 
 def plan(change: Any, live: dict[str, Any], **world: Any) -> transition.Plan:
-    before = transition.LiveDocument(names.Version(1, 1), document(), THERE, **live)
+    before = transition.DocumentInUse(names.Version(1, 1), document(), THERE, **live)
     return transition.plan([before], document(change), CATALOGUE, today=TODAY, entry=BY_WS1, **world)
 
 
@@ -117,7 +117,7 @@ def test_a_change_of_the_page_is_rejected_and_passes_with_the_documented_steps(
     assert rule in {refusal.rule for refusal in made.refusals}
     if passes == IN_STEPS:
         goal = document(plain(refused))
-        live = (transition.LiveDocument(names.Version(1, 1), document(), THERE),)
+        live = (transition.DocumentInUse(names.Version(1, 1), document(), THERE),)
         facts = {mic.FACT: "c1=10.1.0.11"}
         observed = kinds.ObservedState(
             CATALOGUE,
@@ -139,7 +139,7 @@ def test_the_overrides_of_the_page_let_a_program_leave_a_lost_server() -> None:
     """Rules D4 and D10 forbid it."""
     there: Any = {"roles": {"web1": {"params": {"stateful": True}}}}
     moved = {**there, "structure": {"north": {"n1": ["icn1"], "n2": ["web1", "web2"]}}}
-    before = transition.LiveDocument(names.Version(1, 1), document(there), THERE)
+    before = transition.DocumentInUse(names.Version(1, 1), document(there), THERE)
     for overrides, refused in ({}, ["D4", "D10"]), (OVERRIDES, []):
         target = document(moved, overrides)
         made = transition.plan(

@@ -64,7 +64,7 @@ async def member_list(call: service.Call) -> Any:
     ctx = call.ctx
     admissions = membership.by_name(ctx.state.content)
     members = []
-    for instance in topology.instances(ctx.state.expanded, core_params.MIC):
+    for instance in topology.roles_of_type(ctx.state.expanded, core_params.MIC):
         assert instance.server is not None, "instances are placed"
         admission = admissions.get(instance.server)
         port = instance.params.get("etcd_port")

@@ -80,7 +80,7 @@ def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str])
     has_jobs = any(target.type in references.JOBS for target in targets)
     job_types = {
         references.BUILTIN_JOB,
-        references.job_type(session.current().catalogue() if has_jobs else ()),
+        references.builtin_job_type_name(session.current().catalogue() if has_jobs else ()),
     }
     remaining = [target for target in targets if target.type not in job_types or target.role in words]
     if not remaining:

@@ -26,7 +26,7 @@ def _to_ordered_builtins(document: model.Document) -> dict[str, Any]:
     in the order in which the document's types declare them.
     """
     plain: dict[str, Any] = msgspec.to_builtins(
-        document if isinstance(document, source.SourceDocument) else upgrade.make_printable(document)
+        document if isinstance(document, source.SourceDocument) else upgrade.make_round_trippable(document)
     )
     order = list(source.SourceDocument.__struct_fields__)
     for section, before in (

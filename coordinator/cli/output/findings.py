@@ -47,7 +47,7 @@ def lines(items: Sequence[faults.Finding], texts: Mapping[str, str]) -> str:
 
 def _render(finding: faults.Finding, text: str) -> str:
     if not text and isinstance(finding, base.Fault):
-        return rendering.render_pointed(finding, finding.text, finding.caret)
+        return rendering.render_finding_with_line(finding, finding.text, finding.caret)
     return rendering.render_finding(finding, text)
 
 

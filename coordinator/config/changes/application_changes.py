@@ -11,7 +11,7 @@ from coordinator.config import application_parts, applications, model
 from coordinator.config.changes import diff
 
 
-def _owners(*documents: model.Document) -> Mapping[str, str]:
+def _application_by_template(*documents: model.Document) -> Mapping[str, str]:
     """Map each template to its application in the last of the documents that has the template."""
     result: dict[str, str] = {}
     for document in documents:
@@ -30,7 +30,7 @@ def restrict_difference(
     """
     if not wanted:
         return difference
-    owners = _owners(*documents)
+    owners = _application_by_template(*documents)
     roles = tuple(one for one in difference.roles if owners.get(one.template, applications.DEFAULT) in wanted)
     servers = difference.servers if applications.DEFAULT in wanted else ()
     if len(roles) == len(difference.roles) and servers == difference.servers:
@@ -42,7 +42,7 @@ def affected_applications(
     difference: diff.Difference, old: model.Document, new: model.Document
 ) -> frozenset[str]:
     """Return the applications that a change from `old` to `new` concerns. There is always at least one."""
-    owners = _owners(old, new)
+    owners = _application_by_template(old, new)
     found = {
         owners.get(template, applications.DEFAULT) for template in {one.template for one in difference.roles}
     }
@@ -54,5 +54,5 @@ def affected_applications(
 
 def reassigned_templates(old: model.Document, new: model.Document) -> Mapping[str, tuple[str, str]]:
     """Return the templates that change their application, each with the old and the new application."""
-    before, after = _owners(old), _owners(new)
+    before, after = _application_by_template(old), _application_by_template(new)
     return {name: (one, after[name]) for name, one in before.items() if after.get(name, one) != one}

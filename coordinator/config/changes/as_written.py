@@ -19,7 +19,7 @@ _SECTIONS = {
 }
 
 
-def difference(stored: diff.Difference) -> diff.Difference:
+def without_internal_labels(stored: diff.Difference) -> diff.Difference:
     """Return a difference without internal labels. A changed `rollout` or `notify` section becomes a changed setting,
     and a rename becomes one change.
     """
@@ -44,7 +44,7 @@ def path(keys: Sequence[str]) -> str:
     return ".".join(keys).replace(f".{_INTERNAL}", ".", 1)
 
 
-def _items(items: Sequence[diff.ItemChange]) -> tuple[diff.ItemChange, ...]:
+def _items(items: Sequence[diff.SiteOrServerChange]) -> tuple[diff.SiteOrServerChange, ...]:
     return tuple(
         msgspec.structs.replace(item, changes=tuple(_changes(item.changes)))
         if any(change.path.startswith(_LABELS) for change in item.changes)
@@ -70,7 +70,9 @@ def _section(values: Sequence[Any]) -> Mapping[str, Any]:
     return {}
 
 
-def _without_section(sites: Sequence[diff.ItemChange], name: str) -> Iterator[diff.ItemChange]:
+def _without_section(
+    sites: Sequence[diff.SiteOrServerChange], name: str
+) -> Iterator[diff.SiteOrServerChange]:
     for site in sites:
         changes = tuple(change for change in site.changes if change.path != name)
         if changes or not site.changes:

@@ -38,7 +38,7 @@ def summary(difference: diff.Difference) -> Summary:
     for server, descriptions in sorted(_by_server(renames.merge_renames(difference)).items()):
         lines.setdefault(_join_parts(descriptions), []).append(server)
     return Summary(
-        _join_parts(_system_parts(as_written.difference(difference))),
+        _join_parts(_system_parts(as_written.without_internal_labels(difference))),
         tuple((line, tuple(server_names)) for line, server_names in lines.items()),
     )
 
@@ -55,7 +55,9 @@ def _system_parts(difference: diff.Difference) -> Iterator[str]:
                 )
     groups: dict[tuple[str, str, str], list[names.RoleName]] = {}
     for change in difference.roles:
-        groups.setdefault((change.action, change.template, _paths(change)), []).append(change.role)
+        groups.setdefault((change.action, change.template, _changed_paths_suffix(change)), []).append(
+            change.role
+        )
     for (action, template, paths), roles in groups.items():
         count = "1 role" if len(roles) == 1 else f"{len(roles)} roles"
         subject = f"{template} ({count})" if template else roles[0] if len(roles) == 1 else count
@@ -70,7 +72,7 @@ def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]
     for item in difference.servers:
         lines_by_server.setdefault(names.ServerName(item.name), []).append(f"server {item.action}")
     for change in difference.roles:
-        description = f"{change.action} {change.template or change.role}{_paths(change)}"
+        description = f"{change.action} {change.template or change.role}{_changed_paths_suffix(change)}"
         for server in dict.fromkeys(
             location.server for location in (change.old, change.new) if location is not None
         ):
@@ -80,8 +82,8 @@ def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]
     return lines_by_server
 
 
-def _paths(change: diff.RoleChange) -> str:
-    if not change.changes or change.action is diff.Action.MOVE:
+def _changed_paths_suffix(change: diff.RoleChange) -> str:
+    if not change.changes or change.action is diff.RoleAction.MOVE:
         return ""
     return _format_paths(tuple([item.path for item in change.changes]))
 

@@ -40,7 +40,7 @@ _PATH = re.compile(r"(?:\{state\}|(?<![\w:/}]))/[\w./{}-]*")
 _NOT_DATA = (".log", ".pid", ".sock", ".lock")
 
 
-class _Copies(msgspec.Struct, frozen=True):
+class _RunningUserRoles(msgspec.Struct, frozen=True):
     """The running roles of one document, other than Tiercast's own."""
 
     roles: Mapping[standby.Instance, _Role]
@@ -49,16 +49,20 @@ class _Copies(msgspec.Struct, frozen=True):
     """The roles by the identity of their standby set. A role without standbys forms its own set."""
 
 
-def obstacles(
-    pair: document_pair.Pair, states: States | None = None, older: Collection[names.ServerName] = ()
+def data_loss_obstacles(
+    pair: document_pair.ChangeRuleInput,
+    states: States | None = None,
+    older: Collection[names.ServerName] = (),
 ) -> Iterator[_Obstacle]:
     """Yield what endangers data in a change. The servers in `older` run a release that starts every revision unchecked."""
     changed = model.changed_names(pair.old.roles, pair.new.roles)
     roles = (one.roles[name] for name in changed for one in (pair.old, pair.new) if name in one.roles)
-    if not any(_has_data(pair, one) or expansion.IDENTITY in one.params for one in _distinct(roles)):
+    if not any(
+        _has_data(pair, one) or expansion.IDENTITY in one.params for one in _distinct_by_params(roles)
+    ):
         return
-    old, new = _copies(pair.old), _copies(pair.new)
-    yield from _shared_identities(pair.new)
+    old, new = _running_user_roles(pair.old), _running_user_roles(pair.new)
+    yield from _duplicate_identity_obstacles(pair.new)
     yield from _merge_obstacles(old, new)
     fresh = _new_sets(old, new)
     for members in old.sets.values():
@@ -71,7 +75,7 @@ def obstacles(
             if not _is_dissolved(pair.old, members, successors):
                 yield _split_obstacle(members, successors)
         elif states is not None:
-            yield from _handed_over(members, successors, states, older)
+            yield from _check_standby_handover(members, successors, states, older)
         for before in members:
             if (after := new.roles.get(_key(before))) is not None:
                 yield from _check_renamed(pair, before, after, older)
@@ -81,7 +85,7 @@ def document_obstacles(
     old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue
 ) -> Iterator[_Obstacle]:
     """Yield what endangers data in a change, as far as the two documents show it."""
-    return obstacles(_pair(old, new, catalogue))
+    return data_loss_obstacles(_pair(old, new, catalogue))
 
 
 def started_sets(old: expansion.Expanded, new: expansion.Expanded) -> list[list[_Role]]:
@@ -90,22 +94,28 @@ def started_sets(old: expansion.Expanded, new: expansion.Expanded) -> list[list[
     roles = (new.roles[name] for name in changed if name not in old.roles or not old.roles[name].running)
     if not any(map(identities.is_stateful, roles)):
         return []
-    return [one for one in _new_sets(_copies(old), _copies(new)) if identities.is_stateful(one[0])]
+    return [
+        one
+        for one in _new_sets(_running_user_roles(old), _running_user_roles(new))
+        if identities.is_stateful(one[0])
+    ]
 
 
 def instances_by_member(
     expanded: expansion.Expanded,
 ) -> Mapping[standby.Instance, frozenset[standby.Instance]]:
     """Return all instances of the data set to which each running program belongs."""
-    sets = (frozenset(map(_key, members)) for members in _copies(expanded).sets.values())
+    sets = (frozenset(map(_key, members)) for members in _running_user_roles(expanded).sets.values())
     return {instance: instances for instances in sets for instance in instances}
 
 
-def risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded) -> str:
+def describe_data_risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded) -> str:
     """Return what endangers the data on one server in a change that the coordinator has not planned, or an empty string."""
-    pair, sets = _pair(old, new, {}), _copies(old).sets
+    pair, sets = _pair(old, new, {}), _running_user_roles(old).sets
     found = [
-        (one.rule, one.message) for one in obstacles(pair) if one.forbids and server in (one.concerns or ())
+        (one.rule, one.message)
+        for one in data_loss_obstacles(pair)
+        if one.forbids and server in (one.concerns or ())
     ]
     found += [
         ("D4", f"{before.name} would move from {before.server} to {after.server} without its data")
@@ -122,7 +132,7 @@ def risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Ex
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning for each standby set that is dissolved, or whose instances get another directory for their data."""
     for standby_group in (
-        standby.recorded_groups(old).values() if expansion.has_parameter(old, "standby") else ()
+        standby.groups_by_identity(old).values() if expansion.has_parameter(old, "standby") else ()
     ):
         pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in standby_group.instances]
         successors = [after for _before, after in pairs if after]
@@ -130,7 +140,9 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
             yield f"{_format_roles(successors)} will no longer form a group, so each will accept writes to its own copy of the data"
         for key in _DIRECTORIES:
             if moved := [
-                after for before, after in pairs if before and after and _moved_key(before, after) == key
+                after
+                for before, after in pairs
+                if before and after and _changed_data_parameter(before, after) == key
             ]:
                 yield (
                     f"the `{key}` of {_format_roles(moved)} changes. An instance whose new directory is empty has no data until it has "
@@ -138,7 +150,7 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
                 )
 
 
-def unguarded_warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+def no_longer_stateful_warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning if programs stop being stateful, because no rule guards their data in later changes."""
     changed = model.changed_names(old.roles, new.roles)
     before, after = ([one.roles[name] for name in changed if name in one.roles] for one in (old, new))
@@ -156,7 +168,7 @@ def incomplete_groups(old: model.Document, new: model.Document, goal: model.Docu
     """
     if not expansion.has_parameter(expansion.expand(goal), "standby"):
         return []
-    before, after, final = (_copies(expansion.expand(one)) for one in (old, new, goal))
+    before, after, final = (_running_user_roles(expansion.expand(one)) for one in (old, new, goal))
     return [
         _title(members)
         for members in final.sets.values()
@@ -166,28 +178,30 @@ def incomplete_groups(old: model.Document, new: model.Document, goal: model.Docu
     ]
 
 
-def _pair(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> document_pair.Pair:
+def _pair(
+    old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue
+) -> document_pair.ChangeRuleInput:
     places, renamed = (
         (topology.site_by_server(one.document) for one in (old, new)),
         identities.renamed_sites(old, new),
     )
-    return document_pair.Pair(
+    return document_pair.ChangeRuleInput(
         old, new, next(places), next(places), renamed, catalogue, frozenset(), None, {}, {}
     )
 
 
-def _new_sets(old: _Copies, new: _Copies) -> list[list[_Role]]:
+def _new_sets(old: _RunningUserRoles, new: _RunningUserRoles) -> list[list[_Role]]:
     return [members for members in new.sets.values() if not any(_key(one) in old.roles for one in members)]
 
 
-def _copies(expanded: expansion.Expanded) -> _Copies:
+def _running_user_roles(expanded: expansion.Expanded) -> _RunningUserRoles:
     running = (
         one for kind, roles in expanded.by_type.items() if kind not in model.CORE_TYPES for one in roles
     )
     roles, sets = {_key(one): one for one in (*running, *expanded.seconds)}, collections.defaultdict(list)
     for placed in roles.values():
         sets[_set_of(placed)].append(placed)
-    return _Copies(roles, sets)
+    return _RunningUserRoles(roles, sets)
 
 
 def _key(placed: _Role) -> standby.Instance:
@@ -199,17 +213,17 @@ def _set_of(placed: _Role) -> str:
     return standby.identity_of(placed) if placed.lease else placed.identity
 
 
-def _distinct(roles: Iterable[_Role]) -> Iterable[_Role]:
+def _distinct_by_params(roles: Iterable[_Role]) -> Iterable[_Role]:
     return {(id(one.params), one.type): one for one in roles}.values()
 
 
-def _has_data(pair: document_pair.Pair, placed: _Role) -> bool:
+def _has_data(pair: document_pair.ChangeRuleInput, placed: _Role) -> bool:
     if placed.type in references.PROGRAMS:
         return identities.is_stateful(placed)
     return placed.type not in model.CORE_TYPES and document_pair.is_stateful(pair, placed)
 
 
-def _shared_identities(new: expansion.Expanded) -> Iterator[_Obstacle]:
+def _duplicate_identity_obstacles(new: expansion.Expanded) -> Iterator[_Obstacle]:
     owners: dict[str, _Role] = {}
     for placed in expansion.programs(new) if expansion.has_parameter(new, expansion.IDENTITY) else ():
         if (other := owners.setdefault(placed.identity, placed)) is not placed:
@@ -221,7 +235,7 @@ def _shared_identities(new: expansion.Expanded) -> Iterator[_Obstacle]:
             yield _Obstacle("D15", f"identity {placed.identity}", message, (step,), lifted=False)
 
 
-def _merge_obstacles(old: _Copies, new: _Copies) -> Iterator[_Obstacle]:
+def _merge_obstacles(old: _RunningUserRoles, new: _RunningUserRoles) -> Iterator[_Obstacle]:
     for members in new.sets.values():
         running = [one for one in members if _key(one) in old.roles] if members[1:] else []
         if len({_set_of(old.roles[_key(one)]) for one in running}) > 1:
@@ -262,7 +276,7 @@ def _split_obstacle(members: list[_Role], successors: list[_Role]) -> _Obstacle:
 
 
 def _check_replaced(
-    pair: document_pair.Pair, members: list[_Role], fresh: list[list[_Role]]
+    pair: document_pair.ChangeRuleInput, members: list[_Role], fresh: list[list[_Role]]
 ) -> Iterator[_Obstacle]:
     """Check a data set of which no copy remains. Removing a data set leaves its data on the servers, and is allowed
     unless other instances take its place.
@@ -287,7 +301,10 @@ def _check_replaced(
             continue
         staying = [one for one in members if one.server in pair.new_places]
         message = f"{_format_roles(successors)} would start without the data of {_format_roles(members)}"
-        steps, forbids = _how_to_state(pair, lost, successors), any(_takes_place(pair, *one) for one in pairs)
+        steps, forbids = (
+            _steps_to_declare_successor(pair, lost, successors),
+            any(_is_declared_successor(pair, *one) for one in pairs),
+        )
         yield _Obstacle(
             "D15",
             _title(members),
@@ -300,11 +317,11 @@ def _check_replaced(
             return
 
 
-def _resembles(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
+def _resembles(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
     """Return whether anything suggests that a new role is meant to continue the work of a removed role."""
     if old.type != new.type:
         return False
-    if _is_namesake(old, new):
+    if _has_same_name_or_set(old, new):
         return True
     assert old.site is not None
     is_new_site = old.site not in pair.new.document.sites and new.site not in pair.old.document.sites
@@ -313,16 +330,16 @@ def _resembles(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
     port = references.port(old.type, old.params)
     return (
         _shares_template(pair, old, new)
-        or (_has_data(pair, new) and _program(old) == _program(new))
+        or (_has_data(pair, new) and _executable(old) == _executable(new))
         or (_has_data(pair, new) and port is not None and port == references.port(new.type, new.params))
     )
 
 
-def _takes_place(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
+def _is_declared_successor(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
     """Return whether the documents declare that two roles that resemble each other run the same program for the same
     site.
     """
-    if _is_namesake(old, new):
+    if _has_same_name_or_set(old, new):
         return True
     assert old.site is not None
     if pair.renamed.get(old.site, old.site) != new.site:
@@ -332,31 +349,33 @@ def _takes_place(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
         if sum(old.address in pair.old.document.servers[one].interfaces.values() for one in servers) < 2:
             return False
     if not _shares_template(pair, old, new):
-        return _code(old) == _code(new)
+        return _program_parameters(old) == _program_parameters(new)
     own = (pair.old.document.roles[old.name].params, pair.new.document.roles[new.name].params)
     return old.params.get("command") == new.params.get("command") or not any("command" in one for one in own)
 
 
-def _is_namesake(old: _Role, new: _Role) -> bool:
+def _has_same_name_or_set(old: _Role, new: _Role) -> bool:
     return old.name == new.name or bool(old.lease and _set_of(old) == _set_of(new))
 
 
-def _shares_template(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
+def _shares_template(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
     template = pair.old.document.roles[old.name].like
     return template is not None and template == pair.new.document.roles[new.name].like
 
 
-def _code(placed: _Role) -> list[object]:
+def _program_parameters(placed: _Role) -> list[object]:
     """Return the parameters that say which program a role runs."""
     return [placed.params.get(name) for name in ("command", "directory", "files", "artifacts")]
 
 
-def _program(placed: _Role) -> object:
+def _executable(placed: _Role) -> object:
     command = placed.params.get("command")
     return command[0] if isinstance(command, list | tuple) and command else None
 
 
-def _how_to_state(pair: document_pair.Pair, lost: _Role, successors: list[_Role]) -> change_rules.Steps:
+def _steps_to_declare_successor(
+    pair: document_pair.ChangeRuleInput, lost: _Role, successors: list[_Role]
+) -> change_rules.Steps:
     new = next((one for one in successors if one.server == lost.server), successors[0])
     if lost.site not in pair.new.document.sites and lost.site not in pair.renamed:
         keeping = f"if the site {new.site} is the former {lost.site}, add `former: [{lost.site}]` to it"
@@ -374,7 +393,7 @@ def _how_to_state(pair: document_pair.Pair, lost: _Role, successors: list[_Role]
     )
 
 
-def _handed_over(
+def _check_standby_handover(
     members: list[_Role], successors: list[_Role], states: States, older: Collection[names.ServerName]
 ) -> Iterator[_Obstacle]:
     """Check a standby set of whose instances only `successors` remain."""
@@ -403,13 +422,13 @@ def _handed_over(
 
 
 def _check_renamed(
-    pair: document_pair.Pair, old: _Role, new: _Role, older: Collection[names.ServerName]
+    pair: document_pair.ChangeRuleInput, old: _Role, new: _Role, older: Collection[names.ServerName]
 ) -> Iterator[_Obstacle]:
     """Check that a role still finds its data after the role or its site has been renamed."""
     if (old.name, old.site) == (new.name, new.site):
         return
-    for path in _paths_with_name(pair, old, new):
-        forbids = _holds_data(old, path)
+    for path in _paths_changed_by_rename(pair, old, new):
+        forbids = _declares_data_at(old, path)
         message = f"{new.name} would no longer find {'its files' if forbids else 'what it wrote earlier'}, because the path {path} depends on a name that changes"
         steps = (f"write the path with the old name, or relative to {{state}}, in the params of {new.name}",)
         yield _Obstacle(
@@ -425,7 +444,7 @@ def _check_renamed(
             yield _Obstacle("D15", old.name, message, (f"upgrade {outdated} first",), lifted=False)
 
 
-def _holds_data(placed: _Role, path: str) -> bool:
+def _declares_data_at(placed: _Role, path: str) -> bool:
     """Return whether a role declares that its data is at a path. Without `data_directory`, the data is in the role's
     working directory or in its state directory.
     """
@@ -435,7 +454,7 @@ def _holds_data(placed: _Role, path: str) -> bool:
     return is_in_state or path in _PATH.findall(str(placed.params.get("directory", "")))
 
 
-def _paths_with_name(pair: document_pair.Pair, old: _Role, new: _Role) -> Iterator[str]:
+def _paths_changed_by_rename(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> Iterator[str]:
     """Yield the paths in the old parameters that become other paths through the rename."""
     changing = [
         word
@@ -446,17 +465,19 @@ def _paths_with_name(pair: document_pair.Pair, old: _Role, new: _Role) -> Iterat
     for path in sorted(before):
         if path in after and any(word in path for word in changing):
             yield path
-        if path not in after and not after.isdisjoint(identities.respellings(path, old, new, pair.renamed)):
+        if path not in after and not after.isdisjoint(
+            identities.renamed_variants(path, old, new, pair.renamed)
+        ):
             yield path
 
 
 def _paths(placed: _Role) -> set[str]:
-    texts = [text for _path, text in references.texts(placed.params)]
+    texts = [text for _path, text in references.referencing_strings(placed.params)]
     texts += [str(placed.params.get(name, "")) for name in _DIRECTORIES]
     return {path for text in texts for path in _PATH.findall(text)}
 
 
-def _moved_key(old: _Role, new: _Role) -> str:
+def _changed_data_parameter(old: _Role, new: _Role) -> str:
     """Return the parameter whose change may separate an instance from its data, or an empty string."""
     key = (
         "data_directory"
@@ -473,7 +494,7 @@ def _servers(roles: Iterable[_Role]) -> frozenset[names.ServerName]:
 
 
 def _title(members: list[_Role]) -> str:
-    return standby.title(members[0].contest) or members[0].name
+    return standby.display_name(members[0].contest) or members[0].name
 
 
 def _format_roles(roles: Collection[_Role]) -> str:

@@ -46,7 +46,7 @@ _ITEMIZED = ("templates", "sites", "servers", "roles", "structure")
 _SECTIONS = tuple(name for name in model.Document.__struct_fields__ if name not in _ITEMIZED)
 
 
-class Action(enum.StrEnum):
+class RoleAction(enum.StrEnum):
     """The action that a change requires for a role."""
 
     START = "start"
@@ -76,7 +76,7 @@ class RoleChange(msgspec.Struct, frozen=True, gc=False):
     """The action that a change requires for one role, and the changed values that cause it."""
 
     role: names.RoleName
-    action: Action
+    action: RoleAction
     old: Placement | None
     new: Placement | None
     changes: tuple[Change, ...] = ()
@@ -98,7 +98,7 @@ class NodeChange(msgspec.Struct, frozen=True, gc=False):
     action: Literal["start", "stop"]
 
 
-class ItemChange(msgspec.Struct, frozen=True):
+class SiteOrServerChange(msgspec.Struct, frozen=True):
     """A site or a server that is added, removed or changed."""
 
     name: str
@@ -110,22 +110,22 @@ class ItemChange(msgspec.Struct, frozen=True):
 class Difference(msgspec.Struct, frozen=True, dict=True):
     """All differences between two documents, sorted by name."""
 
-    sites: tuple[ItemChange, ...] = ()
-    servers: tuple[ItemChange, ...] = ()
+    sites: tuple[SiteOrServerChange, ...] = ()
+    servers: tuple[SiteOrServerChange, ...] = ()
     nodes: tuple[NodeChange, ...] = ()
     roles: tuple[RoleChange, ...] = ()
     settings: tuple[Change, ...] = ()
     """The changes in all sections of the document except `templates`, `sites`, `servers`, `roles` and `structure`."""
     unchanged: int = 0
     """The number of running roles that the change does not affect."""
-    templates: tuple[ItemChange, ...] = ()
-    idle: tuple[ItemChange, ...] = ()
+    templates: tuple[SiteOrServerChange, ...] = ()
+    idle: tuple[SiteOrServerChange, ...] = ()
     """The changes to roles that run under neither the old nor the new document."""
     renamed_sites: tuple[tuple[names.SiteName, names.SiteName], ...] = ()
     """The old and the new name of each renamed site. `sites` lists these names as removed and added."""
 
     @property
-    def unused_templates(self) -> tuple[ItemChange, ...]:
+    def unused_templates(self) -> tuple[SiteOrServerChange, ...]:
         """Return the changed templates that affect no running role."""
         used = {change.template for change in self.roles}
         return tuple(item for item in self.templates if item.name not in used)
@@ -138,7 +138,7 @@ class Difference(msgspec.Struct, frozen=True, dict=True):
         servers.update([change.new.server for change in self.roles if change.new is not None])
         return frozenset(servers)
 
-    def count(self, action: Action) -> int:
+    def count(self, action: RoleAction) -> int:
         """Return the number of roles with this action."""
         return operator.countOf(map(operator.attrgetter("action"), self.roles), action)
 
@@ -174,15 +174,17 @@ def difference(old: model.Document, new: model.Document, catalogue: role.Catalog
     """Return the differences between the documents `old` and `new`. If a changed role has a type that is not in the
     catalogue, the role is assumed to need a restart.
     """
-    return between(expansion.expand(old), expansion.expand(new), catalogue)
+    return compare_expanded(expansion.expand(old), expansion.expand(new), catalogue)
 
 
-def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Difference:
+def compare_expanded(
+    old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue
+) -> Difference:
     """Return the differences from `old` to `new`, as `difference` does, for documents that are already expanded."""
     servers = _changed_servers(old, new)
     edited = servers | model.changed_names(old.document.servers, new.document.servers)
     clients = list(active_references.clients_of_changed_instances(old, new, edited))
-    hidden = {one.name: active_references.hidden_changes(old, new, one.name) for one in clients}
+    hidden = {one.name: active_references.changes_after_failover(old, new, one.name) for one in clients}
     servers |= {one.server for one in clients if one.server}
     old_placements, new_placements = _placements(old, servers), _placements(new, servers)
     before, after, comparer = running_roles(old), running_roles(new), _Comparer(catalogue, hidden)
@@ -205,14 +207,14 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
         if name not in before and name not in after
     }
     return Difference(
-        sites=_sites(old.document, new.document),
-        servers=_servers(old.document, new.document),
-        nodes=tuple(_nodes(old_placements, new_placements)),
+        sites=_site_changes(old.document, new.document),
+        servers=_server_changes(old.document, new.document),
+        nodes=tuple(_worker_process_changes(old_placements, new_placements)),
         roles=changes,
-        settings=_settings(old.document, new.document),
+        settings=_setting_changes(old.document, new.document),
         unchanged=len(after) - sum(change.placed is not None for change in changes),
-        templates=_items(old.document.templates, new.document.templates),
-        idle=_items(
+        templates=_item_changes(old.document.templates, new.document.templates),
+        idle=_item_changes(
             {name: old.document.roles[name] for name in idle if name in old.document.roles},
             {name: new.document.roles[name] for name in idle if name in new.document.roles},
         ),
@@ -271,7 +273,7 @@ class _Comparer:
     def __init__(
         self, catalogue: role.Catalogue, hidden: Mapping[names.RoleName, Mapping[str, tuple[str, str]]]
     ) -> None:
-        """`hidden` holds the result of `active_references.hidden_changes` for each role that may have any."""
+        """`hidden` holds the result of `active_references.changes_after_failover` for each role that may have any."""
         self._catalogue, self._hidden = catalogue, hidden
         self._changes: dict[tuple[int, int], tuple[Change, ...]] = {}
         self._is_hot: dict[Hashable, bool] = {}
@@ -285,11 +287,11 @@ class _Comparer:
     ) -> RoleChange | None:
         if old is None:
             assert new is not None
-            return RoleChange(new.name, Action.START, *placements, placed=new, template=template)
+            return RoleChange(new.name, RoleAction.START, *placements, placed=new, template=template)
         if new is None:
             return RoleChange(
                 old.name,
-                Action.STOP,
+                RoleAction.STOP,
                 *placements,
                 keeps=_data_folder(old, self._catalogue),
                 template=template,
@@ -308,31 +310,31 @@ class _Comparer:
             self._changes[params] = () if is_same else tuple(changed_values(old.params, new.params, "params"))
         changes = (*_changed_fields(old, new, (placements[0], placements[1])), *self._changes[params])
         action = self.action(old, new, renamed=placements[0].node != placements[1].node)
-        keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
+        keeps = _data_folder(old, self._catalogue) if action is RoleAction.MOVE else ""
         return RoleChange(new.name, action, *placements, changes, placed, keeps, template)
 
-    def action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> Action:
+    def action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> RoleAction:
         if old.server != new.server:
-            return Action.MOVE
+            return RoleAction.MOVE
         if renamed or _needs_restart(old) != _needs_restart(new):
-            return Action.RESTART
+            return RoleAction.RESTART
         if new.refresh not in {"", old.refresh} and new.type not in references.JOBS:
-            return Action.RESTART
-        key = (new.type, _running_key(old), _running_key(new))
+            return RoleAction.RESTART
+        key = (new.type, _effective_params_key(old), _effective_params_key(new))
         if key not in self._is_hot:
             before, after = old.running_params, new.running_params
             self._is_hot[key] = before == after or _reloads_in_place(
                 before, after, self._catalogue.get(new.type)
             )
-        return Action.HOT if self._is_hot[key] else Action.RESTART
+        return RoleAction.HOT if self._is_hot[key] else RoleAction.RESTART
 
 
 def needs_restart(old: expansion.PlacedRole, new: expansion.PlacedRole, catalogue: role.Catalogue) -> bool:
     """Return whether a role that stays in its worker process restarts for its new definition."""
-    return _Comparer(catalogue, {}).action(old, new, renamed=False) is Action.RESTART
+    return _Comparer(catalogue, {}).action(old, new, renamed=False) is RoleAction.RESTART
 
 
-def _running_key(placed: expansion.PlacedRole) -> Hashable:
+def _effective_params_key(placed: expansion.PlacedRole) -> Hashable:
     """Return a key that two roles of one type share only if they run with the same parameters."""
     return id(placed.params), placed.lease, *placed.references.items()
 
@@ -363,7 +365,7 @@ def _reloads_in_place(old: expansion.Params, new: expansion.Params, role_type: r
         return False
 
 
-def _nodes(old: Placements, new: Placements) -> Iterator[NodeChange]:
+def _worker_process_changes(old: Placements, new: Placements) -> Iterator[NodeChange]:
     before, after = set(map(_node_of, old.values())), set(map(_node_of, new.values()))
     by_server: dict[names.ServerName, list[names.NodeName]] = {}
     for server, node in before ^ after:
@@ -373,48 +375,56 @@ def _nodes(old: Placements, new: Placements) -> Iterator[NodeChange]:
             yield NodeChange(node, server, "start" if (server, node) in after else "stop")
 
 
-def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> tuple[ItemChange, ...]:
+def _item_changes(
+    old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]
+) -> tuple[SiteOrServerChange, ...]:
     return tuple(
         change
         for name in sorted(model.changed_names(old, new))
-        if (change := _item(name, old.get(name), new.get(name)))
+        if (change := _compare_item(name, old.get(name), new.get(name)))
     )
 
 
-def _sites(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
+def _site_changes(old: model.Document, new: model.Document) -> tuple[SiteOrServerChange, ...]:
     """Return the changed sites. A change of the release is listed for the servers instead."""
-    return _items(*(release_labels.labelled_sites(one, release_labels.Releases()) for one in (old, new)))
+    return _item_changes(
+        *(release_labels.labelled_sites(one, release_labels.Releases()) for one in (old, new))
+    )
 
 
-def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
+def _server_changes(old: model.Document, new: model.Document) -> tuple[SiteOrServerChange, ...]:
     """Return the changed servers. A server that only moves to another site also counts as changed."""
-    result = {item.name: item for item in _items(old.servers, new.servers)}
+    result = {item.name: item for item in _item_changes(old.servers, new.servers)}
     before, after = topology.site_by_server(old), topology.site_by_server(new)
     for name in model.changed_names(before, after):
         if name in old.servers and name in new.servers:
             site_change = Change("site", before.get(name), after.get(name))
             existing = result.get(name)
-            result[name] = ItemChange(name, "changed", (site_change, *(existing.changes if existing else ())))
+            result[name] = SiteOrServerChange(
+                name, "changed", (site_change, *(existing.changes if existing else ()))
+            )
     versions = [release_labels.version(release_labels.current(one)) or None for one in (old, new)]
     for name in before.keys() & after.keys() if versions[0] != versions[1] else ():
         earlier = result[name].changes if name in result else ()
-        result[name] = ItemChange(name, "changed", (*earlier, Change("tiercast", versions[0], versions[1])))
+        result[name] = SiteOrServerChange(
+            name, "changed", (*earlier, Change("tiercast", versions[0], versions[1]))
+        )
     return tuple(result[name] for name in sorted(result))
 
 
-def _item(name: str, old: model.Struct | None, new: model.Struct | None) -> ItemChange | None:
+def _compare_item(name: str, old: model.Struct | None, new: model.Struct | None) -> SiteOrServerChange | None:
     if old == new:
         return None
     if old is None:
-        return ItemChange(name, "added")
+        return SiteOrServerChange(name, "added")
     if new is None:
-        return ItemChange(name, "removed")
-    return ItemChange(
+        return SiteOrServerChange(name, "removed")
+    return SiteOrServerChange(
         name, "changed", tuple(changed_values(msgspec.to_builtins(old), msgspec.to_builtins(new)))
     )
 
 
-def _settings(old: model.Document, new: model.Document) -> tuple[Change, ...]:
+def _setting_changes(old: model.Document, new: model.Document) -> tuple[Change, ...]:
     before = {section: msgspec.to_builtins(getattr(old, section)) for section in _SECTIONS}
     after = {section: msgspec.to_builtins(getattr(new, section)) for section in _SECTIONS}
     return tuple(changed_values(before, after))

@@ -48,17 +48,17 @@ class Rendered(msgspec.Struct, frozen=True):
 
 def plan(made: transition.Plan, *, full: bool) -> Rendered:
     """Format a plan for an API response."""
-    page = rendering.plan_page(made, full=full, room=limits.PLAN_TEXT_BYTES)
-    return Rendered(page.text, page.left_out, of_plan(made, limits.PLAN_BYTES))
+    page = rendering.render_plan_with_omissions(made, full=full, room=limits.PLAN_TEXT_BYTES)
+    return Rendered(page.text, page.left_out, encode_plan_json(made, limits.PLAN_BYTES))
 
 
-def difference(difference: diff.Difference, *, full: bool) -> Rendered:
+def render_difference(difference: diff.Difference, *, full: bool) -> Rendered:
     """Format a difference for an API response."""
-    page = rendering.difference_page(difference, full=full, room=limits.PLAN_TEXT_BYTES)
-    return Rendered(page.text, page.left_out, of_difference(difference, limits.PLAN_BYTES))
+    page = rendering.render_diff_with_omissions(difference, full=full, room=limits.PLAN_TEXT_BYTES)
+    return Rendered(page.text, page.left_out, encode_difference_json(difference, limits.PLAN_BYTES))
 
 
-def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
+def encode_plan_json(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     """Encode a plan as JSON, shortened to about `room_bytes` if it is larger."""
     budget = _SizeBudget(room_bytes)
     refusals, warnings = (
@@ -66,7 +66,10 @@ def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
         budget.take_fitting("warnings", made.warnings),
     )
     renames = budget.take_fitting("renames", made.renames)
-    absent, differs = budget.take_fitting("absent", made.absent), _difference(made.difference, budget)
+    absent, differs = (
+        budget.take_fitting("absent", made.absent),
+        _truncate_difference(made.difference, budget),
+    )
     if not budget.left_out:
         return msgspec.Raw(msgspec.json.encode(msgspec.structs.replace(made, difference=differs)))
     short = _Plan(
@@ -75,17 +78,17 @@ def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     return msgspec.Raw(msgspec.json.encode(short))
 
 
-def of_difference(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
+def encode_difference_json(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
     """Encode a difference as JSON, shortened to about `room_bytes` if it is larger."""
     budget = _SizeBudget(room_bytes)
-    short = _difference(difference, budget)
+    short = _truncate_difference(difference, budget)
     if budget.left_out:
         return msgspec.Raw(msgspec.json.encode(_Short(**_fields(short), left_out=budget.left_out)))
     return msgspec.Raw(msgspec.json.encode(short))
 
 
-def _difference(difference: diff.Difference, budget: "_SizeBudget") -> _Difference:
-    fields, written = _fields(difference), as_written.difference(difference)
+def _truncate_difference(difference: diff.Difference, budget: "_SizeBudget") -> _Difference:
+    fields, written = _fields(difference), as_written.without_internal_labels(difference)
     groups = budget.groups(group_summary.summaries(written))
     for name in ("sites", "servers", "settings", "templates", "idle", "renamed_sites"):
         fields[name] = budget.take_fitting(name, getattr(difference, name))

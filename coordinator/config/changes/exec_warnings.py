@@ -6,21 +6,23 @@ from coordinator.config import core_params, exec_policy, expansion
 from coordinator.support import wording
 
 
-def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+def coordinator_exec_warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning if `new` allows commands on a coordinator's server, under other terms than `old`."""
-    before = _exposed_servers(old)
-    if changed := sorted(server for server, _ in _exposed_servers(new) - before):
+    before = _exec_enabled_coordinators(old)
+    if changed := sorted(server for server, _ in _exec_enabled_coordinators(new) - before):
         yield (
             f"`exec` reaches the coordinator on {wording.listing(changed)}, where a command that runs as root or as the "
             "server agent's user can read the CA key and every secret; set `exec: false` for the master site to prevent that"
         )
 
 
-def _exposed_servers(expanded: expansion.Expanded) -> set[tuple[str, exec_policy.Consent]]:
+def _exec_enabled_coordinators(
+    expanded: expansion.Expanded,
+) -> set[tuple[str, exec_policy.SiteExecPermissions]]:
     return {
         (placed.server, consent)
         for placed in expanded.by_type.get(core_params.MIC, ())
         if placed.server
         and placed.site
-        and (consent := exec_policy.consent(expanded.document, placed.site)).user
+        and (consent := exec_policy.site_permissions(expanded.document, placed.site)).user
     }

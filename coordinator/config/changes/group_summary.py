@@ -18,7 +18,7 @@ VALUES = 8  # changed values of one group
 Kind = Literal["site", "server", "setting", "template", "inactive role", "role"]
 
 
-class Value(msgspec.Struct, frozen=True):
+class DisplayedValueChange(msgspec.Struct, frozen=True):
     """A changed value as JSON text. `old` and `new` are None if the value is not displayed."""
 
     path: str
@@ -34,27 +34,29 @@ class Summary(msgspec.Struct, frozen=True):
     action: str
     count: int
     examples: tuple[str, ...]
-    changes: tuple[Value, ...]
+    changes: tuple[DisplayedValueChange, ...]
     sites: int = 0
     note: str = ""
 
 
 def summaries(difference: diff.Difference) -> Iterator[Summary]:
     """Yield one summary for each group of identical changes, in the order of the text plan."""
-    yield from _items("site", difference.sites)
-    yield from _items("server", difference.servers)
+    yield from _summarize_items("site", difference.sites)
+    yield from _summarize_items("server", difference.servers)
     for change in difference.settings:
         yield Summary("setting", change.path.partition(".")[0], "changed", 1, (), (_value(change),))
-    yield from _items("template", difference.unused_templates)
-    yield from _items("inactive role", difference.idle)
-    yield from map(_roles, groups.of_roles(difference))
+    yield from _summarize_items("template", difference.unused_templates)
+    yield from _summarize_items("inactive role", difference.idle)
+    yield from map(_summarize_role_group, groups.of_roles(difference))
 
 
-def _items(kind: Kind, items: Sequence[diff.ItemChange]) -> Iterator[Summary]:
-    for group in groups.of_items(items):
+def _summarize_items(kind: Kind, items: Sequence[diff.SiteOrServerChange]) -> Iterator[Summary]:
+    for group in groups.group_item_changes(items):
         first = group[0]
         values = tuple(
-            _value(change) if all(change in item.changes for item in group) else Value(change.path)
+            _value(change)
+            if all(change in item.changes for item in group)
+            else DisplayedValueChange(change.path)
             for change in first.changes[:VALUES]
         )
         name = first.name if len(group) == 1 else f"{kind}s"
@@ -67,13 +69,13 @@ def _items(kind: Kind, items: Sequence[diff.ItemChange]) -> Iterator[Summary]:
         yield Summary(kind, name, first.action, len(group), examples, values, note=note)
 
 
-def _roles(group: groups.Group) -> Summary:
+def _summarize_role_group(group: groups.Group) -> Summary:
     first = group.changes[0]
     site = groups.placement_of(first).site
     values = tuple(
         _value(change)
         if all(change in other.changes for other in group.changes)
-        else Value(groups.general_path(change, site))
+        else DisplayedValueChange(groups.site_independent_path(change, site))
         for change in first.changes[:VALUES]
     )
     notes = (
@@ -100,8 +102,8 @@ def _total_note(changes: Sequence[diff.Change]) -> str:
     return f"{len(changes)} values change in total." if len(changes) > VALUES else ""
 
 
-def _value(change: diff.Change) -> Value:
-    old, new = text_changes.inline(change.old), text_changes.inline(change.new)
+def _value(change: diff.Change) -> DisplayedValueChange:
+    old, new = text_changes.format_inline(change.old), text_changes.format_inline(change.new)
     if old is None or new is None or redaction.is_secret_name(change.path.rpartition(".")[2]):
-        return Value(change.path)
-    return Value(change.path, old, new)
+        return DisplayedValueChange(change.path)
+    return DisplayedValueChange(change.path, old, new)

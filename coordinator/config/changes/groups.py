@@ -30,7 +30,7 @@ class Group(msgspec.Struct, frozen=True):
     @property
     def name(self) -> str:
         """Return the name of the roles' template. If they have none, return their common name or type."""
-        return _kind(self.changes[0])
+        return _template_or_generic_name(self.changes[0])
 
     @property
     def site_count(self) -> int:
@@ -55,9 +55,11 @@ def of_roles(difference: diff.Difference) -> Sequence[Group]:
         paths, values = tuple(map(_path_of, change.changes)), tuple[str, ...]()
         if not _OF_THE_PLACE.issuperset(paths):
             site = placement_of(change).site
-            paths = tuple([general_path(item, site) for item in change.changes])
+            paths = tuple([site_independent_path(item, site) for item in change.changes])
             values = tuple([grouping_key(item, site, shared) for item in change.changes])
-        alike.setdefault((change.action, _kind(change), paths), {}).setdefault(values, []).append(change)
+        alike.setdefault((change.action, _template_or_generic_name(change), paths), {}).setdefault(
+            values, []
+        ).append(change)
     result: list[Group] = []
     for variants in alike.values():
         result += [Group(same) for same in variants.values() if len(same) >= SMALLEST]
@@ -69,7 +71,7 @@ def of_roles(difference: diff.Difference) -> Sequence[Group]:
         )
     result.sort(
         key=lambda group: (
-            group.changes[0].action is not diff.Action.STOP,
+            group.changes[0].action is not diff.RoleAction.STOP,
             len(group.changes),
             group.changes[0].role,
         )
@@ -77,12 +79,12 @@ def of_roles(difference: diff.Difference) -> Sequence[Group]:
     return result
 
 
-def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
+def group_item_changes(items: Iterable[diff.SiteOrServerChange]) -> list[list[diff.SiteOrServerChange]]:
     """Group identical changes to sites, to servers, or to roles that are not running. Changes are identical if they
     have the same action and the same changed fields. Removals come first, followed by the other groups from
     smallest to largest.
     """
-    alike: dict[Hashable, list[diff.ItemChange]] = {}
+    alike: dict[Hashable, list[diff.SiteOrServerChange]] = {}
     for item in items:
         alike.setdefault((item.action, *map(_path_of, item.changes)), []).append(item)
     result = [
@@ -93,7 +95,7 @@ def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
     return sorted(result, key=lambda group: (group[0].action != "removed", len(group), group[0].name))
 
 
-def general_path(change: diff.Change, site: str) -> str:
+def site_independent_path(change: diff.Change, site: str) -> str:
     """Return the path of a changed value in a form that is the same on every site. In a reference such as
     `{address:b001-pg}`, the site's name is replaced with `*`.
     """
@@ -159,7 +161,7 @@ def _without_common(
     return old[start : len(old) - end], new[start : len(new) - end]
 
 
-def _kind(change: diff.RoleChange) -> str:
+def _template_or_generic_name(change: diff.RoleChange) -> str:
     if change.template:
         return change.template
     place = placement_of(change)

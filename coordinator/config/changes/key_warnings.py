@@ -40,12 +40,13 @@ def warnings(
 def _unpublished_prefixes(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield each prefix of a role's `keys` under which less is published than before."""
     before, after = (
-        functools.cache(functools.partial(published_keys.of_site, one.document)) for one in (old, new)
+        functools.cache(functools.partial(published_keys.prefixes_for_site, one.document))
+        for one in (old, new)
     )
     programs = (placed for kind in references.PROGRAMS for placed in new.by_type.get(kind, ()))
     for placed in (*programs, *new.seconds):
         for prefix in placed.params.get("keys") or ():
-            wanted = (published_keys.absolute(prefix),)
+            wanted = (published_keys.absolute_key(prefix),)
             had, has = (published_keys.intersection(wanted, sites(placed.site)) for sites in (before, after))
             if not all(part.startswith(has) for part in had):
                 yield f"{placed.name} ({prefix})"

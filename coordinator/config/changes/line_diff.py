@@ -27,10 +27,10 @@ def unified(old: Sequence[str], new: Sequence[str]) -> tuple[str, ...]:
     """Return the unified diff of two lists of lines: the hunks with their `@@` lines, but without the file name
     header.
     """
-    return tuple(line for hunk in _hunks(regions(old, new)) for line in _hunk_lines(old, new, hunk))
+    return tuple(line for hunk in _hunks(changed_regions(old, new)) for line in _hunk_lines(old, new, hunk))
 
 
-def regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
+def changed_regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
     """Return the line ranges in which the old and the new text differ, in order. Adjacent ranges are merged."""
     result: list[Region] = []
     waiting = [((0, len(old), 0, len(new)), DEPTH)]
@@ -38,13 +38,13 @@ def regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
         region, depth = waiting.pop()
         region = a1, a2, b1, b2 = _trim_common(old, new, region)
         if a1 == a2 or b1 == b2:
-            _add(result, region)
+            _append_or_merge_region(result, region)
         elif (a2 - a1) * (b2 - b1) <= SMALL:
             matcher = difflib.SequenceMatcher(None, old[a1:a2], new[b1:b2], autojunk=False)
             for tag, i1, i2, j1, j2 in matcher.get_opcodes():
                 if tag != "equal":
-                    _add(result, (a1 + i1, a1 + i2, b1 + j1, b1 + j2))
-        elif depth and (anchors := _anchors(old, new, region)):
+                    _append_or_merge_region(result, (a1 + i1, a1 + i2, b1 + j1, b1 + j2))
+        elif depth and (anchors := _unique_common_lines(old, new, region)):
             starts = [(a1, b1), *((a + 1, b + 1) for a, b in anchors)]
             ends = [*anchors, (a2, b2)]
             parts = [(a, c, b, d) for (a, b), (c, d) in zip(starts, ends, strict=True)]
@@ -52,13 +52,13 @@ def regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
         elif a2 - a1 == b2 - b1:  # nothing but repeated lines: compared place by place
             for place in range(a2 - a1):
                 if old[a1 + place] != new[b1 + place]:
-                    _add(result, (a1 + place, a1 + place + 1, b1 + place, b1 + place + 1))
+                    _append_or_merge_region(result, (a1 + place, a1 + place + 1, b1 + place, b1 + place + 1))
         else:
-            _add(result, region)
+            _append_or_merge_region(result, region)
     return result
 
 
-def _add(items: list[Region], region: Region) -> None:
+def _append_or_merge_region(items: list[Region], region: Region) -> None:
     a1, a2, b1, b2 = region
     if a1 == a2 and b1 == b2:
         return
@@ -78,7 +78,7 @@ def _trim_common(old: Sequence[str], new: Sequence[str], region: Region) -> Regi
     return a1, a2, b1, b2
 
 
-def _anchors(old: Sequence[str], new: Sequence[str], region: Region) -> list[tuple[int, int]]:
+def _unique_common_lines(old: Sequence[str], new: Sequence[str], region: Region) -> list[tuple[int, int]]:
     """Return the longest sequence of lines that occur exactly once on each side and in the same order."""
     a1, a2, b1, b2 = region
     once = {line for line, count in collections.Counter(old[a1:a2]).items() if count == 1}
@@ -132,7 +132,7 @@ def _hunks(items: Sequence[Region]) -> Iterator[list[Region]]:
 def _hunk_lines(old: Sequence[str], new: Sequence[str], hunk: Sequence[Region]) -> Iterator[str]:
     before = min(CONTEXT, hunk[0][0])
     after = min(CONTEXT, len(old) - hunk[-1][1])
-    yield f"@@ -{_range(hunk[0][0] - before, hunk[-1][1] + after)} +{_range(hunk[0][2] - before, hunk[-1][3] + after)} @@"
+    yield f"@@ -{_format_hunk_range(hunk[0][0] - before, hunk[-1][1] + after)} +{_format_hunk_range(hunk[0][2] - before, hunk[-1][3] + after)} @@"
     place = hunk[0][0] - before
     for a1, a2, b1, b2 in hunk:
         yield from (f" {line}" for line in old[place:a1])
@@ -142,7 +142,7 @@ def _hunk_lines(old: Sequence[str], new: Sequence[str], hunk: Sequence[Region]) 
     yield from (f" {line}" for line in old[place : place + after])
 
 
-def _range(start: int, end: int) -> str:
+def _format_hunk_range(start: int, end: int) -> str:
     """Format a line range for the `@@` header of a diff hunk. Lines are numbered from 1, and an empty range is
     given by the number of the preceding line.
     """

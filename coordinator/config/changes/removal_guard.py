@@ -49,7 +49,7 @@ class Removals(msgspec.Struct, frozen=True):
         return " and ".join([", ".join(parts[:-1]), parts[-1]] if len(parts) > 1 else parts)
 
 
-def removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
+def count_removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
     """Count what the change from `old` to `new` removes."""
     before, after, difference = (
         topology.site_by_server(old),
@@ -63,10 +63,10 @@ def removals(old: model.Document, new: model.Document, difference: diff.Differen
             site for site, servers in old.structure.items() if not _site_remains(site, servers, new, staying)
         )
     )
-    stopped = [change for change in difference.roles if change.action is diff.Action.STOP]
+    stopped = [change for change in difference.roles if change.action is diff.RoleAction.STOP]
     roles = sum(change.old is not None and change.old.server not in removed_servers for change in stopped)
     empty = sum(not old.structure[site] for site in sites)
-    fewer_roles = len(stopped) - difference.count(diff.Action.START)
+    fewer_roles = len(stopped) - difference.count(diff.RoleAction.START)
     return Removals(
         sites,
         len(removed_servers),

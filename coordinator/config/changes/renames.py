@@ -25,26 +25,30 @@ def merge_renames(stored: diff.Difference) -> diff.Difference:
     stopping = {
         (change.old.server, change.keeps or _replace_site_name(change.role, change.old.site, sites)): change
         for change in stored.roles
-        if change.action is diff.Action.STOP and change.old
+        if change.action is diff.RoleAction.STOP and change.old
     }
     if not (sites or stopping):
         return stored
     roles, gone = [], set()
     for change in stored.roles:
         before = None
-        if change.action is diff.Action.START and change.new and change.placed:
+        if change.action is diff.RoleAction.START and change.new and change.placed:
             server = change.new.server
             before = stopping.get((server, f"state/{change.placed.identity}/")) or stopping.get(
                 (server, change.role)
             )
         if before is None:
-            roles.append(_in_renamed_site(change, sites))
+            roles.append(_without_secret_pin_change(change, sites))
         else:
             gone.add(before.role)
             changes = (diff.Change(NAME, before.role, change.role),)
             roles.append(
                 msgspec.structs.replace(
-                    change, action=diff.Action.RESTART, old=before.old, changes=changes, keeps=before.keeps
+                    change,
+                    action=diff.RoleAction.RESTART,
+                    old=before.old,
+                    changes=changes,
+                    keeps=before.keeps,
                 )
             )
     return msgspec.structs.replace(
@@ -55,7 +59,7 @@ def merge_renames(stored: diff.Difference) -> diff.Difference:
     )
 
 
-def describe_inferred(inferred: Sequence[identities.Rename]) -> str:
+def describe_inferred(inferred: Sequence[identities.InferredRename]) -> str:
     """List the renames that a document does not state, each with the line that would state it."""
     return wording.listing(
         (f"{one.kind} {one.old} to {one.new} (`{one.line}` would state it)" for one in inferred), 3
@@ -71,13 +75,15 @@ def former_name(change: diff.RoleChange) -> str:
     return change.changes[0].old if change.changes and change.changes[0].path == NAME else ""
 
 
-def _sites(stored: diff.Difference, sites: _Sites) -> Iterator[diff.ItemChange]:
-    yield from (diff.ItemChange(old, "renamed", (diff.Change(NAME, old, new),)) for old, new in sites.items())
+def _sites(stored: diff.Difference, sites: _Sites) -> Iterator[diff.SiteOrServerChange]:
+    yield from (
+        diff.SiteOrServerChange(old, "renamed", (diff.Change(NAME, old, new),)) for old, new in sites.items()
+    )
     renamed = {*sites, *sites.values()}
     yield from (item for item in stored.sites if item.name not in renamed)
 
 
-def _servers(stored: diff.Difference, sites: _Sites) -> Iterator[diff.ItemChange]:
+def _servers(stored: diff.Difference, sites: _Sites) -> Iterator[diff.SiteOrServerChange]:
     for item in stored.servers:
         changes = tuple(
             one for one in item.changes if one.path != "site" or sites.get(one.old, "") != one.new
@@ -86,7 +92,7 @@ def _servers(stored: diff.Difference, sites: _Sites) -> Iterator[diff.ItemChange
             yield msgspec.structs.replace(item, changes=changes)
 
 
-def _in_renamed_site(change: diff.RoleChange, sites: _Sites) -> diff.RoleChange:
+def _without_secret_pin_change(change: diff.RoleChange, sites: _Sites) -> diff.RoleChange:
     """Leave out the new pin of a generated secret that follows the site's name, because its value stays the same."""
     if not (change.old and change.new and change.placed and sites.get(change.old.site) == change.new.site):
         return change

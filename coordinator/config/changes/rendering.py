@@ -32,10 +32,10 @@ def render_finding(finding: findings.Finding, text: str) -> str:
     """Format a validation error or warning with its position, message, source line and hint. `text` is the
     content of the source file.
     """
-    return render_pointed(finding, *excerpt(finding, text))
+    return render_finding_with_line(finding, *excerpt(finding, text))
 
 
-def render_pointed(finding: findings.Finding, shown: str, caret: int) -> str:
+def render_finding_with_line(finding: findings.Finding, shown: str, caret: int) -> str:
     """Format a validation error or warning like `render_finding`, for a caller that already has the source line.
     `shown` is that line, and `caret` is the column to mark.
     """
@@ -76,14 +76,14 @@ def render_plan(plan: transition.Plan, *, full: bool = False, room: int = UNBOUN
     The parts that require action from the user come last, so that they stay on the screen. `room` is the size limit
     in bytes. If the text is too large, the other parts are shortened first.
     """
-    return plan_page(plan, full=full, room=room).text
+    return render_plan_with_omissions(plan, full=full, room=room).text
 
 
 def render_difference(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> str:
     """Format the differences between two documents as text. The last line gives the number of roles for each
     action.
     """
-    return difference_page(difference, full=full, room=room).text
+    return render_diff_with_omissions(difference, full=full, room=room).text
 
 
 class Rendered(msgspec.Struct, frozen=True):
@@ -94,9 +94,11 @@ class Rendered(msgspec.Struct, frozen=True):
     """The number of lines and items that the text counts but does not list."""
 
 
-def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
+def render_plan_with_omissions(
+    plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED
+) -> Rendered:
     """Format a plan like `render_plan`. Return the text together with the number of lines and items that it omits."""
-    page = _Page(room, full=full)
+    page = _SizeLimitedFormatter(room, full=full)
     refused = list(_refusals(plan, page))
     warned = page.fitting_lines(
         plan.warnings, lambda item: f"warning {item.rule}: {item.message}", "warnings"
@@ -106,7 +108,9 @@ def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDE
         if full
         else sorted(plan.absent, key=lambda absent_server: absent_server.outcome, reverse=True)
     )
-    offline_lines = page.fitting_lines(_same_fate(absent, single=full), _offline, "offline servers", len)
+    offline_lines = page.fitting_lines(
+        _group_offline_servers(absent, single=full), _format_offline_servers, "offline servers", len
+    )
     removals = plan.removals
     removed = (
         [f"removes {removals}; to confirm, add --allow-removals {removals.count}"]
@@ -117,7 +121,7 @@ def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDE
     return Rendered("\n".join(lines), page.left_out)
 
 
-def _same_fate(
+def _group_offline_servers(
     absent: Sequence[transition.AbsentServer], *, single: bool
 ) -> list[list[transition.AbsentServer]]:
     """Group the offline servers about which the plan says the same, if there are more than a few of them."""
@@ -130,7 +134,7 @@ def _same_fate(
     return grouped
 
 
-def _offline(servers: Sequence[transition.AbsentServer]) -> str:
+def _format_offline_servers(servers: Sequence[transition.AbsentServer]) -> str:
     if servers[0].outcome == "not enrolled yet":
         return f"not installed yet: {wording.listing(server.name for server in servers)}"
     if len(servers) == 1:
@@ -139,11 +143,13 @@ def _offline(servers: Sequence[transition.AbsentServer]) -> str:
     return f"{wording.count(len(servers), 'offline server')} ({listed}): {servers[0].description}"
 
 
-def difference_page(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
+def render_diff_with_omissions(
+    difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED
+) -> Rendered:
     """Format the differences between two documents like `render_difference`. Return the text together with the
     number of lines and items that it omits.
     """
-    page = _Page(room, full=full)
+    page = _SizeLimitedFormatter(room, full=full)
     lines = [*_difference(difference, page), _counts(difference)]
     return Rendered("\n".join(lines), page.left_out)
 
@@ -151,7 +157,7 @@ def difference_page(difference: diff.Difference, *, full: bool = False, room: in
 _Item = TypeVar("_Item")
 
 
-class _Page:
+class _SizeLimitedFormatter:
     """Formats the lists of a plan within a size limit in bytes. Each list shows its first items and says how many
     more there are.
     """
@@ -196,14 +202,14 @@ class _Page:
         grouped = groups.of_roles(difference)
         if self._most is None:
             grouped = [groups.Group([change]) for group in grouped for change in group.changes]
-        return self.fitting_lines(grouped, _roles, "roles", lambda group: len(group.changes))
+        return self.fitting_lines(grouped, _format_role_group, "roles", lambda group: len(group.changes))
 
-    def items(self, items: Sequence[diff.ItemChange], noun: str) -> list[str]:
+    def items(self, items: Sequence[diff.SiteOrServerChange], noun: str) -> list[str]:
         """Return the plan's lines for the changed sites or servers. Identical changes share one line, unless the
         full output was requested.
         """
-        grouped = [[item] for item in items] if self._most is None else groups.of_items(items)
-        return self.fitting_lines(grouped, lambda group: _items(group, noun), f"{noun}s", len)
+        grouped = [[item] for item in items] if self._most is None else groups.group_item_changes(items)
+        return self.fitting_lines(grouped, lambda group: _format_item_group(group, noun), f"{noun}s", len)
 
     def texts(self, changes: Sequence[text_changes.SharedTextChange]) -> list[str]:
         """Return the plan's line diffs for changed files and other long values. If not all diffs fit, the last line
@@ -213,7 +219,7 @@ class _Page:
         for change in changes:
             if self._texts.lines <= 0 and not self._texts.full:
                 break
-            text = text_rendering.block(change.compute_diff(), self._texts)
+            text = text_rendering.format_diff_block(change.compute_diff(), self._texts)
             self._room -= len(text.encode()) + 1
             if self._room < 0:
                 break
@@ -236,18 +242,18 @@ def summary(plan: transition.Plan) -> str:
 def _counts(difference: diff.Difference) -> str:
     count = renames.merge_renames(difference).count
     return (
-        f"{count(diff.Action.START)} to start, {count(diff.Action.STOP)} to stop, "
-        f"{count(diff.Action.HOT)} to reload, {count(diff.Action.RESTART)} to restart, "
-        f"{count(diff.Action.MOVE)} to move, {difference.unchanged} unchanged"
+        f"{count(diff.RoleAction.START)} to start, {count(diff.RoleAction.STOP)} to stop, "
+        f"{count(diff.RoleAction.HOT)} to reload, {count(diff.RoleAction.RESTART)} to restart, "
+        f"{count(diff.RoleAction.MOVE)} to move, {difference.unchanged} unchanged"
     )
 
 
-def _verb(action: diff.Action) -> str:
+def _verb(action: diff.RoleAction) -> str:
     """Return the verb that starts a role's line in the plan, such as `restart` or `reload`."""
-    return "reload" if action is diff.Action.HOT else action
+    return "reload" if action is diff.RoleAction.HOT else action
 
 
-def _refusals(plan: transition.Plan, page: _Page) -> Iterator[str]:
+def _refusals(plan: transition.Plan, page: _SizeLimitedFormatter) -> Iterator[str]:
     """Yield the first few violations of each rule, each with the steps that resolve it."""
     by_rule: dict[str, list[transition.Refusal]] = {}
     for refusal in plan.refusals:
@@ -261,8 +267,8 @@ def _refusal(refusal: transition.Refusal) -> str:
     return "\n".join((f"refused {refusal.rule}: {refusal.message}", *steps))
 
 
-def _difference(stored: diff.Difference, page: _Page) -> Iterator[str]:
-    difference = as_written.difference(stored)
+def _difference(stored: diff.Difference, page: _SizeLimitedFormatter) -> Iterator[str]:
+    difference = as_written.without_internal_labels(stored)
     yield from page.items(difference.sites, "site")
     yield from page.items(difference.servers, "server")
     yield from page.fitting_lines(
@@ -278,7 +284,7 @@ def _difference(stored: diff.Difference, page: _Page) -> Iterator[str]:
     yield from page.texts(text_changes.find_all(difference))
 
 
-def _items(items: Sequence[diff.ItemChange], noun: str) -> str:
+def _format_item_group(items: Sequence[diff.SiteOrServerChange], noun: str) -> str:
     if items[0].action == "renamed":
         pairs = wording.listing(f"{item.name} to {item.changes[0].new}" for item in items)
         subject = noun if len(items) == 1 else wording.count(len(items), noun)
@@ -289,20 +295,20 @@ def _items(items: Sequence[diff.ItemChange], noun: str) -> str:
     return f"{wording.count(len(items), noun)} {items[0].action}{paths}: {wording.listing(item.name for item in items)}"
 
 
-def _roles(group: groups.Group) -> str:
+def _format_role_group(group: groups.Group) -> str:
     first = group.changes[0]
     if len(group.changes) == 1:
         return _role(first)
     line = f"{_verb(first.action):<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.site_count, 'site')}"
     if renames.former_name(first):
         return f"{line}: renamed{first.keeps and '; they keep their data'}"
-    if first.action in {diff.Action.STOP, diff.Action.MOVE}:
+    if first.action in {diff.RoleAction.STOP, diff.RoleAction.MOVE}:
         line += f" ({wording.listing((change.role for change in group.changes), 3)})"
     site = groups.placement_of(first).site
     reasons = [
         _change(change)
         if group.same_values and all(change in other.changes for other in group.changes)
-        else groups.general_path(change, site)
+        else groups.site_independent_path(change, site)
         for change in _shown_changes(first)
     ]
     line += f": {wording.listing(reasons, CHANGES)}" if reasons else ""
@@ -310,7 +316,7 @@ def _roles(group: groups.Group) -> str:
     return f"{line}; their data stays on the servers" if first.keeps else line
 
 
-def _item(item: diff.ItemChange) -> str:
+def _item(item: diff.SiteOrServerChange) -> str:
     return f"{item.name} {item.action}{_format_changes(item.changes)}"
 
 
@@ -320,7 +326,7 @@ def _role(change: diff.RoleChange) -> str:
     if former := renames.former_name(change):
         data = change.keeps and f"; it keeps its data in {change.keeps}"
         return f"{_verb(change.action):<8}{change.role} on {where}: renamed from {former}{data}"
-    if change.action is diff.Action.MOVE and change.old is not None:
+    if change.action is diff.RoleAction.MOVE and change.old is not None:
         where = f"{change.old.server} -> {where}"
     return f"{_verb(change.action):<8}{change.role} on {where}{_format_changes(_shown_changes(change))}{_data_note(change)}"
 
@@ -336,7 +342,7 @@ def _data_note(change: diff.RoleChange) -> str:
 
 def _shown_changes(change: diff.RoleChange) -> tuple[diff.Change, ...]:
     """Return the changes to print. For a moved role, omit the changes that merely result from the move."""
-    if change.action is not diff.Action.MOVE:
+    if change.action is not diff.RoleAction.MOVE:
         return change.changes
     return tuple(item for item in change.changes if item.path not in {"site", "server", "address", "node"})
 
@@ -355,7 +361,7 @@ def _change(change: diff.Change) -> str:
     """
     if redaction.is_secret_name(change.path.rpartition(".")[2]):
         return change.path
-    old, new = text_changes.inline(change.old), text_changes.inline(change.new)
+    old, new = text_changes.format_inline(change.old), text_changes.format_inline(change.new)
     return (
         change.path
         if old is None or new is None

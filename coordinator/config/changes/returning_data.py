@@ -28,7 +28,7 @@ class DataSetHistory(msgspec.Struct, frozen=True):
     """The last active instance that the coordinator has recorded for the standby set."""
 
 
-def last_instances(instances: Instances, revisions: Iterable[Revision]) -> Instances:
+def trace_last_copies(instances: Instances, revisions: Iterable[Revision]) -> Instances:
     """Follow the data of some instances from the first of `revisions`, in which one of them ran, to its last copies."""
     for revision in revisions:
         if not (
@@ -39,7 +39,9 @@ def last_instances(instances: Instances, revisions: Iterable[Revision]) -> Insta
     return instances
 
 
-def obstacles(pasts: Sequence[DataSetHistory], new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
+def stale_data_obstacles(
+    pasts: Sequence[DataSetHistory], new: expansion.Expanded
+) -> Iterator[change_rules.Obstacle]:
     """Yield an obstacle for each data set that would start without the copy that was written last."""
     for past in pasts:
         roles = [placed for one in sorted(past.instances) if (placed := standby.role_of(new, one))]

@@ -33,15 +33,15 @@ class EarlierSite(msgspec.Struct, frozen=True):
 class RenameAnalysis(msgspec.Struct, frozen=True):
     """What a change may mean for the sites."""
 
-    renames: tuple[identities.Rename, ...] = ()
-    guessed: tuple[identities.Rename, ...] = ()
+    renames: tuple[identities.InferredRename, ...] = ()
+    guessed: tuple[identities.InferredRename, ...] = ()
     """The part of `renames` that rests on equal addresses."""
     ambiguities: tuple[identities.Ambiguity, ...] = ()
     replacements: tuple[identities.Ambiguity, ...] = ()
     """The new sites that have the addresses of a removed site. Confirming the removal resolves these ambiguities."""
 
 
-def find(
+def analyze_added_sites(
     old: expansion.Expanded,
     new: expansion.Expanded,
     former: Former | None,
@@ -57,7 +57,7 @@ def find(
     for before, after in renamed.items():
         if written.get(after):
             continue
-        renames.append(rename := identities.Rename("site", before, after, f"former: [{before}]"))
+        renames.append(rename := identities.InferredRename("site", before, after, f"former: [{before}]"))
         if (
             former is not None
             and before in sites[after].former
@@ -74,14 +74,14 @@ def find(
         one
         for name in unstated
         if name in earlier
-        for one in _lost_servers(name, new.document, earlier[name])
+        for one in _lost_server_name_ambiguities(name, new.document, earlier[name])
     )
     closed = sorted(old.document.sites.keys() - sites.keys() - renamed.keys())
-    replacements = _replacements(old.document, new.document, closed, unstated)
+    replacements = _replaced_site_ambiguities(old.document, new.document, closed, unstated)
     return RenameAnalysis(tuple(renames), tuple(guessed), tuple(ambiguities), tuple(replacements))
 
 
-def ambiguity(rename: identities.Rename, evidence: str) -> identities.Ambiguity:
+def ambiguity(rename: identities.InferredRename, evidence: str) -> identities.Ambiguity:
     """Return the ambiguity of a guessed rename that some evidence contradicts."""
     return identities.Ambiguity(
         f"the site {rename.new} has the addresses of the removed site {rename.old}, but {evidence}",
@@ -93,7 +93,7 @@ def ambiguity(rename: identities.Rename, evidence: str) -> identities.Ambiguity:
 
 
 def _evidence_against(
-    rename: identities.Rename,
+    rename: identities.InferredRename,
     documents: tuple[expansion.Expanded, expansion.Expanded],
     earlier: Mapping[names.SiteName, EarlierSite],
     secrets: Container[str],
@@ -103,19 +103,21 @@ def _evidence_against(
         servers = earlier[after].servers
         is_same = any(one in new.document.structure[after] for one in servers)
         return "" if is_same else f"{after} last had the servers {wording.listing(servers)}"
-    if foreign := sorted(one for one in _secrets(new, after) - _secrets(old, before) if one in secrets):
+    if foreign := sorted(
+        one for one in _site_secret_names(new, after) - _site_secret_names(old, before) if one in secrets
+    ):
         return f"the machines of {before} would get {wording.listing(foreign)}, which was not stored for them"
     return ""
 
 
-def _secrets(expanded: expansion.Expanded, site: names.SiteName) -> set[str]:
+def _site_secret_names(expanded: expansion.Expanded, site: names.SiteName) -> set[str]:
     roles = (
         one for server in expanded.document.structure[site] for one in expanded.by_server.get(server, ())
     )
     return {name for one in roles for _key, name, _pin in secret_references.entries(one.params)}
 
 
-def _lost_servers(
+def _lost_server_name_ambiguities(
     name: names.SiteName, new: model.Document, earlier: EarlierSite
 ) -> Iterator[identities.Ambiguity]:
     """A site that was renamed and then removed no longer generates the names under which its machines have joined."""
@@ -132,7 +134,7 @@ def _lost_servers(
             )
 
 
-def _replacements(
+def _replaced_site_ambiguities(
     old: model.Document, new: model.Document, closed: list[names.SiteName], added: list[names.SiteName]
 ) -> Iterator[identities.Ambiguity]:
     owners = collections.defaultdict(list)

@@ -49,20 +49,20 @@ class SharedTextChange(msgspec.Struct):
 
     def compute_diff(self) -> TextChange:
         """Compare the old and the new text line by line, and return the differences."""
-        lines = difference(self.change.old, self.change.new)
+        lines = differing_lines(self.change.old, self.change.new)
         added, removed = (sum(line.startswith(sign) for line in lines) for sign in "+-")
         sites = len({groups.placement_of(role).site for role in self.roles})
         template = self.roles[0].template if self.roles else ""
-        heading = self.owner or self._of_template(template, sites) or self._of_roles()
+        heading = self.owner or self._template_heading(template, sites) or self._roles_heading()
         return TextChange(heading, self.change.path, template, len(self.roles), sites, added, removed, lines)
 
-    def _of_template(self, template: str, sites: int) -> str:
+    def _template_heading(self, template: str, sites: int) -> str:
         return (
             template
             and f"{template}: {wording.count(len(self.roles), 'role')} on {wording.count(sites, 'site')}"
         )
 
-    def _of_roles(self) -> str:
+    def _roles_heading(self) -> str:
         placements = [(role.role, groups.placement_of(role)) for role in self.roles[:NAMED]]
         return wording.listing(
             (f"{name} on {location.server} ({location.site})" for name, location in placements),
@@ -70,7 +70,7 @@ class SharedTextChange(msgspec.Struct):
         )
 
 
-def inline(value: object) -> str | None:
+def format_inline(value: object) -> str | None:
     """Format a short value as JSON for display within a line of the plan. Return None if the value is too long or
     has several lines, so that it needs a line diff.
     """
@@ -78,7 +78,7 @@ def inline(value: object) -> str | None:
         return "none"
     if isinstance(value, str) and (pin := secret_references.abbreviate(value)) != value:
         return pin
-    key = _key(value)
+    key = _hashable_form(value)
     return None if _is_long(key) else _encode(key if isinstance(value, str) else value).decode()
 
 
@@ -88,21 +88,21 @@ def _is_long(text: bytes | str) -> bool:
     return len(text) > INLINE_BYTES or b"\\n" in text
 
 
-def _key(value: object) -> bytes | str:
+def _hashable_form(value: object) -> bytes | str:
     """Return a hashable form of a value. A string is returned unchanged, because the roles of a template share
     the string object and its cached hash.
     """
     return artifact_references.abbreviate(value) if isinstance(value, str) else _encode(value)
 
 
-def is_text(change: diff.Change) -> bool:
+def needs_line_diff(change: diff.Change) -> bool:
     """Return whether a changed value needs a line diff. That is the case if the value is too long for one line of
     the plan, or has several lines.
     """
     old, new = change.old, change.new
     if isinstance(old, str) and isinstance(new, str) and not (_is_long(old) or _is_long(new)):
         return False
-    return _is_long(_key(old)) or _is_long(_key(new))
+    return _is_long(_hashable_form(old)) or _is_long(_hashable_form(new))
 
 
 @model.cached_on_argument
@@ -120,24 +120,24 @@ def find_all(difference: diff.Difference) -> tuple[SharedTextChange, ...]:
             *((f"{item.name}, which does not run", item.changes) for item in difference.idle),
         )
         for change in changes
-        if is_text(change)
+        if needs_line_diff(change)
     ]
-    return (*other, *_of_roles(difference).values())
+    return (*other, *_group_by_text_change(difference).values())
 
 
-def _of_roles(difference: diff.Difference) -> dict[Hashable, SharedTextChange]:
+def _group_by_text_change(difference: diff.Difference) -> dict[Hashable, SharedTextChange]:
     """Group the roles that have the same change to a text. Only the changed lines are compared, so the surrounding
     lines may differ between sites.
     """
     shared: dict[Hashable, SharedTextChange] = {}
     for role in difference.roles:
         for change in role.changes:
-            if is_text(change):
+            if needs_line_diff(change):
                 essence = groups.grouping_key(
                     change, groups.placement_of(role).site, groups.shared_values(difference)
                 ) or (
-                    _key(change.old),
-                    _key(change.new),
+                    _hashable_form(change.old),
+                    _hashable_form(change.new),
                 )
                 key = (role.template, change.path, essence)
                 if key not in shared:
@@ -146,7 +146,7 @@ def _of_roles(difference: diff.Difference) -> dict[Hashable, SharedTextChange]:
     return shared
 
 
-def difference(old: object, new: object) -> tuple[str, ...]:
+def differing_lines(old: object, new: object) -> tuple[str, ...]:
     """Return the lines that differ between two values, or nothing if the values are equal."""
     old, new = _make_comparable(old, new), _make_comparable(new, old)
     before, after = list(_lines(old)), list(_lines(new))

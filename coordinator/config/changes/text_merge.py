@@ -33,5 +33,5 @@ def _merge_parts(common: str, one: str, other: str, split: Callable[[str], list[
 def _edits(old: list[str], new: list[str]) -> set[tuple[int, int, tuple[str, ...]]]:
     return {
         (start, end, tuple(new[new_start:new_end]))
-        for start, end, new_start, new_end in line_diff.regions(old, new)
+        for start, end, new_start, new_end in line_diff.changed_regions(old, new)
     }

@@ -27,7 +27,7 @@ class LineBudget:
         self.left_out = 0
 
 
-def block(change: text_changes.TextChange, room: LineBudget) -> str:
+def format_diff_block(change: text_changes.TextChange, room: LineBudget) -> str:
     """Format one changed text for the terminal: a heading, followed by the indented lines of the diff."""
     head = f"{change.what}: {change.path} +{change.added} -{change.removed}"
     most = len(change.lines) if room.full else min(LINES, room.lines)
@@ -46,10 +46,10 @@ def _display_lines(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
     """
     start = 0
     while start < len(lines):
-        removed = _run_length(lines, start, "-")
-        added = _run_length(lines, start + removed, "+")
+        removed = _count_lines_with_sign(lines, start, "-")
+        added = _count_lines_with_sign(lines, start + removed, "+")
         if not removed:
-            yield _line(lines[start], "", cut=cut)
+            yield _format_diff_line(lines[start], "", cut=cut)
             start += 1
             continue
         old_lines, new_lines = (
@@ -58,18 +58,18 @@ def _display_lines(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
         )
         for some, others in ((old_lines, new_lines), (new_lines, old_lines)):
             for index, line in enumerate(some):
-                yield _line(line, others[index] if index < len(others) else "", cut=cut)
+                yield _format_diff_line(line, others[index] if index < len(others) else "", cut=cut)
         start += removed + added
 
 
-def _run_length(lines: Sequence[str], start: int, sign: str) -> int:
+def _count_lines_with_sign(lines: Sequence[str], start: int, sign: str) -> int:
     end = start
     while end < len(lines) and lines[end].startswith(sign):
         end += 1
     return end - start
 
 
-def _line(line: str, other: str, *, cut: bool) -> str:
+def _format_diff_line(line: str, other: str, *, cut: bool) -> str:
     """Format one line of a diff for the terminal. `other` is the line's counterpart on the other side of the diff,
     or empty if there is none. If `cut` is set, a long line is shortened to the part that differs.
     """
@@ -79,7 +79,7 @@ def _line(line: str, other: str, *, cut: bool) -> str:
     if cut and len(text) > CHARACTERS:
         common = _common_prefix_length(text, other_text) if other else 0
         start = max(0, min(common - BEFORE, len(text) - CHARACTERS))
-        text, other_text = _window(text, start), _window(other_text, start)
+        text, other_text = _clip_line(text, start), _clip_line(other_text, start)
     if other and (_as_displayed(text) == _as_displayed(other_text) or _differs_in_tabs(text, other_text)):
         return sign + json.dumps(text)
     return sign + escape_invisible(text)
@@ -93,7 +93,7 @@ def _common_prefix_length(text: str, other: str) -> int:
     )
 
 
-def _window(text: str, start: int) -> str:
+def _clip_line(text: str, start: int) -> str:
     end = start + CHARACTERS
     return f"{'...' if start else ''}{text[start:end]}{'...' if len(text) > end else ''}"
 

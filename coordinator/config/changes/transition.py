@@ -37,7 +37,7 @@ from coordinator.support import endpoints, wording
 Verdict = Literal["unchanged", "direct", "refused"]
 
 
-class LiveDocument(msgspec.Struct, frozen=True):
+class DocumentInUse(msgspec.Struct, frozen=True):
     """A document that at least one server currently uses. This is the active document, or an older one that a
     server has not replaced yet.
     """
@@ -106,7 +106,7 @@ class Plan(msgspec.Struct, frozen=True):
     warnings: tuple[RuleWarning, ...] = ()
     absent: tuple[AbsentServer, ...] = ()
     removals: removal_guard.Removals = removal_guard.Removals()
-    renames: tuple[identities.Rename, ...] = ()
+    renames: tuple[identities.InferredRename, ...] = ()
     """The renames that the document does not state."""
 
 
@@ -115,7 +115,7 @@ class _PlanInput(msgspec.Struct, frozen=True):
     that each is expanded only once.
     """
 
-    live: tuple[tuple[LiveDocument, expansion.Expanded], ...]
+    live: tuple[tuple[DocumentInUse, expansion.Expanded], ...]
     target: expansion.Expanded
     absent: frozenset[names.ServerName]
     unenrolled: frozenset[names.ServerName]
@@ -129,7 +129,7 @@ KEEPS_DATA = 2
 
 
 def plan(  # noqa: PLR0913 the state of the world, each part by name
-    live: Sequence[LiveDocument],
+    live: Sequence[DocumentInUse],
     target: model.Document,
     catalogue: role.Catalogue,
     *,
@@ -140,8 +140,8 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     entry: document_pair.RequestOrigin = _ANYWHERE,
     older: versions.Older | None = None,
     stepping: bool = False,
-    abandoned: Sequence[LiveDocument] = (),
-    skipped: Sequence[LiveDocument] = (),
+    abandoned: Sequence[DocumentInUse] = (),
+    skipped: Sequence[DocumentInUse] = (),
 ) -> Plan:
     """Compute the plan for a change to the valid document `target`.
 
@@ -160,7 +160,9 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     live_documents = tuple((item, expansion.expand(item.document)) for item in live)
     inputs = _PlanInput(live_documents, expanded, absent, unenrolled, entry, stepping)
     before = inputs.live[0][1] if live else expansion.expand(_empty_document(target))
-    difference, data_warnings = _warn_of_data_loss(diff.between(before, expanded, catalogue), older or {})
+    difference, data_warnings = _warn_of_data_loss(
+        diff.compare_expanded(before, expanded, catalogue), older or {}
+    )
     outcomes = _offline_outcomes(inputs)
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
     of_keys = tuple(
@@ -168,25 +170,31 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     )
     if live and target == live[0].document:
         return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
-    restarting = {change.role for change in difference.roles if change.action is not diff.Action.HOT}
+    restarting = {change.role for change in difference.roles if change.action is not diff.RoleAction.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
     obstacles = (
         _obstacles(inputs, catalogue, members, older or {}) + _stranding_obstacles(outcomes) + unreadable
     )
-    obstacles += _risks_of_skipped(inputs, skipped, catalogue)
+    obstacles += _skipped_server_data_risks(inputs, skipped, catalogue)
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings + of_keys
-    warnings += tuple(RuleWarning("exec", text) for text in exec_warnings.warnings(before, expanded))
+    warnings += tuple(
+        RuleWarning("exec", text) for text in exec_warnings.coordinator_exec_warnings(before, expanded)
+    )
     warnings += tuple(RuleWarning("standby", text) for text in data_sets.warnings(before, expanded))
-    warnings += tuple(RuleWarning("data", text) for text in data_sets.unguarded_warnings(before, expanded))
-    warnings += tuple(RuleWarning("stop", text) for text in stop_warnings.warnings(before, difference))
-    removals = removal_guard.removals(before.document, target, difference)
+    warnings += tuple(
+        RuleWarning("data", text) for text in data_sets.no_longer_stateful_warnings(before, expanded)
+    )
+    warnings += tuple(
+        RuleWarning("stop", text) for text in stop_warnings.long_timeout_warnings(before, difference)
+    )
+    removals = removal_guard.count_removals(before.document, target, difference)
     return Plan(
         "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals
     )
 
 
-def of_adoption(change: Plan) -> Plan:
+def plan_adoption(change: Plan) -> Plan:
     """Return the plan for a revision that a site already runs. The restored document that it replaces is older, so
     that document's instances no longer have the data, and rules D14 and D15 would protect the wrong copy.
     """
@@ -232,7 +240,7 @@ def _obstacles(
     new_places = topology.site_by_server(inputs.target.document)
     for index, (live, expanded) in enumerate(inputs.live):
         old_places = topology.site_by_server(expanded.document)
-        pair = document_pair.Pair(
+        pair = document_pair.ChangeRuleInput(
             old=expanded,
             new=inputs.target,
             old_places=old_places,
@@ -247,11 +255,11 @@ def _obstacles(
             away=inputs.absent,
             stepping=inputs.stepping,
         )
-        of_data = data_sets.obstacles(pair, live.instances if index == 0 else None, unguarded)
+        of_data = data_sets.data_loss_obstacles(pair, live.instances if index == 0 else None, unguarded)
         for obstacle in (
             *change_rules.obstacles(pair),
             *of_data,
-            *returning_data.obstacles(live.pasts, inputs.target),
+            *returning_data.stale_data_obstacles(live.pasts, inputs.target),
         ):
             report = obstacle
             if index > 0:
@@ -264,8 +272,8 @@ def _obstacles(
     return tuple(result.values())
 
 
-def _risks_of_skipped(
-    inputs: _PlanInput, skipped: Sequence[LiveDocument], catalogue: role.Catalogue
+def _skipped_server_data_risks(
+    inputs: _PlanInput, skipped: Sequence[DocumentInUse], catalogue: role.Catalogue
 ) -> tuple[change_rules.Obstacle, ...]:
     """Return what endangers the data on the skipped servers, which go straight from their documents to the target."""
     return tuple(
@@ -278,7 +286,7 @@ def _risks_of_skipped(
     )
 
 
-def _with_live_context(live: LiveDocument, message: str) -> str:
+def _with_live_context(live: DocumentInUse, message: str) -> str:
     holders = wording.listing(sorted(live.servers)) or "a server"
     return (
         f"{message} (compared with {live.version or 'an older document'}, which is still held by {holders})"
@@ -291,7 +299,7 @@ def _apply_overrides(
     refusals, warnings = [], []
     for obstacle in sorted(items, key=lambda item: (change_rules.RULES.index(item.rule), item.subject)):
         override = overrides.get(obstacle.rule)
-        fault = _override_fault(obstacle.rule, override, today)
+        fault = _invalid_override_reason(obstacle.rule, override, today)
         if not obstacle.forbids:
             warnings.append(RuleWarning(obstacle.rule, obstacle.message))
         elif override is not None and not fault and obstacle.lifted:
@@ -303,7 +311,7 @@ def _apply_overrides(
     return tuple(refusals), tuple(warnings)
 
 
-def _override_fault(rule: str, override: model.Override | None, today: dt.date | None) -> str:
+def _invalid_override_reason(rule: str, override: model.Override | None, today: dt.date | None) -> str:
     """Return why the override of a change rule is not valid, for example because it has expired. Return an empty
     string if the override is valid or if there is no override.
     """
@@ -333,7 +341,11 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
         return ()
     listening = _listening_endpoints(inputs)
     known = [
-        (live, topology.site_by_server(expanded.document), _Addresses(expanded, inputs.target.document))
+        (
+            live,
+            topology.site_by_server(expanded.document),
+            _ParentEndpointCache(expanded, inputs.target.document),
+        )
         for live, expanded in inputs.live
     ]
     fates: list[AbsentServer] = []
@@ -347,7 +359,7 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
     return tuple(fates)
 
 
-def _outcomes_of_skipped(inputs: _PlanInput, abandoned: Sequence[LiveDocument]) -> tuple[AbsentServer, ...]:
+def _outcomes_of_skipped(inputs: _PlanInput, abandoned: Sequence[DocumentInUse]) -> tuple[AbsentServer, ...]:
     if not abandoned:
         return ()
     live_documents = tuple((item, expansion.expand(item.document)) for item in abandoned)
@@ -360,14 +372,14 @@ _Endpoints = frozenset[tuple[str, str, int]]
 """A set of endpoints, each given as a network, an address and a port."""
 
 
-class _Addresses:
+class _ParentEndpointCache:
     """Looks up the addresses to which a server tries to connect under one document. The result is cached per site,
     because all servers of a site have the same parents.
     """
 
     def __init__(self, expanded: expansion.Expanded, target: model.Document) -> None:
         self._expanded = expanded
-        self._private = networks.for_change(expanded.document, target)
+        self._private = networks.private_servers_for_change(expanded.document, target)
         self._by_site: dict[names.SiteName, _Endpoints] = {}
 
     def for_server(self, server: names.ServerName, site: names.SiteName) -> _Endpoints:
@@ -382,7 +394,7 @@ class _Addresses:
 
 def _offline_outcome(
     name: names.ServerName,
-    known: Sequence[tuple[LiveDocument, Mapping[names.ServerName, names.SiteName], _Addresses]],
+    known: Sequence[tuple[DocumentInUse, Mapping[names.ServerName, names.SiteName], _ParentEndpointCache]],
     listening: _Endpoints,
 ) -> AbsentServer:
     """Work out whether an offline server will be able to reconnect after the change. The server will try the
@@ -420,7 +432,7 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
             servers[server], expansion.control_interface(servers[server])
         )
     }
-    mics = topology.coordinator_parents(expanded)
+    mics = topology.master_site_coordinators(expanded)
     ics = (item for item in topology.services(expanded, core_params.IC) if item.server not in inputs.absent)
     services = {
         (private.get(parent.server, networks.ROUTED), address, parent.port)
@@ -434,10 +446,10 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
     public = (
         parent
         for site in {places[server] for server in online if public_addresses.LABEL in servers[server].labels}
-        for parent in topology.agents(expanded.document, site, None)
+        for parent in topology.reachable_agents(expanded.document, site, None)
         if parent.server not in inputs.absent
     )
-    outside = (*topology.coordinators_from(expanded, None), *public)
+    outside = (*topology.coordinators_for_site(expanded, None), *public)
     return frozenset(shells | services | {(networks.ROUTED, one.address, one.port) for one in outside})
 
 

@@ -5,7 +5,7 @@ A path is reported only if both of these conditions hold:
 
 - The active document still has the value that the earlier change set.
 - The new document has an older value. That value may be from just before the change, or from a still older revision
-  (see `reset_paths`).
+  (see `paths_reset_to_older`).
 
 The compiler moves a value between a template and its roles, depending on how many roles share the value. Roles are
 therefore compared with the values that they inherit. The functions are pure and work on the canonical encoding of
@@ -78,20 +78,22 @@ def format_path(place: Place) -> str:
     return as_written.path(place)
 
 
-def find_paths(before: bytes, after: bytes, active: bytes, target: bytes) -> UndonePaths:
+def find_undone_paths(before: bytes, after: bytes, active: bytes, target: bytes) -> UndonePaths:
     """Check whether a new document (`target`) would revert or overwrite an earlier change, and return the affected
     paths. `before` and `after` are the documents before and after the earlier change. A path is reported only if
     the `active` document still has the value from that change.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (before, after, active, target))
-    conflicts = [one for name in _names(bodies) for one in _in_section(name, bodies)]
+    conflicts = [one for name in _keys_changed_twice(bodies) for one in _section_conflicts(name, bodies)]
     return UndonePaths(
         tuple(place for place, is_undone in conflicts if is_undone),
         tuple(place for place, is_undone in conflicts if not is_undone),
     )
 
 
-def reset_paths(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
+def paths_reset_to_older(
+    older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]
+) -> frozenset[Place]:
     """Find the values that the new document `target` resets to an earlier revision (`older`), and return their
     paths. Only the paths in `wanted` are examined.
 
@@ -112,7 +114,7 @@ def without_side_effects(
 ) -> tuple[Place, ...]:
     """Return those of the undone paths that are not a side effect of a removal, of a rename or of the compiler.
 
-    `bodies` holds the same four documents as for `find_paths`, but they must be whole. `renamed_roles` holds the names
+    `bodies` holds the same four documents as for `find_undone_paths`, but they must be whole. `renamed_roles` holds the names
     that roles have in the active document and lose in the new one.
     """
     before, after, active, target = map(_Values, bodies)
@@ -153,7 +155,7 @@ def _is_inherited(own: object, old: object, new: object) -> bool:
     return any(_is_inherited(own.get(key), old.get(key), new.get(key)) for key in {*old, *new})
 
 
-def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
+def change_touches_paths(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
     """Return whether the change from `before` to `after` affects one of the paths in `wanted`."""
     old, new = _Values(before), _Values(after)
     return any(old.value_at(place) != new.value_at(place) for place in wanted)
@@ -187,7 +189,7 @@ class _Values:
 
     def own_value(self, place: Place) -> object:
         if len(place) == 1:
-            return _plain(self.section(place[0]))
+            return _decode_raw(self.section(place[0]))
         value = self._plain(bytes(self.entries(place[0]).get(place[1], b"null")))
         for key in place[2:]:
             value = value.get(key) if isinstance(value, dict) else None
@@ -197,7 +199,7 @@ class _Values:
 _Bodies = tuple[Mapping[str, Any], ...]
 
 
-def _names(bodies: _Bodies) -> list[str]:
+def _keys_changed_twice(bodies: _Bodies) -> list[str]:
     """Return the keys of a map that are modified twice: by an earlier change and again by the new document.
     `bodies` holds four versions of the map: before the earlier change, after it, in the active document and in the
     new document.
@@ -206,7 +208,7 @@ def _names(bodies: _Bodies) -> list[str]:
     return sorted(key for key in _changed_keys(before, after) if active.get(key) != target.get(key))
 
 
-def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
+def _section_conflicts(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
     """Yield `(path, is_reverted)` for each conflict between the new document and an earlier change, in the section
     `name`. `is_reverted` is True if the new document reverts the change, and False if it overwrites the change.
 
@@ -216,16 +218,16 @@ def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
     if all(raw is None or bytes(raw).startswith(b"{") for raw in raws):
         entries = tuple({} if raw is None else _SECTIONS.decode(raw) for raw in raws)
         known: dict[tuple[bytes, ...], list[tuple[Place, bool]]] = {}  # many roles are equal
-        templates = [_plain(body.get("templates")) or {} for body in bodies] if name == "roles" else []
-        for key in _names(entries):
+        templates = [_decode_raw(body.get("templates")) or {} for body in bodies] if name == "roles" else []
+        for key in _keys_changed_twice(entries):
             versions = tuple(bytes(entry.get(key, b"null")) for entry in entries)
             if versions not in known:
                 values = list(map(msgspec.json.decode, versions))
                 values = _as_inherited(values, templates) if templates else values
-                known[versions] = list(_reverted_paths((), values))
+                known[versions] = list(_conflicts_below((), values))
             yield from (((name, key, *below), is_reverted) for below, is_reverted in known[versions])
     else:
-        yield from _reverted_paths((name,), [_plain(raw) for raw in raws])
+        yield from _conflicts_below((name,), [_decode_raw(raw) for raw in raws])
 
 
 def _as_inherited(roles: list[Any], templates: list[Any]) -> list[Any]:
@@ -251,11 +253,11 @@ def _with_inherited(own: list[Any], inherited: list[Any]) -> list[Any]:
     return result
 
 
-def _plain(raw: msgspec.Raw | None) -> object:
+def _decode_raw(raw: msgspec.Raw | None) -> object:
     return None if raw is None else msgspec.json.decode(raw)
 
 
-def _reverted_paths(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]:
+def _conflicts_below(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]:
     """Yield `(path, is_reverted)` for each conflict between the new document and an earlier change, at or below the
     path `place`. `is_reverted` is True if the new document reverts the change, and False if it overwrites the
     change.
@@ -265,8 +267,8 @@ def _reverted_paths(place: Place, values: list[Any]) -> Iterator[tuple[Place, bo
         return
     if isinstance(before, dict) and isinstance(after, dict):
         maps = tuple(value if isinstance(value, dict) else {} for value in values)
-        for key in _names(maps):
-            yield from _reverted_paths((*place, key), [one.get(key) for one in maps])
+        for key in _keys_changed_twice(maps):
+            yield from _conflicts_below((*place, key), [one.get(key) for one in maps])
     elif (active, target) == (after, before) or _reverts_lines(values):
         yield place, True
     elif active == after:

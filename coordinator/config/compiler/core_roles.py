@@ -22,14 +22,14 @@ _NOUNS = {"mic": "coordinator", "ic": "site relay", "dc": "domain centre", "ws":
 _SITE_CHARACTERS = 50  # leaves room for `-relay` and a number within the limit for names
 
 
-class CoreRoles:
+class CoreRoleCompleter:
     """Completes the core roles of one layout."""
 
     def __init__(
         self,
         document: source.SourceDocument,
         generated: layout.Layout,
-        system: running.System,
+        system: running.RunningSystemLookup,
         listings: listed_roles.CoreListings,
         collector: findings.Findings,
     ) -> None:
@@ -38,18 +38,18 @@ class CoreRoles:
         self._system = system
         self._listings = listings
         self._collector = collector
-        self._types: dict[layout.Definition, str] = {}
+        self._types: dict[layout.RoleDefinition, str] = {}
         self._placed: dict[tuple[str, str], list[layout.Role]] = collections.defaultdict(list)
         self._added: set[layout.Role] = set()
         for role in generated.roles.values():
             if role.server and role.site and (kind := self._type(role)) in model.CORE_TYPES:
                 self._placed[role.site.name, kind].append(role)
 
-    def is_written(self, site: layout.Site, kind: str) -> bool:
+    def is_declared(self, site: layout.Site, kind: str) -> bool:
         """Return whether the document places a role of a core type on the site, even a disabled one."""
         return bool(self._placed.get((site.name, kind)) or self._listings.get((site.name, kind)))
 
-    def has_programs(self, site: layout.Site) -> bool:
+    def has_non_core_roles(self, site: layout.Site) -> bool:
         """Return whether the site has a role that is not a core role."""
         roles = (role for server in site.servers.values() for role in server.roles)
         return any(self._type(role) not in model.CORE_TYPES for role in roles)
@@ -82,22 +82,24 @@ class CoreRoles:
             or not all(self._placed.get((master.name, kind)) for kind in ("mic", "dc") if master)
         )
         for site in sites:
-            is_alone = site is master and len(sites) == 1 and self._only_coordinates(site)
+            is_alone = site is master and len(sites) == 1 and self._needs_no_relay(site)
             for kind in (core_params.MIC, core_params.DC, core_params.WS, core_params.IC):
                 is_needed = not is_alone if kind == core_params.IC else site is master
                 if listings := self._listings.get((site.name, kind)):
                     self._add_listed(site, kind, listings, self._running_roles(site, kind, master))
-                elif is_needed and not self.is_written(site, kind) and (is_short or kind != core_params.WS):
+                elif is_needed and not self.is_declared(site, kind) and (is_short or kind != core_params.WS):
                     self._add_default(site, kind, master)
                 self._assign_order(site, kind, master, is_short=is_short)
 
-    def _only_coordinates(self, site: layout.Site) -> bool:
+    def _needs_no_relay(self, site: layout.Site) -> bool:
         """Return whether the only site of a system does without a relay (rule S10)."""
         if site.type is not None:
             return site.type == "master"
         old = self._system.document.sites.values()
         has_relay = self._system.core_roles(self._system.master, core_params.IC)
-        return not self.has_programs(site) and not has_relay and all(one.type == "master" for one in old)
+        return (
+            not self.has_non_core_roles(site) and not has_relay and all(one.type == "master" for one in old)
+        )
 
     def _type(self, role: layout.Role) -> str:
         definition = role.definition
@@ -122,7 +124,7 @@ class CoreRoles:
         old: Sequence[running.CoreRole],
     ) -> None:
         """Add a core role on each server that lists it. A running role that is not listed moves to such a server."""
-        free = {role.server: role for role in old if self._is_free(role.name, kind)}
+        free = {role.server: role for role in old if self._is_name_available(role.name, kind)}
         listed = {server.name for server, _path in listings}
         leaving = (role for server, role in free.items() if server not in listed)
         for server, path in listings:
@@ -133,21 +135,21 @@ class CoreRoles:
         for role in self._running_roles(site, kind, master):
             server = self._layout.servers.get(role.server)
             if server is None and site is master and role.site == self.former_name(site):
-                server = self._keep_server(site, role.server)
+                server = self._carry_over_server(site, role.server)
             if server is not None and server.site is site:
                 self._add_role(site, kind, server, role)
             elif role.server not in self._system.absent:
                 lost.append(role)
-        if self.is_written(site, kind):
+        if self.is_declared(site, kind):
             return
         if lost and kind != core_params.DC:  # the domain centre follows a coordinator that the document moves
-            self._report_lost(site, kind, lost[0])
+            self._report_lost_server(site, kind, lost[0])
         elif kind == core_params.WS and any(key[1] == kind for key in (*self._placed, *self._listings)):
             return
         elif site.servers or (site is master and self._system.master is None):
-            self._add_role(site, kind, self._first_server(site, kind), None)
+            self._add_role(site, kind, self._default_server(site, kind), None)
 
-    def _report_lost(self, site: layout.Site, kind: str, role: running.CoreRole) -> None:
+    def _report_lost_server(self, site: layout.Site, kind: str, role: running.CoreRole) -> None:
         self._collector.error(
             {"mic": "S09", "ic": "S10"}.get(kind, "S05"),
             ("sites", site.name),
@@ -155,7 +157,7 @@ class CoreRoles:
             f"keep {role.server} on the site; or, to move the {_NOUNS[kind]}, add `{_WORDS[kind]}` to the `roles` of another server",
         )
 
-    def _first_server(self, site: layout.Site, kind: str) -> layout.Server:
+    def _default_server(self, site: layout.Site, kind: str) -> layout.Server:
         """Return the server for a new core role: the first by name that has a fixed address."""
         coordinators = [role.server for role in self._placed.get((site.name, "mic"), ()) if role.server]
         servers = list(site.servers.values()) if kind == core_params.IC or not coordinators else coordinators
@@ -166,7 +168,7 @@ class CoreRoles:
         server.is_stand_in = True
         return server
 
-    def _keep_server(self, site: layout.Site, name: str) -> layout.Server:
+    def _carry_over_server(self, site: layout.Site, name: str) -> layout.Server:
         flat = self._system.document.servers[names.ServerName(name)]
         return self._add_server(site, name, source.SourceServer(**msgspec.structs.asdict(flat)))
 
@@ -179,7 +181,7 @@ class CoreRoles:
         self._layout.defaults.add(server.paths[0])
         return server
 
-    def _is_free(self, name: str, kind: str) -> bool:
+    def _is_name_available(self, name: str, kind: str) -> bool:
         """Return whether a core role can have this name. The document may define the role without placing it."""
         role = self._layout.roles.get(name)
         return role is None or (role.server is None and self._type(role) == kind)
@@ -187,11 +189,11 @@ class CoreRoles:
     def _add_role(
         self, site: layout.Site, kind: str, server: layout.Server, old: running.CoreRole | None
     ) -> layout.Role:
-        name = old.name if old and self._is_free(old.name, kind) else self._new_name(site, kind)
+        name = old.name if old and self._is_name_available(old.name, kind) else self._new_name(site, kind)
         role = self._layout.roles.get(name)
         if role is None:
             written = old.definition if old else source.SourceRole(type=names.RoleTypeName(kind))
-            definition = layout.Definition(
+            definition = layout.RoleDefinition(
                 name, ((("roles", name), msgspec.structs.replace(written, order=None)),)
             )
             role = self._layout.roles[name] = layout.Role(name, definition)
@@ -205,14 +207,16 @@ class CoreRoles:
 
     def _new_name(self, site: layout.Site, kind: str) -> str:
         candidates: Iterable[str] = (f"{kind}{number}" for number in itertools.count(1))
-        if kind == core_params.IC or not (kind == core_params.MIC or self.is_written(site, core_params.MIC)):
+        if kind == core_params.IC or not (kind == core_params.MIC or self.is_declared(site, core_params.MIC)):
             pattern = site.blueprint.pattern("role", layout.ROLE_PATTERN)[0]
             pattern = pattern if "{site}" in pattern else layout.ROLE_PATTERN
             candidates = _candidate_names(
                 layout.format_name(pattern, site=site.name[:_SITE_CHARACTERS], role=_WORDS.get(kind, kind))
             )
         return next(
-            name for name in candidates if self._is_free(name, kind) and name not in self._system.server_of
+            name
+            for name in candidates
+            if self._is_name_available(name, kind) and name not in self._system.server_of
         )
 
     def _assign_order(

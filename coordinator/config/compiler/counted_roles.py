@@ -41,7 +41,7 @@ def expand(
         server.roles = [copy for role in server.roles for copy in copies.get(role, (role,))]
     by_name = {role.name: numbers for role, numbers in copies.items()}
     structure = {
-        site: {server: tuple(_names(listed, by_name)) for server, listed in servers.items()}
+        site: {server: tuple(_expand_copy_names(listed, by_name)) for server, listed in servers.items()}
         for site, servers in document.structure.items()
     }
     return msgspec.structs.replace(document, structure=structure)
@@ -59,6 +59,6 @@ def _replace(roles: dict[str, layout.Role], copies: _Copies, collector: findings
                 collector.error("S03", role.definition.path("count"), message, "rename one of the two roles")
 
 
-def _names(listed: Iterable[str], copies: Mapping[str, Sequence[layout.Role]]) -> Iterator[str]:
+def _expand_copy_names(listed: Iterable[str], copies: Mapping[str, Sequence[layout.Role]]) -> Iterator[str]:
     for name in listed:
         yield from (copy.name for copy in copies[name]) if name in copies else (name,)

@@ -30,13 +30,13 @@ _SECTIONS = frozenset({rollout_settings.ROLLOUT_LABEL, receivers.LABEL, *exec_po
 def apply(
     document: source.SourceDocument,
     generated: layout.Layout,
-    system: running.System,
+    system: running.RunningSystemLookup,
     collector: findings.Findings,
 ) -> source.SourceDocument:
     """Add the defaults to `generated`, and return the document with its master domain, domains and master site."""
     listings = listed_roles.place(document, generated, system, collector)
-    roles = core_roles.CoreRoles(document, generated, system, listings, collector)
-    master = _master(generated, system, roles)
+    roles = core_roles.CoreRoleCompleter(document, generated, system, listings, collector)
+    master = _find_or_add_master_site(generated, system, roles)
     if master is not None and master.name not in document.sites:
         document = msgspec.structs.replace(
             document, sites={**document.sites, master.name: master.blueprint.layers[0][1]}
@@ -47,8 +47,8 @@ def apply(
     return _with_domains(document, generated, master, system)
 
 
-def _master(
-    generated: layout.Layout, system: running.System, roles: core_roles.CoreRoles
+def _find_or_add_master_site(
+    generated: layout.Layout, system: running.RunningSystemLookup, roles: core_roles.CoreRoleCompleter
 ) -> layout.Site | None:
     """Return the master site, and add it if the document does not describe it. Return None if the document declares
     the only candidate to be an ordinary site, which the static rules report.
@@ -58,7 +58,7 @@ def _master(
         return declared
     name = system.master or initial_document.SITE
     candidates = itertools.chain(
-        (site for site in sites if roles.is_written(site, core_params.MIC)),
+        (site for site in sites if roles.is_declared(site, core_params.MIC)),
         (site for site in sites if site.name == name),
         (site for site in sites if site.type is None and roles.former_name(site) == name),
     )
@@ -68,14 +68,16 @@ def _master(
     labels = {key: text for key, text in flat.labels.items() if key not in _SECTIONS}
     written = source.SourceSite(description=flat.description)
     site = generated.sites[name] = layout.Site(
-        name, layout.Blueprint(((("sites", name), written),)), labels, ()
+        name, layout.ResolvedSiteTemplate(((("sites", name), written),)), labels, ()
     )
     generated.defaults.add(("sites", name))
     return site
 
 
-def _master_type(site: layout.Site, system: running.System, roles: core_roles.CoreRoles) -> model.SiteType:
-    if roles.has_programs(site):
+def _master_type(
+    site: layout.Site, system: running.RunningSystemLookup, roles: core_roles.CoreRoleCompleter
+) -> model.SiteType:
+    if roles.has_non_core_roles(site):
         return "master_communication"
     return system.document.sites[names.SiteName(system.master)].type if system.master else "master"
 
@@ -84,7 +86,7 @@ def _with_domains(
     document: source.SourceDocument,
     generated: layout.Layout,
     master: layout.Site | None,
-    system: running.System,
+    system: running.RunningSystemLookup,
 ) -> source.SourceDocument:
     if document.general is not msgspec.UNSET:
         master_domain = document.general.master_domain
@@ -112,7 +114,7 @@ def _with_domains(
     return msgspec.structs.replace(document, general=model.General(master_domain), domains=domains)
 
 
-def with_stand_in_address(
+def with_placeholder_address(
     servers: Mapping[str, model.Server], generated: layout.Layout
 ) -> Mapping[str, model.Server]:
     """Give an address to the server that stands for the unknown head office, if the layout has one. The address is

@@ -20,13 +20,13 @@ def labels(
         path, setting = next(layers, (("exec",), document.exec))
         if not isinstance(setting, source.Exec):
             continue
-        roles = _role_names(site) if setting.roles else {}
+        roles = _role_name_aliases(site) if setting.roles else {}
         listed[path] = setting
         known[path].update(*roles.values())
         allowed = frozenset(
             role for role, spellings in roles.items() if not spellings.isdisjoint(setting.roles)
         )
-        result[name] = exec_policy.Consent(
+        result[name] = exec_policy.SiteExecPermissions(
             setting.user, allowed, setting.upload, frozenset(setting.ports)
         ).labels
     for path, setting in listed.items():
@@ -44,7 +44,7 @@ def labels(
     return result
 
 
-def _role_names(site: layout.Site) -> dict[str, set[str]]:
+def _role_name_aliases(site: layout.Site) -> dict[str, set[str]]:
     """Return the full name of each role of a site, with the names by which the setting can list the role."""
     placed = (role for server in site.servers.values() for role in (*server.roles, *server.selected.values()))
     result = {}

@@ -35,19 +35,19 @@ from coordinator.config.compiler import (
 _VARIABLE = re.compile(r"\{var:([^\s{}]+)\}")
 
 
-class _Site(template_values.Value):
-    def __init__(self, context: values.Context, site: layout.Site) -> None:
+class _Site(template_values.TemplateObject):
+    def __init__(self, context: values.PlaceholderFiller, site: layout.Site) -> None:
         self._context, self._site = context, site
         self.name, self.labels = site.name, dict(sorted(site.labels.items()))
 
     @property
-    def servers(self) -> "list[_Server]":
+    def servers(self) -> "list[_ServerView]":
         servers = sorted(self._site.servers.values(), key=lambda server: server.name)
         sandbox.METER.get().spend(len(servers))
-        return [_Server(self._context, server) for server in servers]
+        return [_ServerView(self._context, server) for server in servers]
 
     @property
-    def roles(self) -> "list[_Role]":
+    def roles(self) -> "list[_RoleView]":
         return _running_roles(
             self._context, (role for server in self._site.servers.values() for role in server.roles)
         )
@@ -59,8 +59,8 @@ class _Site(template_values.Value):
         return hash(self.name)
 
 
-class _Server(template_values.Value):
-    def __init__(self, context: values.Context, server: layout.Server) -> None:
+class _ServerView(template_values.TemplateObject):
+    def __init__(self, context: values.PlaceholderFiller, server: layout.Server) -> None:
         self._context, self._server = context, server
         self.name = server.name
 
@@ -69,18 +69,18 @@ class _Server(template_values.Value):
         return dict(sorted(self._server.settings.labels.items()))
 
     @property
-    def roles(self) -> "list[_Role]":
+    def roles(self) -> "list[_RoleView]":
         return _running_roles(self._context, self._server.roles)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Server) and other.name == self.name
+        return isinstance(other, _ServerView) and other.name == self.name
 
     def __hash__(self) -> int:
         return hash(self.name)
 
 
-class _Role(template_values.Value):
-    def __init__(self, context: values.Context, role: layout.Role) -> None:
+class _RoleView(template_values.TemplateObject):
+    def __init__(self, context: values.PlaceholderFiller, role: layout.Role) -> None:
         self._context, self._role = context, role
         self.name, self.short_name = role.name, role.definition.key
 
@@ -91,7 +91,7 @@ class _Role(template_values.Value):
 
     @property
     def type(self) -> str | None:
-        return _field(self._context, self._role, "type")  # type: ignore[return-value]  # the type of this field
+        return _field_or_inherited(self._context, self._role, "type")  # type: ignore[return-value]  # the type of this field
 
     @property
     def address(self) -> str:
@@ -110,36 +110,36 @@ class _Role(template_values.Value):
         }
         return references.port(
             names.RoleTypeName(self.type or ""),
-            self._context.value(declared, placeholders.Filler.COMPILER, typed=True),
+            self._context.value(declared, placeholders.FillingComponent.COMPILER, typed=True),
         )
 
     @property
-    def server(self) -> _Server | None:
-        return None if self._role.server is None else _Server(self._context, self._role.server)
+    def server(self) -> _ServerView | None:
+        return None if self._role.server is None else _ServerView(self._context, self._role.server)
 
     @property
     def site(self) -> _Site | None:
         return None if self._role.site is None else _Site(self._context, self._role.site)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Role) and other.name == self.name
+        return isinstance(other, _RoleView) and other.name == self.name
 
     def __hash__(self) -> int:
         return hash(self.name)
 
 
-class _Variables(template_values.Value):
-    def __init__(self, context: values.Context) -> None:
+class _Variables(template_values.TemplateObject):
+    def __init__(self, context: values.PlaceholderFiller) -> None:
         self._context = context
 
     def __getitem__(self, name: str) -> object:
-        value = self._context.variable(name, placeholders.Filler.SERVER)
+        value = self._context.variable(name, placeholders.FillingComponent.SERVER)
         if value is msgspec.UNSET or value is None:
             raise KeyError(name)
         return _template_value(value, self._context.used[name], self._context.shared.numbers)
 
     def __contains__(self, name: str) -> bool:
-        return self._context.variable(name, placeholders.Filler.SERVER) not in (msgspec.UNSET, None)
+        return self._context.variable(name, placeholders.FillingComponent.SERVER) not in (msgspec.UNSET, None)
 
     def __repr__(self) -> str:
         return "vars"
@@ -156,27 +156,29 @@ def _template_value(value: object, path: findings.Path, numbers: source.Numbers)
         return {key: _template_value(value[key], (*path, key), numbers) for key in sorted(value)}
     if isinstance(value, list):
         return [_template_value(item, (*path, index), numbers) for index, item in enumerate(value)]
-    return template_values.of_variable(value, numbers.get(path), path)
+    return template_values.variable_for_template(value, numbers.get(path), path)
 
 
-def _field(context: values.Context, role: layout.Role, name: str) -> object:
+def _field_or_inherited(context: values.PlaceholderFiller, role: layout.Role, name: str) -> object:
     """Return a field of a role. If the role does not set the field, return the value from the role's template."""
     value = role.definition.field(name)
     template = context.shared.document.templates.get(role.definition.field("like") or "")
     return getattr(template, name, None) if value is None else value
 
 
-def _running_roles(context: values.Context, roles: Iterable[layout.Role]) -> list[_Role]:
+def _running_roles(context: values.PlaceholderFiller, roles: Iterable[layout.Role]) -> list[_RoleView]:
     ordered = sorted(roles, key=lambda role: role.name)
     sandbox.METER.get().spend(len(ordered))
     return [
-        _Role(context, role)
+        _RoleView(context, role)
         for role in ordered
-        if role.server and _field(context, role, "enabled") is not False
+        if role.server and _field_or_inherited(context, role, "enabled") is not False
     ]
 
 
-def _roles(context: values.Context, like: str | None = None, **criteria: Any) -> list[_Role]:  # noqa: ANN401 values of a template
+def _query_roles(
+    context: values.PlaceholderFiller, like: str | None = None, **criteria: Any
+) -> list[_RoleView]:  # noqa: ANN401 values of a template
     """Implement the template function `roles(like=..., type=..., site=...)`, which returns the enabled, placed
     roles that match all given criteria. `site` defaults to the site of the role whose file is being rendered, and
     `*` selects all sites.
@@ -191,7 +193,7 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
         raise jinja2.TemplateRuntimeError(f"there is no template named {like!r}{hint and f'; {hint}'}")
     site_name = str(criteria.get("site", own_site.name if own_site else "*"))
     candidates: Iterable[layout.Role] = shared.layout.roles.values()
-    shared.consult(None if site_name == "*" else shared.layout.sites.get(site_name))
+    shared.record_site_dependency(None if site_name == "*" else shared.layout.sites.get(site_name))
     if site_name != "*":
         if site_name not in shared.layout.sites:
             raise jinja2.TemplateRuntimeError(f"there is no site named {site_name!r}")
@@ -202,7 +204,7 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
     return [
         role
         for role in _running_roles(context, candidates)
-        if like in {None, *role_templates.lineage(shared.document.templates, role.like)}
+        if like in {None, *role_templates.inheritance_chain(shared.document.templates, role.like)}
         and kind in {None, role.type}
     ]
 
@@ -224,16 +226,16 @@ def _compile_template(text: str, *, is_mode_0_3: bool) -> _Compiled:
         template,
         frozenset(word for word in words if "." not in word),
         frozenset(word.removeprefix("vars.") for word in words),
-        sandbox.doubtful_comments(text),
+        sandbox.suspicious_comment_lines(text),
         sandbox.spacing_depends_on_mode(text),
     )
 
 
-def render_file(context: values.Context, leaf: parameters.Leaf) -> str:
+def render_file(context: values.PlaceholderFiller, leaf: parameters.PerRoleValue) -> str:
     """Render a file for one role and fill in its placeholders. Raises `LimitError` if the document grows too
     large.
     """
-    text, shared, meter = str(leaf.value), context.shared, sandbox.Meter()
+    text, shared, meter = str(leaf.value), context.shared, sandbox.StepCounter()
     if context.role.server is None or context.quiet:
         context.mentioned.update(re.findall(r"[\w-]+", text))
         return text
@@ -247,20 +249,22 @@ def render_file(context: values.Context, leaf: parameters.Leaf) -> str:
         message = f"the document's file templates together need too many evaluation steps (limit {sandbox.STEPS_PER_DOCUMENT:,} steps)"
         raise layout.LimitError(context.path(), message, "simplify the templates that many roles use")
     result = shared.intern(result, context.path)
-    if leaf.filler is placeholders.Filler.SERVER:
+    if leaf.filler is placeholders.FillingComponent.SERVER:
         return values.as_text(context.text(result, leaf.filler))
     if next(references.in_text(result), None):
         context.error("", "a file with `placeholders: false` cannot contain the address or port of a role")
     return result
 
 
-def _render_and_report(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Meter) -> str:
+def _render_and_report(
+    context: values.PlaceholderFiller, leaf: parameters.PerRoleValue, meter: sandbox.StepCounter
+) -> str:
     """Render a template, and report its errors and warnings. The function sets context variables and does not reset
     them.
     """
     text, system = str(leaf.value), context.shared.system
     rendering = template_warnings.Rendering(
-        system.is_mode_0_3, system.note_dependence, is_mode_0_5=system.is_mode_0_5
+        system.is_mode_0_3, system.mark_consulted, is_mode_0_5=system.is_mode_0_5
     )
     template_warnings.CURRENT.set(rendering)
     try:
@@ -274,65 +278,77 @@ def _render_and_report(context: values.Context, leaf: parameters.Leaf, meter: sa
             and last.line == (template_errors.find_line(error) or 1)
             and isinstance(error, TypeError)
         ):
-            _reject(context, text, last)
+            _report_unevaluable_line(context, text, last)
         else:
-            _report(context, text, error)
+            _report_template_error(context, text, error)
         return ""
     warnings = rendering.warnings
     late = next((warning for warning in warnings if warning.rejection), None)
-    if late and not any(_may_be_right(context, leaf, compiled, result, n) for n in template_samples.SETS):
-        _reject(context, text, late)
+    if late and not any(
+        _matches_sample_rendering(context, leaf, compiled, result, n) for n in template_samples.SETS
+    ):
+        _report_unevaluable_line(context, text, late)
         return ""
     for number in compiled.doubtful_comments:
         message = f"the `{{#` on line {number} of the file template starts a comment, which removes all text up to the next `#}}`"
         hint = "to keep the text, put it between {% raw %} and {% endraw %}"
-        context.error(_line(text, number), message, hint, severity="warning")
+        context.error(_line_text(text, number), message, hint, severity="warning")
     for warning in warnings:
         message = f"line {warning.line} of the file template {warning.message}"
-        context.error(_line(text, warning.line), message, warning.hint, severity="warning")
+        context.error(_line_text(text, warning.line), message, warning.hint, severity="warning")
     return result
 
 
 def _render(
-    context: values.Context,
-    leaf: parameters.Leaf,
+    context: values.PlaceholderFiller,
+    leaf: parameters.PerRoleValue,
     compiled: _Compiled,
-    meter: sandbox.Meter,
+    meter: sandbox.StepCounter,
     sample: Callable[[re.Match[str]], str] | None = None,
 ) -> str:
-    text, role, variables = str(leaf.value), _Role(context, context.role), _Variables(context)
+    text, role, variables = str(leaf.value), _RoleView(context, context.role), _Variables(context)
     place = {"site": role.site, "server": role.server, "role": role}
     place_names = {word: owner.name for word, owner in place.items() if owner is not None}
-    late_values.FILE.set(late_values.File(place_names, leaf.filler is placeholders.Filler.SERVER, sample))
+    late_values.FILE.set(
+        late_values.RenderedFileInfo(place_names, leaf.filler is placeholders.FillingComponent.SERVER, sample)
+    )
     sandbox.METER.set(meter)
     if compiled.depends_on_mode:
-        context.shared.system.note_dependence()
+        context.shared.system.mark_consulted()
     context.mentioned |= compiled.variables
     context.mentioned.update(_VARIABLE.findall(text) if "{var:" in text else ())
-    provided = {**place, "vars": variables, "roles": sandbox.Function(functools.partial(_roles, context))}
+    provided = {
+        **place,
+        "vars": variables,
+        "roles": sandbox.Function(functools.partial(_query_roles, context)),
+    }
     own = {**compiled.template.globals, **provided}
     direct = {
         name: variables[name]
         for name in sorted(compiled.names)
-        if name in variables and not (name in provided and template_warnings.follows_0_3())
+        if name in variables and not (name in provided and template_warnings.uses_0_3_rules())
     }
     hidden = {name: own[name] for name in own.keys() & direct.keys()}
     return sandbox.render(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
 
 
-def _may_be_right(
-    context: values.Context, leaf: parameters.Leaf, compiled: _Compiled, result: str, sample_set: int
+def _matches_sample_rendering(
+    context: values.PlaceholderFiller,
+    leaf: parameters.PerRoleValue,
+    compiled: _Compiled,
+    result: str,
+    sample_set: int,
 ) -> bool:
     """Return whether `result` is the file that the template gives if it knows one set of sample values."""
 
     def sample(match: re.Match[str]) -> str:
         if match["kind"] != placeholders.VARIABLE:
             return template_samples.value(match, sample_set)
-        value = context.variable(match["argument"], placeholders.Filler.SERVER)
+        value = context.variable(match["argument"], placeholders.FillingComponent.SERVER)
         return match[0] if value is msgspec.UNSET else values.as_text(value)
 
     try:
-        wanted = _render(context, leaf, compiled, sandbox.Meter(), sample)
+        wanted = _render(context, leaf, compiled, sandbox.StepCounter(), sample)
     except (*template_errors.FAILURES, sandbox.LimitExceededError):
         return True  # the samples do not suit this template
     filled = late_values.fill_placement
@@ -341,22 +357,24 @@ def _may_be_right(
     )  # the value of a variable may have placeholders too
 
 
-def _reject(context: values.Context, text: str, warning: template_warnings.TemplateWarning) -> None:
+def _report_unevaluable_line(
+    context: values.PlaceholderFiller, text: str, warning: template_warnings.TemplateWarning
+) -> None:
     message = f"line {warning.line} of the file template cannot be evaluated: {warning.rejection}"
-    context.error(_line(text, warning.line), message, warning.hint)
+    context.error(_line_text(text, warning.line), message, warning.hint)
 
 
-def _line(text: str, number: int) -> str:
+def _line_text(text: str, number: int) -> str:
     lines = text.split("\n")
     return lines[min(number, len(lines)) - 1].strip()
 
 
-def _report(context: values.Context, text: str, error: Exception) -> None:
+def _report_template_error(context: values.PlaceholderFiller, text: str, error: Exception) -> None:
     """Report an exception from a file template as a validation error that points to the responsible word or line of
     the template.
     """
     number = template_errors.find_line(error) or 1
-    line = _line(text, number)
+    line = _line_text(text, number)
     reason, hint = template_errors.explain(error)
     if undefined := template_errors.find_undefined_name(error):
         _report_undefined(context, line, undefined)
@@ -368,7 +386,7 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
         context.error(line, f"line {number} of the file template cannot be evaluated: {reason}", hint)
 
 
-def _report_undefined(context: values.Context, line: str, name: str) -> None:
+def _report_undefined(context: values.PlaceholderFiller, line: str, name: str) -> None:
     attributes = ("name", "address", "port", "labels", "servers", "like", "type")
     known = (*template_dialect.OWN_NAMES, *context.variable_names(), *attributes)
     hint = context.shared.collector.suggest(

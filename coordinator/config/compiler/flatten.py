@@ -69,14 +69,14 @@ def compile_source(
     collector: findings.Findings,
     catalogue: role_api.Catalogue,
     numbers: source.Numbers | None = None,
-    system: running.System | None = None,
+    system: running.RunningSystemLookup | None = None,
     memo: site_memo.Memo | None = None,
 ) -> Compiled | None:
     """Compile a `tiercast/2` source document to a flat document, and report errors to `collector`. Return None if
     the errors prevent a flat document from being built. The defaults come from `system`. With a `memo`, only the
     changed sites are filled in.
     """
-    system = system or running.System(running.NONE)
+    system = system or running.RunningSystemLookup(running.NONE)
     document = renamed_sites.with_former_names(document, system)
     document = application_sources.hoist_templates(document, collector)
     written_templates, document = document.templates, role_templates.resolve(document, collector)
@@ -104,7 +104,7 @@ class _Shape(msgspec.Struct, eq=False):
     kind: str
     params: parameters.Params
     """The role's parameters, merged over those of its template."""
-    leaves: tuple[parameters.Leaf, ...]
+    leaves: tuple[parameters.PerRoleValue, ...]
     group: str | None
     enabled: bool
     size: int
@@ -146,11 +146,11 @@ class _Flattener:
         self._origins = origins.Origins(
             msgspec.structs.replace(self._source, templates=written_templates), shared.layout
         )
-        self._shapes: dict[layout.Definition, _Shape] = {}
+        self._shapes: dict[layout.RoleDefinition, _Shape] = {}
         self._shapes_by_content: dict[bytes, _Shape] = {}
         self._distinct: dict[object, _FilledParams] = {}
         self._flat: dict[_FilledParams, tuple[model.Role, int]] = {}
-        self._implied = dict(self._implied_templates())
+        self._implied = dict(self._create_implied_templates())
         self._common: dict[tuple[str | None, parameters.Keys], Any] = {}
         self._size = 0
         self._usage = unused_variables.Usage()
@@ -168,20 +168,22 @@ class _Flattener:
             "sites": {
                 name: self._site(site, commands.get(name, {})) for name, site in generated.sites.items()
             },
-            "servers": defaults.with_stand_in_address(
+            "servers": defaults.with_placeholder_address(
                 {name: self._server(server) for name, server in generated.servers.items()}, generated
             ),
             "roles": {
                 role.name: self._flat_role(role, item, templates)
                 for role, item in zip(generated.roles.values(), filled, strict=True)
             },
-            "structure": self._structure(),
+            "structure": self._flat_structure(),
             "applications": application_sources.flat_section(self._source, templates),
         }
         if not findings.has_errors(self._shared.collector.result()):
             self._usage.warn(self._source, generated, self._shared.collector)
         document = model.Document(**sections)
-        schema = model.SOURCE_SCHEMA if any(second_schema.features(document)) else model.SCHEMA
+        schema = (
+            model.SOURCE_SCHEMA if any(second_schema.paths_requiring_schema_2(document)) else model.SCHEMA
+        )
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
 
     def _filled_roles(self, memo: site_memo.Memo | None) -> list[_FilledParams]:
@@ -214,7 +216,7 @@ class _Flattener:
             memo.keep(inputs, sites)
         return result
 
-    def _implied_templates(self) -> Iterator[tuple[Path, str]]:
+    def _create_implied_templates(self) -> Iterator[tuple[Path, str]]:
         """Create role templates automatically, and yield the source path and the name of each. All roles from one
         definition then share a single copy of their parameters.
 
@@ -241,7 +243,7 @@ class _Flattener:
                 self._origins.templates[name] = path
                 yield path, name
 
-    def _shape(self, definition: layout.Definition) -> _Shape:
+    def _shared_settings(self, definition: layout.RoleDefinition) -> _Shape:
         if definition not in self._shapes:
             fields = {name: definition.field(name) for name in _ROLE_FIELDS}
             layers = [layer.params for _path, layer in definition.layers]
@@ -249,12 +251,14 @@ class _Flattener:
                 fields["like"], layers = self._implied[definition.layers[-1][0]], layers[:-1]
             content = msgspec.json.encode((fields, layers))
             if content not in self._shapes_by_content:
-                self._shapes_by_content[content] = self._new_shape(fields, layers)
+                self._shapes_by_content[content] = self._build_shared_settings(fields, layers)
             self._shapes[definition] = self._shapes_by_content[content]
-            self._check_selection(definition, self._shapes[definition])
+            self._check_run_on(definition, self._shapes[definition])
         return self._shapes[definition]
 
-    def _new_shape(self, fields: Mapping[str, Any], layers: Sequence[parameters.Params]) -> _Shape:
+    def _build_shared_settings(
+        self, fields: Mapping[str, Any], layers: Sequence[parameters.Params]
+    ) -> _Shape:
         own: parameters.Params = {}
         for layer in reversed(layers):
             own = parameters.overlay(own, parameters.with_file_templates(layer))
@@ -266,13 +270,13 @@ class _Flattener:
             model.Role(**fields, params=own),
             kind,
             expansion.merge_params(template.params, own),
-            self._shared.scanner.leaves(kind, template.params, own),
+            self._shared.scanner.per_role_values(kind, template.params, own),
             template.group if fields["group"] is None else fields["group"],
             (template.enabled if fields["enabled"] is None else fields["enabled"]) is not False,
             sum(_size(value) for _keys, value in parameters.walk(own)),
         )
 
-    def _check_selection(self, definition: layout.Definition, shape: _Shape) -> None:
+    def _check_run_on(self, definition: layout.RoleDefinition, shape: _Shape) -> None:
         run_on = definition.field("run_on")
         follows_labels = isinstance(run_on, source.Selection) and run_on != source.Selection()
         if follows_labels and shape.enabled and self._is_stateful(shape):
@@ -296,35 +300,41 @@ class _Flattener:
         return bool(shape.params.get("stateful")) or "standby" in shape.params
 
     def _fill_params(self, role: layout.Role, usage: unused_variables.Usage) -> _FilledParams:
-        shape, filled, group = self._shape(role.definition), [], None
+        shape, filled, group = self._shared_settings(role.definition), [], None
         if shape.leaves or shape.group is not None:
             context = self._context(role, shape)
-            filled = [self._leaf(context, shape, leaf) for leaf in shape.leaves]
+            filled = [self._evaluate_parameter(context, shape, leaf) for leaf in shape.leaves]
             group = self._group(context, shape)
             if context.mentioned:
                 usage.record(context.scopes, context.mentioned)
         hashed = tuple(map(_hashable, filled))
         return self._distinct.setdefault((shape, hashed, group), _FilledParams(shape, filled, hashed, group))
 
-    def _context(self, role: layout.Role, shape: _Shape) -> values.Context:
-        return values.Context(self._shared, role, shape.params, shape.kind, quiet=not shape.enabled)
+    def _context(self, role: layout.Role, shape: _Shape) -> values.PlaceholderFiller:
+        return values.PlaceholderFiller(self._shared, role, shape.params, shape.kind, quiet=not shape.enabled)
 
-    def _leaf(self, context: values.Context, shape: _Shape, leaf: parameters.Leaf) -> Any:  # noqa: ANN401 plain data
-        context.path = functools.partial(self._origins.of_role, context.role, ("params", *leaf.keys))
+    def _evaluate_parameter(
+        self, context: values.PlaceholderFiller, shape: _Shape, leaf: parameters.PerRoleValue
+    ) -> Any:  # noqa: ANN401 plain data
+        context.path = functools.partial(self._origins.role_value_path, context.role, ("params", *leaf.keys))
         context.is_rendered = isinstance(leaf.value, parameters.FileTemplate)
         if context.is_rendered:
             from coordinator.config.compiler import file_templates  # noqa: PLC0415 Jinja takes 30 ms to import
 
             return file_templates.render_file(context, leaf)
-        typed = leaf.filler is placeholders.Filler.COMPILER or (
+        typed = leaf.filler is placeholders.FillingComponent.COMPILER or (
             len(leaf.keys) == 1 and isinstance(leaf.value, str)
         )
         value = context.value(leaf.value, leaf.filler, typed=typed)
-        if shape.kind in parameters.PROGRAM_TYPES and _is_numbered_port(leaf, value):
+        if shape.kind in parameters.PROGRAM_TYPES and _is_indexed_probe_port(leaf, value):
             return int(value)
-        return context.full_names(leaf.keys[0], value) if shape.kind in parameters.PROGRAM_TYPES else value
+        return (
+            context.expand_short_names(leaf.keys[0], value)
+            if shape.kind in parameters.PROGRAM_TYPES
+            else value
+        )
 
-    def _group(self, context: values.Context, shape: _Shape) -> str | None:
+    def _group(self, context: values.PlaceholderFiller, shape: _Shape) -> str | None:
         """Return the name of the role's group in the flat document, or None if the name in the source stays as it
         is.
 
@@ -333,8 +343,8 @@ class _Flattener:
         """
         role, group = context.role, shape.group
         if group is not None and "{" in group:
-            context.path = functools.partial(self._origins.of_role, role, ("group",))
-            return values.as_text(context.text(group, placeholders.Filler.COMPILER))
+            context.path = functools.partial(self._origins.role_value_path, role, ("group",))
+            return values.as_text(context.text(group, placeholders.FillingComponent.COMPILER))
         if group is not None and role.of_site and role.site is not None and "standby" in shape.params:
             pattern = role.site.blueprint.pattern("role", layout.ROLE_PATTERN)[0]
             return layout.format_name(
@@ -344,12 +354,12 @@ class _Flattener:
 
     def _variables(self, name: str) -> Mapping[str, tuple[Any, Path]]:
         role = self._shared.layout.roles[name]
-        shape = self._shape(role.definition)
+        shape = self._shared_settings(role.definition)
         context = self._context(role, shape)
         for leaf in shape.leaves:
-            self._leaf(context, shape, leaf)
+            self._evaluate_parameter(context, shape, leaf)
         return {
-            variable: (context.variable(variable, placeholders.Filler.SERVER), path)
+            variable: (context.variable(variable, placeholders.FillingComponent.SERVER), path)
             for variable, path in sorted(context.used.items())
         }
 
@@ -445,12 +455,12 @@ class _Flattener:
         if not any("{" in address for address in addresses.values()):
             return addresses
         context = values.server_context(self._shared, server)
-        context.path = functools.partial(self._origins.of_server, server, (key,))
-        result: Mapping[str, str] = context.value(addresses, placeholders.Filler.COMPILER)
+        context.path = functools.partial(self._origins.server_value_path, server, (key,))
+        result: Mapping[str, str] = context.value(addresses, placeholders.FillingComponent.COMPILER)
         self._usage.record(context.scopes, context.mentioned)
         return result
 
-    def _structure(self) -> dict[str, dict[str, tuple[str, ...]]]:
+    def _flat_structure(self) -> dict[str, dict[str, tuple[str, ...]]]:
         """Return the flat document's `structure` section: the entries from the source, plus the placements of the
         generated servers and roles. The entries from the source stay unchanged, so that the static rules can check
         them.
@@ -466,7 +476,7 @@ class _Flattener:
         return result
 
 
-def _is_numbered_port(leaf: parameters.Leaf, value: object) -> bool:
+def _is_indexed_probe_port(leaf: parameters.PerRoleValue, value: object) -> bool:
     """Return whether a value is the port of a probe that was written with `{index}`, and therefore as text."""
     is_port = leaf.keys[0] in references.PROBES and leaf.keys[1:] in {("tcp",), ("http", "port")}
     return is_port and "{index}" in str(leaf.value) and re.fullmatch(r"[0-9]{1,9}", str(value)) is not None

@@ -19,7 +19,7 @@ _ADDRESS_CHARACTERS = frozenset("0123456789abcdefABCDEF.:")
 _SECRET = secret_references.VALUE
 
 
-class File(msgspec.Struct, frozen=True):
+class RenderedFileInfo(msgspec.Struct, frozen=True):
     """What the guards need to know about the file that is being rendered."""
 
     place: Mapping[str, str]
@@ -31,17 +31,17 @@ class File(msgspec.Struct, frozen=True):
     """Whether the addresses and ports of roles are filled in later, as they are in every file of a document."""
 
 
-FILE: contextvars.ContextVar[File] = contextvars.ContextVar("file")
+FILE: contextvars.ContextVar[RenderedFileInfo] = contextvars.ContextVar("file")
 
 
-def find_placeholders(value: object) -> list[re.Match[str]]:
+def find_unresolved_placeholders(value: object) -> list[re.Match[str]]:
     """Return the placeholders in a text whose values the template does not know."""
     if not isinstance(value, str) or "{" not in value:
         return []
     file = FILE.get()
     return [
         match
-        for match in placeholders.matches(value, placeholders.Filler.COMPILER)
+        for match in placeholders.matches(value, placeholders.FillingComponent.COMPILER)
         if (file.has_placeholders and _is_known(match))
         or (file.has_references and match["argument"] and match["kind"] in _NETWORK)
     ]
@@ -55,7 +55,7 @@ def _substitute(
     text: str, placeholder: Callable[[re.Match[str]], str], plain: Callable[[str], str] = str
 ) -> str:
     pieces, end = [], 0
-    for match in find_placeholders(text):
+    for match in find_unresolved_placeholders(text):
         pieces += [plain(text[end : match.start()]), placeholder(match)]
         end = match.end()
     return "".join((*pieces, plain(text[end:])))
@@ -72,7 +72,7 @@ def fill_placement(value: object) -> object:
     )
 
 
-def rejection(operation: str, match: re.Match[str]) -> template_values.HintedError:
+def placeholder_error(operation: str, match: re.Match[str]) -> template_values.HintedError:
     """Return the error for an operation on a placeholder."""
     if match["kind"] == placeholders.VARIABLE:
         hint = f"write vars.{match['argument']} instead of the placeholder"
@@ -87,7 +87,7 @@ def rejection(operation: str, match: re.Match[str]) -> template_values.HintedErr
 
 
 def _warn(operation: str, match: re.Match[str]) -> None:
-    error = rejection(operation, match)
+    error = placeholder_error(operation, match)
     template_warnings.record(
         f"applies {operation} to the placeholder {match[0]} instead of its value, which is filled in later",
         error.hint,
@@ -95,25 +95,25 @@ def _warn(operation: str, match: re.Match[str]) -> None:
     )
 
 
-def require_known(operation: str, *values: object) -> None:
+def warn_if_placeholder(operation: str, *values: object) -> None:
     """Record a warning if one of the values, or an item of one, contains a placeholder."""
     for value in values:
         if isinstance(value, list | tuple):
-            require_known(operation, *value)
-        for match in find_placeholders(value):
+            warn_if_placeholder(operation, *value)
+        for match in find_unresolved_placeholders(value):
             _warn(operation, match)
 
 
-def require_no_secret(operation: str, value: object) -> None:
+def warn_if_secret(operation: str, value: object) -> None:
     """Record a warning if a text contains the unencoded value of a secret."""
-    for match in find_placeholders(value):
+    for match in find_unresolved_placeholders(value):
         if match["kind"] == _SECRET:
             _warn(operation, match)
 
 
-def is_port(value: object) -> bool:
+def is_port_placeholder(value: object) -> bool:
     """Return whether a value is nothing but the port of a role."""
-    return any(match["kind"] == "port" and match[0] == value for match in find_placeholders(value))
+    return any(match["kind"] == "port" and match[0] == value for match in find_unresolved_placeholders(value))
 
 
 def check_equality(operation: str, left: object, right: object) -> None:
@@ -122,28 +122,28 @@ def check_equality(operation: str, left: object, right: object) -> None:
         return
     for value, other in ((left, right), (right, left)):
         if isinstance(value, list | tuple) and isinstance(other, list | tuple) and len(value) == len(other):
-            require_known(operation, value)
-        for match in find_placeholders(value):
+            warn_if_placeholder(operation, value)
+        for match in find_unresolved_placeholders(value):
             if isinstance(other, int | float) and not isinstance(other, bool):
                 _warn(operation, match)
-            if not isinstance(other, str) or not other or _differ_anyway(str(value), other):
+            if not isinstance(other, str) or not other or _fixed_parts_differ(str(value), other):
                 continue
-            lacks_digits = not find_placeholders(other) and not any(map(str.isdigit, other))
+            lacks_digits = not find_unresolved_placeholders(other) and not any(map(str.isdigit, other))
             if not (match["kind"] in _NETWORK and lacks_digits):  # every address and port has a digit
                 _warn(operation, match)
 
 
-def _differ_anyway(text: str, other: str) -> bool:
+def _fixed_parts_differ(text: str, other: str) -> bool:
     """Return whether the parts before the first and after the last placeholder already tell two texts apart."""
-    matches = find_placeholders(text)
+    matches = find_unresolved_placeholders(text)
     fits = other.startswith(text[: matches[0].start()]) and other.endswith(text[matches[-1].end() :])
-    return not fits and not find_placeholders(other)
+    return not fits and not find_unresolved_placeholders(other)
 
 
 def check_search(operation: str, text: object, sought: object) -> None:
     """Record a warning if `sought` could occur in a placeholder of `text` or in the placeholder's value."""
-    require_known(operation, sought)
-    for match in find_placeholders(text):
+    warn_if_placeholder(operation, sought)
+    for match in find_unresolved_placeholders(text):
         is_foreign = sought is None or (
             isinstance(sought, str)
             and not any(map(str.isdigit, sought))
@@ -157,8 +157,8 @@ def check_search(operation: str, text: object, sought: object) -> None:
 
 def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> None:
     """Record a warning unless the text outside the placeholders decides whether `text` has a prefix or suffix."""
-    require_known(operation, affixes)
-    matches = find_placeholders(text)
+    warn_if_placeholder(operation, affixes)
+    matches = find_unresolved_placeholders(text)
     for affix in (affixes if isinstance(affixes, tuple) else (affixes,)) if matches else ():
         known = text[matches[-1].end() :][::-1] if at_end else text[: matches[0].start()]
         sought = str(affix)[::-1] if at_end else str(affix)
@@ -168,7 +168,7 @@ def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> 
 
 def to_lower(text: str) -> str:
     """Convert a text to lower case. Addresses and ports need no conversion."""
-    for match in find_placeholders(text):
+    for match in find_unresolved_placeholders(text):
         if match["kind"] not in _NETWORK:
             _warn("`lower`", match)
     return _substitute(text, lambda match: match[0], str.lower)
@@ -185,7 +185,7 @@ def url_encode(text: str, encode: Callable[[str], str]) -> str:
     return _substitute(text, placeholder, encode)
 
 
-def for_json(text: str) -> str:
+def mark_secrets_for_json(text: str) -> str:
     """Prepare a text for a JSON string. The server escapes the secrets in the text."""
 
     def placeholder(match: re.Match[str]) -> str:
@@ -200,5 +200,5 @@ def for_json(text: str) -> str:
 
 def _keep_placeholder(operation: str, match: re.Match[str], is_unchanged: bool) -> str:
     if not is_unchanged:
-        raise rejection(operation, match)
+        raise placeholder_error(operation, match)
     return match[0]

@@ -29,7 +29,7 @@ Scopes = tuple[tuple[Path, source.Variables], ...]
 """The variable maps that are in scope, each with its source path, starting with the most specific map."""
 
 
-class Definition(msgspec.Struct, eq=False):
+class RoleDefinition(msgspec.Struct, eq=False):
     """A role definition from the source document, which may be spread over several layers, such as a site and its
     site template. Many generated roles share one definition.
     """
@@ -58,14 +58,14 @@ class Definition(msgspec.Struct, eq=False):
         return next(paths, self.layers[0][0])
 
 
-class Blueprint(msgspec.Struct, frozen=True, eq=False):
+class ResolvedSiteTemplate(msgspec.Struct, frozen=True, eq=False):
     """A site or site template together with everything that it inherits."""
 
     layers: tuple[tuple[Path, source.SiteTemplate], ...] = ()
     """The site and the site templates that it inherits from, each with its source path, starting with the most
     specific one.
     """
-    roles: Mapping[str, Definition] = {}
+    roles: Mapping[str, RoleDefinition] = {}
     places: Mapping[str, tuple[str, Path]] = {}
     """For each role, the short name of its server and the path at which it is placed."""
 
@@ -90,7 +90,7 @@ class Site(msgspec.Struct, eq=False):
     """A site with its generated servers and roles."""
 
     name: str
-    blueprint: Blueprint
+    blueprint: ResolvedSiteTemplate
     labels: dict[str, str]
     scopes: Scopes
     servers: "dict[str, Server]" = {}
@@ -127,7 +127,7 @@ class Role(msgspec.Struct, eq=False):
     """One generated role, as it will appear in the flat document."""
 
     name: str
-    definition: Definition
+    definition: RoleDefinition
     site: Site | None = None
     server: Server | None = None
     placed_at: Path = ()
@@ -168,12 +168,14 @@ class LimitError(Exception):
 
 
 def build(
-    document: source.SourceDocument, collector: findings.Findings, system: running.System | None = None
+    document: source.SourceDocument,
+    collector: findings.Findings,
+    system: running.RunningSystemLookup | None = None,
 ) -> Layout:
     """Generate the sites, servers and roles of a source document, and report errors to `collector`. Raises
     `LimitError` if the document expands beyond a limit.
     """
-    return _Builder(document, collector, system or running.System(running.NONE)).build()
+    return _Builder(document, collector, system or running.RunningSystemLookup(running.NONE)).build()
 
 
 def format_name(pattern: str, **words: str) -> str:
@@ -185,7 +187,7 @@ def format_name(pattern: str, **words: str) -> str:
     return pattern
 
 
-def _scopes(layers: Iterable[tuple[Path, Any]]) -> Scopes:
+def _variable_scopes(layers: Iterable[tuple[Path, Any]]) -> Scopes:
     return tuple(((*path, "variables"), layer.variables) for path, layer in layers if layer.variables)
 
 
@@ -193,11 +195,15 @@ def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
     """Return the variables that are in scope for a role, starting with the most specific ones."""
     owner = source.template_owners(document).get(role.definition.field("like"))
     return (
-        *_scopes(role.definition.layers),
+        *_variable_scopes(role.definition.layers),
         *(role.server.scopes if role.server else ()),
         *(role.site.application_scopes.get(owner, ()) if role.site and owner is not None else ()),
         *(role.site.scopes if role.site else ()),
-        *(() if owner is None else _scopes([(("applications", owner), document.applications[owner])])),
+        *(
+            ()
+            if owner is None
+            else _variable_scopes([(("applications", owner), document.applications[owner])])
+        ),
         (("variables",), document.variables),
     )
 
@@ -210,7 +216,7 @@ def check_count(things: str, number: int, limit: int, path: Path) -> None:
         )
 
 
-def _copied_bytes(layer: source.SiteTemplate) -> int:
+def _inherited_settings_bytes(layer: source.SiteTemplate) -> int:
     """Return how many bytes of settings, not counting roles, each site inherits from this site template."""
     servers = [
         server if isinstance(server, str | None) else msgspec.structs.replace(server, variables={})
@@ -223,13 +229,16 @@ class _Builder:
     """Generates the sites, servers and roles of one source document."""
 
     def __init__(
-        self, document: source.SourceDocument, collector: findings.Findings, system: running.System
+        self,
+        document: source.SourceDocument,
+        collector: findings.Findings,
+        system: running.RunningSystemLookup,
     ) -> None:
         self._document = document
         self._system = system
         self._collector = collector
         self._layout = Layout()
-        self._blueprints: dict[str, Blueprint | None] = {}
+        self._blueprints: dict[str, ResolvedSiteTemplate | None] = {}
         self._inherited = 0
 
     def build(self) -> Layout:
@@ -239,22 +248,29 @@ class _Builder:
         for server_name, settings in document.servers.items():
             path = ("servers", server_name)
             self._layout.servers[server_name] = Server(
-                server_name, self._with_interface(path, settings), (path,), _scopes([(path, settings)])
+                server_name,
+                self._with_interface(path, settings),
+                (path,),
+                _variable_scopes([(path, settings)]),
             )
-        definitions = [Definition(name, ((("roles", name), role),)) for name, role in document.roles.items()]
+        definitions = [
+            RoleDefinition(name, ((("roles", name), role),)) for name, role in document.roles.items()
+        ]
         for definition in definitions:
-            self._top_level_role(definition)
+            self._add_top_level_role(definition)
         for name, blueprint in blueprints.items():
             self._site(name, blueprint)
-        self._top_level_structure()
+        self._place_top_level_structure()
         for site in self._layout.sites.values():
-            self._select(site.blueprint.roles.values(), site.servers.values(), of_site=True)
-        self._select(definitions, [s for s in self._layout.servers.values() if s.site], of_site=False)
+            self._generate_run_on_roles(site.blueprint.roles.values(), site.servers.values(), of_site=True)
+        self._generate_run_on_roles(
+            definitions, [s for s in self._layout.servers.values() if s.site], of_site=False
+        )
         self._warn_of_unused_templates()
         return self._layout
 
-    def _site_blueprints(self) -> dict[str, Blueprint]:
-        result: dict[str, Blueprint] = {}
+    def _site_blueprints(self) -> dict[str, ResolvedSiteTemplate]:
+        result: dict[str, ResolvedSiteTemplate] = {}
         roles = servers = size = 0
         sizes: dict[Path, int] = {}
         for name, site in self._document.sites.items():
@@ -265,7 +281,11 @@ class _Builder:
                 servers += len({key for _path, layer in blueprint.layers for key in layer.servers})
                 check_count("roles", roles, limits.ROLES, ("sites", name))
                 check_count("servers", servers, limits.SERVERS, ("sites", name))
-                sizes |= {path: _copied_bytes(layer) for path, layer in blueprint.layers if path not in sizes}
+                sizes |= {
+                    path: _inherited_settings_bytes(layer)
+                    for path, layer in blueprint.layers
+                    if path not in sizes
+                }
                 size += sum(sizes[path] for path, _layer in blueprint.layers)
                 check_count("bytes", size, limits.DOCUMENT_BYTES, ("sites", name))
         return result
@@ -275,9 +295,11 @@ class _Builder:
             path = ("site_templates", name)
             self._collector.warn("S06", path, f"no site uses the site template {name}")
         for name in sorted(self._document.site_templates):
-            self._template(name, (), ())
+            self._resolve_site_template(name, (), ())
 
-    def _template(self, name: str, path: Path, chain: tuple[str, ...]) -> Blueprint | None:
+    def _resolve_site_template(
+        self, name: str, path: Path, chain: tuple[str, ...]
+    ) -> ResolvedSiteTemplate | None:
         """Return a site template together with everything that it inherits. If the template does not exist or
         inherits from itself, report an error and return None.
         """
@@ -304,22 +326,30 @@ class _Builder:
                 f"the inheritance chain of site templates is too long (limit {limits.NESTING})",
             )
 
-    def _blueprint(self, path: Path, layer: source.SiteTemplate, chain: tuple[str, ...]) -> Blueprint | None:
-        base = Blueprint() if layer.like is None else self._template(layer.like, (*path, "like"), chain)
+    def _blueprint(
+        self, path: Path, layer: source.SiteTemplate, chain: tuple[str, ...]
+    ) -> ResolvedSiteTemplate | None:
+        base = (
+            ResolvedSiteTemplate()
+            if layer.like is None
+            else self._resolve_site_template(layer.like, (*path, "like"), chain)
+        )
         if base is None:
             return None
         self._check_depth(len(base.layers), path)
         self._check_removed_servers(path, layer, base)
         layers = ((path, layer), *base.layers)
         if not layer.roles and not layer.structure:
-            return Blueprint(layers, base.roles, base.places)
+            return ResolvedSiteTemplate(layers, base.roles, base.places)
         self._inherited += len(base.roles) if chain else 0
         check_count("roles", self._inherited, limits.ROLES, path)
         roles = self._roles(path, layer, base)
         places = {key: place for key, place in base.places.items() if key in roles}
-        return Blueprint(layers, roles, places | dict(self._placements(path, layer, roles)))
+        return ResolvedSiteTemplate(layers, roles, places | dict(self._placements(path, layer, roles)))
 
-    def _check_removed_servers(self, path: Path, layer: source.SiteTemplate, base: Blueprint) -> None:
+    def _check_removed_servers(
+        self, path: Path, layer: source.SiteTemplate, base: ResolvedSiteTemplate
+    ) -> None:
         for key in (key for key, server in layer.servers.items() if server is None):
             inherited = {name for _path, below in base.layers for name in (*below.servers, *below.structure)}
             if key not in inherited:
@@ -327,7 +357,9 @@ class _Builder:
                 message = f"there is no inherited server named {key!r} to remove"
                 self._collector.error("S08", (*path, "servers", key), message, hint)
 
-    def _roles(self, path: Path, layer: source.SiteTemplate, base: Blueprint) -> dict[str, Definition]:
+    def _roles(
+        self, path: Path, layer: source.SiteTemplate, base: ResolvedSiteTemplate
+    ) -> dict[str, RoleDefinition]:
         roles = dict(base.roles)
         for key, role in layer.roles.items():
             inherited, role_path = roles.get(key), (*path, "roles", key)
@@ -340,11 +372,13 @@ class _Builder:
             if role is None:
                 roles.pop(key, None)
             else:
-                roles[key] = Definition(key, ((role_path, role), *(inherited.layers if inherited else ())))
+                roles[key] = RoleDefinition(
+                    key, ((role_path, role), *(inherited.layers if inherited else ()))
+                )
         return roles
 
     def _placements(
-        self, path: Path, layer: source.SiteTemplate, roles: Mapping[str, Definition]
+        self, path: Path, layer: source.SiteTemplate, roles: Mapping[str, RoleDefinition]
     ) -> Iterator[tuple[str, tuple[str, Path]]]:
         servers: dict[str, str] = {}
         for server, keys in sorted(layer.structure.items()):
@@ -356,18 +390,18 @@ class _Builder:
                 elif key in servers:
                     self._collector.error("S05", place, f"the role {key} is already on server {servers[key]}")
                 elif roles[key].field("run_on") is not None:
-                    self._both_placements(key, place)
+                    self._report_double_placement(key, place)
                 else:
                     servers[key] = server
                     yield key, (server, place)
 
-    def _both_placements(self, key: str, path: Path) -> None:
+    def _report_double_placement(self, key: str, path: Path) -> None:
         message = f"the role {key} has `run_on`, so it must not be listed in `structure`"
         self._collector.error(
             "S05", path, message, "remove `run_on` from the role, or remove the role from `structure`"
         )
 
-    def _top_level_role(self, definition: Definition) -> None:
+    def _add_top_level_role(self, definition: RoleDefinition) -> None:
         if definition.field("run_on") is not None:
             return
         if definition.field("name") is not None:
@@ -380,11 +414,11 @@ class _Builder:
             )
         self._layout.roles[definition.key] = Role(definition.key, definition)
 
-    def _site(self, name: str, blueprint: Blueprint) -> None:
+    def _site(self, name: str, blueprint: ResolvedSiteTemplate) -> None:
         labels = {
             key: text for _path, layer in reversed(blueprint.layers) for key, text in layer.labels.items()
         }
-        site = self._layout.sites[name] = Site(name, blueprint, labels, _scopes(blueprint.layers))
+        site = self._layout.sites[name] = Site(name, blueprint, labels, _variable_scopes(blueprint.layers))
         site.type, site.domains = blueprint.field("type"), blueprint.field("domains")
         site.former = self._document.sites[names.SiteName(name)].former
         entries = {
@@ -400,7 +434,7 @@ class _Builder:
                 pattern = default if own is None else (own, definition.path("name"))
                 role = Role(self._name(pattern, site=name, role=key), definition, site, of_site=True)
                 site.roles[key] = role
-                self._add(role)
+                self._add_role(role)
         self._assign_roles(site)
 
     def _assign_roles(self, site: Site) -> None:
@@ -456,22 +490,24 @@ class _Builder:
         settings = layers[0][1] if len(layers) == 1 else _merged_server([layer for _path, layer in layers])
         is_plain = not pattern[1] and self._has_plain_name(site, key, settings)
         pattern_used = ("{server}", ()) if is_plain else pattern
-        name = self._name(pattern_used, site=self._naming_site(site, pattern_used[0], key), server=key)
+        name = self._name(
+            pattern_used, site=self._site_name_for_server(site, pattern_used[0], key), server=key
+        )
         server = site.servers[key] = Server(
-            name, settings, tuple(path for path, _ in layers), _scopes(layers), site
+            name, settings, tuple(path for path, _ in layers), _variable_scopes(layers), site
         )
         server.listed_at = next(((*path, "roles") for path, layer in layers if layer.roles is not None), ())
         other = self._layout.servers.setdefault(name, server)
         if other is not server:
-            self._collision("server", name, (pattern[1] or server.paths[0], other.paths[0]), site)
+            self._report_name_collision("server", name, (pattern[1] or server.paths[0], other.paths[0]), site)
 
-    def _naming_site(self, site: Site, pattern: str, key: str) -> str:
+    def _site_name_for_server(self, site: Site, pattern: str, key: str) -> str:
         """Return the site name from which a server's name is generated. A machine joins under its name, so the servers
         of a renamed site keep theirs, and the site lists the old name in `former`.
         """
         if "{site}" not in pattern:
             return site.name
-        known = self._system.known_document
+        known = self._system.untracked_document
         for current in (names.SiteName(site.name), *site.former):
             former = known.sites[current].former if current in known.sites else ()
             for name in (current, *former):
@@ -529,14 +565,16 @@ class _Builder:
             )
         return name
 
-    def _add(self, role: Role) -> None:
+    def _add_role(self, role: Role) -> None:
         other = self._layout.roles.setdefault(role.name, role)
         if other is not role:
-            self._collision(
+            self._report_name_collision(
                 "role", role.name, (role.definition.path("name"), other.definition.layers[0][0]), role.site
             )
 
-    def _collision(self, thing: str, name: str, paths: tuple[Path, Path], site: Site | None) -> None:
+    def _report_name_collision(
+        self, thing: str, name: str, paths: tuple[Path, Path], site: Site | None
+    ) -> None:
         if "{" in name:  # the pattern itself has been reported
             return
         self._collector.error(
@@ -547,7 +585,7 @@ class _Builder:
             subject=findings.Subject(site.name if site else ""),
         )
 
-    def _top_level_structure(self) -> None:
+    def _place_top_level_structure(self) -> None:
         """Place the servers and roles that the top-level `structure` lists. The static rules report unknown
         names.
         """
@@ -561,12 +599,14 @@ class _Builder:
                 for index, name in enumerate(listed):
                     role, path = self._layout.roles.get(name), ("structure", site_name, server_name, index)
                     if role is None and name in self._document.roles:
-                        self._both_placements(name, path)
+                        self._report_double_placement(name, path)
                     elif role is not None and role.server is None and server is not None:
                         role.site, role.server, role.placed_at = site, server, path
                         server.roles.append(role)
 
-    def _select(self, definitions: Iterable[Definition], servers: Iterable[Server], *, of_site: bool) -> None:
+    def _generate_run_on_roles(
+        self, definitions: Iterable[RoleDefinition], servers: Iterable[Server], *, of_site: bool
+    ) -> None:
         """For each role definition with `run_on`, generate one role on every server that `run_on` selects. If a
         site and the top level define a role with the same name, the site's definition is used.
         """
@@ -599,7 +639,7 @@ class _Builder:
                         name, definition, server.site, server, placed_at, of_site
                     )
                     server.roles.append(role)
-                    self._add(role)
+                    self._add_role(role)
 
 
 def _merged_server(layers: Sequence[source.SiteServer]) -> source.SiteServer:

@@ -20,7 +20,7 @@ CoreListings = Mapping[tuple[str, str], Sequence[Listing]]
 def place(
     document: source.SourceDocument,
     generated: layout.Layout,
-    system: running.System,
+    system: running.RunningSystemLookup,
     collector: findings.Findings,
 ) -> CoreListings:
     """Place the listed roles that the document defines, and return the listings of core roles that it does not."""
@@ -65,7 +65,7 @@ def _place(
     role: layout.Role,
     places: Sequence[Listing],
     generated: layout.Layout,
-    system: running.System,
+    system: running.RunningSystemLookup,
     collector: findings.Findings,
 ) -> None:
     key = role.definition.key

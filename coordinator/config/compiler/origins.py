@@ -35,42 +35,42 @@ class Origins:
         """Return the source path for a path of the flat document."""
         section, name, below = path[:1], str(path[1]) if len(path) > 1 else "", path[2:]
         if section == ("roles",) and name in self._layout.roles:
-            return self.of_role(self._layout.roles[name], below)
+            return self.role_value_path(self._layout.roles[name], below)
         if section == ("servers",) and name in self._layout.servers:
-            return self.of_server(self._layout.servers[name], below)
+            return self.server_value_path(self._layout.servers[name], below)
         if section == ("sites",) and name in self._layout.sites:
-            return self._of_site(self._layout.sites[name], below)
+            return self._site_value_path(self._layout.sites[name], below)
         if section == ("templates",) and name in self.templates:
             return (*self.templates[name], *below)
         if section == ("templates",) and name in self._document.templates:
-            return self._deepest(self._lineage(name), below)
+            return self._best_matching_source_path(self._template_chain_paths(name), below)
         if section == ("applications",) and below == ("window",) and not self._at(path):
             return (*path[:2], "rollout", "window")
-        return self._of_structure(path) if section == ("structure",) else path
+        return self._structure_value_path(path) if section == ("structure",) else path
 
     def is_default(self, path: Path) -> bool:
         """Return whether a source path stands for a default value, which is not written anywhere."""
         return any(path[:length] in self._layout.defaults for length in range(2, len(path) + 1))
 
-    def of_role(self, role: layout.Role, below: Path) -> Path:
+    def role_value_path(self, role: layout.Role, below: Path) -> Path:
         """Return the path in the source document at which one of a role's values is written. `below` is the value's
         path within the role.
         """
         paths = [path for path, _layer in role.definition.layers]
         if below:
-            paths += self._lineage(role.definition.field("like"))
-        result = self._deepest(paths, below)
+            paths += self._template_chain_paths(role.definition.field("like"))
+        result = self._best_matching_source_path(paths, below)
         if below[:2] == ("params", "files") and len(below) > 2:
             file = result[: len(result) - len(below) + 3]
             if below[3:] in {(), ("text",)} and self._depth((*file, "template")) > len(file):
                 return (*file, "template")
         return result
 
-    def _lineage(self, template: str | None) -> list[Path]:
-        lineage = role_templates.lineage(self._document.templates, template)
+    def _template_chain_paths(self, template: str | None) -> list[Path]:
+        lineage = role_templates.inheritance_chain(self._document.templates, template)
         return [source.template_path(self._document, name) for name in lineage]
 
-    def of_server(self, server: layout.Server, below: Path) -> Path:
+    def server_value_path(self, server: layout.Server, below: Path) -> Path:
         """Return the path in the source document at which one of a server's values is written. `below` is the
         value's path within the server.
         """
@@ -85,7 +85,7 @@ class Origins:
                 return (*path, *below)
         return (*server.paths[0], *below)
 
-    def _of_site(self, site: layout.Site, below: Path) -> Path:
+    def _site_value_path(self, site: layout.Site, below: Path) -> Path:
         """Return the source path of one of a site's values. `below` is the value's path within the site.
 
         An empty `below` stands for the site's roles as a whole. If the site defines roles itself, the result is
@@ -100,9 +100,9 @@ class Origins:
             ("labels", bandwidth.UPLINK_LABEL): ("uplink",),
             ("labels", maintenance_windows.LABEL): ("window",),
         }
-        return self._deepest((path for path, _layer in layers), fields.get(below, below))
+        return self._best_matching_source_path((path for path, _layer in layers), fields.get(below, below))
 
-    def _of_structure(self, path: Path) -> Path:
+    def _structure_value_path(self, path: Path) -> Path:
         server = self._layout.servers.get(str(path[2])) if len(path) > 2 else None
         if server is None or self._depth(path) == len(path):
             return path
@@ -110,7 +110,7 @@ class Origins:
         generated = sorted((r for r in server.roles if r.placed_at[0] != "structure"), key=lambda r: r.name)
         return generated[int(path[3]) - len(listed)].placed_at if len(path) > 3 else server.paths[0]
 
-    def _deepest(self, layers: Iterable[Path], below: Path) -> Path:
+    def _best_matching_source_path(self, layers: Iterable[Path], below: Path) -> Path:
         """Return the source path of a value that may be defined in several places, such as a site and its site
         templates. `layers` are the paths of those places, and `below` is the value's path within each.
 
@@ -121,7 +121,7 @@ class Origins:
     def _depth(self, path: Path) -> int:
         value: Any = self._document
         for depth, step in enumerate(path):
-            value = _step(value, step)
+            value = _child_value(value, step)
             if value is None:
                 return depth
         return len(path)
@@ -129,11 +129,11 @@ class Origins:
     def _at(self, path: Path) -> Any:  # noqa: ANN401 any part of a document
         value: Any = self._document
         for step in path:
-            value = _step(value, step)
+            value = _child_value(value, step)
         return value
 
 
-def _step(value: object, step: str | int) -> object:
+def _child_value(value: object, step: str | int) -> object:
     """Return the field, key or list item `step` of a value in the source document, or None if it is missing."""
     if isinstance(value, msgspec.Struct):
         part = getattr(value, str(step), None)

@@ -29,14 +29,14 @@ class FileTemplate(str):
     __slots__ = ()
 
 
-class Leaf(msgspec.Struct, frozen=True, gc=False):
+class PerRoleValue(msgspec.Struct, frozen=True, gc=False):
     """A parameter value (a string or list) that must be evaluated separately for each generated role. The value
     contains placeholders, is a file template, or may contain the short names of roles or servers.
     """
 
     keys: Keys
     value: Any
-    filler: placeholders.Filler
+    filler: placeholders.FillingComponent
     inherited: bool
     """Whether the value comes from the role template."""
 
@@ -110,38 +110,41 @@ def with_value(params: Params, keys: Keys, value: object) -> dict[str, Any]:
     return result
 
 
-def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders.Filler]]:
+def fillable_values(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders.FillingComponent]]:
     """Yield the path and the value of each role parameter that may contain placeholders, together with its
     `Filler`. The `Filler` says whether the server or the compiler replaces `{site}`, `{server}` and `{role}` in
     that value.
     """
     program = kind in PROGRAM_TYPES
     on_server = (
-        {tuple(step for step in path if isinstance(step, str)) for path, _text in references.texts(params)}
+        {
+            tuple(step for step in path if isinstance(step, str))
+            for path, _text in references.referencing_strings(params)
+        }
         | {("data_directory",)}
         if program
         else set()
     )
     for keys, value in walk(params):
         if keys in on_server:
-            yield keys, value, placeholders.Filler.SERVER
+            yield keys, value, placeholders.FillingComponent.SERVER
         elif not (program and keys[0] == "files" and keys[2:] == ("text",)) or isinstance(
             value, FileTemplate
         ):
-            yield keys, value, placeholders.Filler.COMPILER
+            yield keys, value, placeholders.FillingComponent.COMPILER
 
 
-class Scanner:
+class PlaceholderScanner:
     """Finds the parameter values that contain placeholders for the compiler. The parsed form of each distinct
     string is cached.
     """
 
     def __init__(self) -> None:
-        self._texts: dict[placeholders.Filler, dict[str, placeholders.Text]] = {
-            filler: {} for filler in placeholders.Filler
+        self._texts: dict[placeholders.FillingComponent, dict[str, placeholders.Text]] = {
+            filler: {} for filler in placeholders.FillingComponent
         }
 
-    def text(self, text: str, filler: placeholders.Filler) -> placeholders.Text:
+    def text(self, text: str, filler: placeholders.FillingComponent) -> placeholders.Text:
         """Split a string into plain text and placeholders, and cache the result."""
         known = self._texts[filler]
         parsed = known.get(text)
@@ -149,7 +152,7 @@ class Scanner:
             parsed = known[text] = placeholders.parse(text, filler)
         return parsed
 
-    def leaves(self, kind: str, template: Params, own: Params) -> tuple[Leaf, ...]:
+    def per_role_values(self, kind: str, template: Params, own: Params) -> tuple[PerRoleValue, ...]:
         """Return the parameter values that must be evaluated separately for each generated role. The role's own
         parameters (`own`) are merged with those of its template first. The result contains:
 
@@ -158,18 +161,19 @@ class Scanner:
         - a program's `start_after`, `follows` and `standby_on`
         """
         return tuple(
-            Leaf(keys, value, filler, inherited=matching_depth(own, keys) < len(keys))
-            for keys, value, filler in fillers(kind, expansion.merge_params(template, own))
-            if self.varies(value, filler)
+            PerRoleValue(keys, value, filler, inherited=matching_depth(own, keys) < len(keys))
+            for keys, value, filler in fillable_values(kind, expansion.merge_params(template, own))
+            if self.has_placeholders(value, filler)
             or (kind in PROGRAM_TYPES and keys in {(ROLE_NAMES,), (ROLE_NAME,), (SERVER_NAME,)})
         )
 
-    def varies(self, value: object, filler: placeholders.Filler) -> bool:
+    def has_placeholders(self, value: object, filler: placeholders.FillingComponent) -> bool:
         """Return whether a value contains anything for the compiler to fill in."""
         if isinstance(value, str):
             return isinstance(value, FileTemplate) or ("{" in value and bool(self.text(value, filler).slots))
         if isinstance(value, list | dict):
             return any(
-                self.varies(item, filler) for item in (value.values() if isinstance(value, dict) else value)
+                self.has_placeholders(item, filler)
+                for item in (value.values() if isinstance(value, dict) else value)
             )
         return False

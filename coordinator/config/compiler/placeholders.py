@@ -42,7 +42,7 @@ _PLACEHOLDER = re.compile(
 MALFORMED = "malformed"
 
 
-class Filler(enum.Enum):
+class FillingComponent(enum.Enum):
     """The component that fills in `{site}`, `{server}` and `{role}` in a text."""
 
     SERVER = "server"
@@ -52,7 +52,7 @@ class Filler(enum.Enum):
     COMPILER = "compiler"
 
 
-class Slot(msgspec.Struct, frozen=True, gc=False):
+class Placeholder(msgspec.Struct, frozen=True, gc=False):
     """One placeholder that the compiler has to fill in or check."""
 
     word: str
@@ -66,19 +66,19 @@ class Text(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     pieces: tuple[str | int, ...]
     """The parts of the text. Each part is plain text or an index into `slots`."""
-    slots: tuple[Slot, ...]
+    slots: tuple[Placeholder, ...]
     """The distinct placeholders of the text."""
 
 
-def parse(text: str, filler: Filler) -> Text:
+def parse(text: str, filler: FillingComponent) -> Text:
     """Split a text into plain text and placeholders. A placeholder that the compiler neither fills in nor checks
     is treated as plain text.
     """
     pieces: list[str | int] = []
-    indexes: dict[Slot, int] = {}
+    indexes: dict[Placeholder, int] = {}
     end = 0
     for match in matches(text, filler):
-        slot = Slot(match[0], match["kind"] or MALFORMED, match["argument"])
+        slot = Placeholder(match[0], match["kind"] or MALFORMED, match["argument"])
         if match.start() > end:
             pieces.append(text[end : match.start()])
         pieces.append(indexes.setdefault(slot, len(indexes)))
@@ -88,13 +88,13 @@ def parse(text: str, filler: Filler) -> Text:
     return Text(tuple(pieces), tuple(indexes))
 
 
-def matches(text: str, filler: Filler) -> Iterator[re.Match[str]]:
+def matches(text: str, filler: FillingComponent) -> Iterator[re.Match[str]]:
     """Yield the placeholders that the compiler has to fill in or check."""
     for match in _PLACEHOLDER.finditer(text):
         start, end = match.span()
         if text[start - 1 : start] == "{" and (text[end : end + 1] == "}" or match["malformed"]):
             continue
-        if filler is Filler.SERVER and match["argument"] is None and match["kind"] in OF_THE_SERVER:
+        if filler is FillingComponent.SERVER and match["argument"] is None and match["kind"] in OF_THE_SERVER:
             continue
         yield match
 

@@ -19,18 +19,20 @@ from coordinator.config import findings, model
 from coordinator.config.compiler import layout, placeholders, running, source, values
 
 
-def with_former_names(document: source.SourceDocument, system: running.System) -> source.SourceDocument:
+def with_former_names(
+    document: source.SourceDocument, system: running.RunningSystemLookup
+) -> source.SourceDocument:
     """Return the document with `former` set for each site that continues a site of the running system."""
     if not any(site.like or site.servers for site in document.sites.values()):
         return document
-    old = system.known_document
+    old = system.untracked_document
     stated = {name for site in document.sites.values() for name in site.former}
     removed = sorted(old.sites.keys() - document.sites.keys() - stated)
     added = {name: site for name, site in document.sites.items() if name not in old.sites}
     if not removed or not added:
         return document
     unstated = {name: site for name, site in added.items() if not (site.former or site.new)}
-    sources = _by_addresses(
+    sources = _match_sites_by_address(
         old, removed, _addresses(msgspec.structs.replace(document, sites=unstated), system)
     )
     for name, site in added.items():
@@ -48,10 +50,10 @@ def with_former_names(document: source.SourceDocument, system: running.System) -
 
 def addresses_of(document: model.Document, site: names.SiteName) -> frozenset[str]:
     """Return the addresses of all servers of a site."""
-    return _fingerprint(document.servers[server].interfaces for server in document.structure.get(site, ()))
+    return _address_set(document.servers[server].interfaces for server in document.structure.get(site, ()))
 
 
-def _by_addresses(
+def _match_sites_by_address(
     old: model.Document, removed: Collection[names.SiteName], added: Mapping[names.SiteName, frozenset[str]]
 ) -> dict[names.SiteName, list[names.SiteName]]:
     """Return the removed sites that the addresses of each added site point to."""
@@ -68,18 +70,18 @@ def _by_addresses(
 
 
 def _addresses(
-    document: source.SourceDocument, system: running.System
+    document: source.SourceDocument, system: running.RunningSystemLookup
 ) -> dict[names.SiteName, frozenset[str]]:
     """Return the addresses of each site whose servers are all unknown to the system. Errors are left to the compilation."""
     collector = findings.Findings()
-    servers = system.known_document.servers
+    servers = system.untracked_document.servers
     try:
         generated = layout.build(document, collector)
         shared = values.SharedState(document, generated, collector)
         return {
-            names.SiteName(name): _fingerprint(
+            names.SiteName(name): _address_set(
                 values.server_context(shared, one).value(
-                    one.settings.interfaces, placeholders.Filler.COMPILER
+                    one.settings.interfaces, placeholders.FillingComponent.COMPILER
                 )
                 for one in site.servers.values()
             )
@@ -93,5 +95,5 @@ def _addresses(
         return {}
 
 
-def _fingerprint(interfaces: Iterable[Mapping[str, object]]) -> frozenset[str]:
+def _address_set(interfaces: Iterable[Mapping[str, object]]) -> frozenset[str]:
     return frozenset(str(address) for one in interfaces for address in one.values())

@@ -13,7 +13,7 @@ Templates = Mapping[str, source.SourceTemplate]
 _SETTINGS = tuple(name for name in model.Template.__struct_fields__ if name not in {"type", "params"})
 
 
-def lineage(templates: Templates, name: str | None) -> Iterator[str]:
+def inheritance_chain(templates: Templates, name: str | None) -> Iterator[str]:
     """Yield a template's name and the names of those that it extends, up to an unknown name or a cycle."""
     seen = set[str]()
     while name in templates and name not in seen and len(seen) <= limits.NESTING:
@@ -27,12 +27,12 @@ def resolve(document: source.SourceDocument, collector: findings.Findings) -> so
     """Return the document with everything that a template inherits written into that template."""
     written, result = document.templates, {}
     for name, template in written.items():
-        *derived, base = lineage(written, name)
+        *derived, base = inheritance_chain(written, name)
         result[name] = written[base]
         for other in reversed(derived):
             result[name] = _extend(result[name], written[other])
         if written[base].like is not None:
-            _report_chain(document, (*derived, base), collector)
+            _report_broken_chain(document, (*derived, base), collector)
         elif template.like is None and not template.type:
             hint = "give it a `type`, or name another template in `like`"
             collector.error(
@@ -47,7 +47,7 @@ def to_flat(template: source.SourceTemplate) -> model.Template:
     return model.Template(template.type, params=parameters.with_file_templates(template.params), **settings)
 
 
-def _report_chain(
+def _report_broken_chain(
     document: source.SourceDocument, chain: tuple[str, ...], collector: findings.Findings
 ) -> None:
     """Report why a chain of templates has no beginning, unless a template in the chain reports it for itself."""

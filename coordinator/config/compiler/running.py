@@ -42,7 +42,7 @@ class CoreRole(msgspec.Struct, frozen=True):
     """A definition that compiles to the same role, and needs no template or alias."""
 
 
-class System:
+class RunningSystemLookup:
     """Answers questions about the running system. The document is decoded for the first question."""
 
     def __init__(self, running: RunningSystem) -> None:
@@ -52,17 +52,17 @@ class System:
         self.is_mode_0_5 = running.is_mode_0_5
         self.is_consulted = False
 
-    def note_dependence(self) -> None:
+    def mark_consulted(self) -> None:
         """Record that the result of the compilation depends on the system."""
         self.is_consulted = True
 
     @functools.cached_property
     def document(self) -> model.Document:
         self.is_consulted = True
-        return self.known_document
+        return self.untracked_document
 
     @functools.cached_property
-    def known_document(self) -> model.Document:
+    def untracked_document(self) -> model.Document:
         """The same document, for looking up renames. The caller must set `is_consulted` if it finds one."""
         return model.decode_by_parts(self._body) if self._body else _NOTHING
 
@@ -105,7 +105,7 @@ class System:
         }
         expanded = expansion.expand(msgspec.structs.replace(document, roles=roles), referring=False)
         running = {name: placed for name, placed in sorted(expanded.roles.items()) if placed.running}
-        alone = {name: _self_contained(document, placed) for name, placed in running.items()}
+        alone = {name: _role_with_template_merged(document, placed) for name, placed in running.items()}
         definitions = upgrade.to_source(msgspec.structs.replace(_NOTHING, roles=alone)).roles
         result: dict[tuple[str, str], list[CoreRole]] = {}
         for name, placed in running.items():
@@ -114,7 +114,7 @@ class System:
         return result
 
 
-def _self_contained(document: model.Document, placed: expansion.PlacedRole) -> model.Role:
+def _role_with_template_merged(document: model.Document, placed: expansion.PlacedRole) -> model.Role:
     role = document.roles[placed.name]
     template = document.templates.get(role.like or "")
     return model.Role(

@@ -39,7 +39,7 @@ class LimitExceededError(Exception):
     """A template has used more than its limit of steps or has built too large a value."""
 
 
-class Meter:
+class StepCounter:
     """Counts the evaluation steps that rendering one template has used."""
 
     def __init__(self, size_limit: int = limits.STRING_BYTES) -> None:
@@ -58,7 +58,7 @@ class Meter:
             )
 
 
-METER: contextvars.ContextVar[Meter] = contextvars.ContextVar("meter")
+METER: contextvars.ContextVar[StepCounter] = contextvars.ContextVar("meter")
 
 
 class Function:
@@ -106,7 +106,7 @@ def _charge_size(value: Any) -> Any:  # noqa: ANN401 any value of a template
     return value
 
 
-def _weigh_search(text: str, arguments: Iterable[object]) -> None:
+def _charge_search_cost(text: str, arguments: Iterable[object]) -> None:
     """Count the work of searching a text for other texts or characters, which grows with the product of their
     lengths.
     """
@@ -123,7 +123,7 @@ def _metered_loop(items: Iterable[object], steps: int) -> Iterator[object]:
     meter = METER.get()
     if isinstance(items, str):
         items = str(late_values.fill_placement(items))
-        late_values.require_known("a loop", items)
+        late_values.warn_if_placeholder("a loop", items)
     for item in items:
         meter.spend(steps)
         yield item
@@ -142,7 +142,7 @@ def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -
     """Reject a filter call that would expand its arguments beyond the size limit."""
     value, *others = (*args, *kwargs.values())
     if name in {"trim", "replace"}:
-        _weigh_search(str(value), others[:1])
+        _charge_search_cost(str(value), others[:1])
     if name == "format":
         _check_format(str(value), others)
     elif name == "replace":
@@ -186,8 +186,8 @@ def _range(*args: int) -> list[int]:
     return list(numbers)
 
 
-class _Metering(visitor.NodeTransformer):
-    """Rewrites a template's syntax tree so that rendering it counts evaluation steps on the `Meter`. Steps are
+class _StepCountInserter(visitor.NodeTransformer):
+    """Rewrites a template's syntax tree so that rendering it counts evaluation steps on the `StepCounter`. Steps are
     counted for every loop, and for every value that the template builds, compares or prints.
     """
 
@@ -202,10 +202,10 @@ class _Metering(visitor.NodeTransformer):
             )
         node = super().generic_visit(node, *args, **kwargs)
         if isinstance(node, nodes.For):
-            node.iter = template_dialect.apply_filter("_looped", node.iter, nodes.Const(_weight(node)))
+            node.iter = template_dialect.apply_filter("_looped", node.iter, nodes.Const(_step_cost(node)))
         elif isinstance(node, nodes.Macro | nodes.CallBlock):
             node.body.insert(
-                0, nodes.ExprStmt(template_dialect.apply_filter("_spend", nodes.Const(_weight(node))))
+                0, nodes.ExprStmt(template_dialect.apply_filter("_spend", nodes.Const(_step_cost(node))))
             )
         elif isinstance(node, nodes.Output | nodes.Concat):
             node.nodes = [template_dialect.apply_filter("_weighed", child) for child in node.nodes]
@@ -222,11 +222,11 @@ def _builds_a_value(node: nodes.Expr) -> bool:
     return not isinstance(node, nodes.Const | nodes.TemplateData) and getattr(node, "ctx", "load") == "load"
 
 
-def _weight(node: nodes.Node) -> int:
+def _step_cost(node: nodes.Node) -> int:
     return 1 + sum(1 for _ in node.find_all(nodes.Node)) // 8
 
 
-def _at_run_time(function: Callable[..., object]) -> Callable[..., object]:
+def _prevent_constant_folding(function: Callable[..., object]) -> Callable[..., object]:
     """Wrap a filter so that Jinja calls it only while rendering a template, and never while compiling the template."""
     return jinja2.pass_context(lambda _context, *args: function(*args))
 
@@ -262,7 +262,7 @@ class _Environment(template_dialect.Environment):
         owner = getattr(__obj, "__self__", None)
         if isinstance(owner, str):
             _charge_size(owner)
-            _weigh_search(owner, (*args, kwargs.get("sep")))
+            _charge_search_cost(owner, (*args, kwargs.get("sep")))
         else:
             _charge_size(args)
         return _charge_size(super().call(__context, __obj, *args, **kwargs))
@@ -285,9 +285,9 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
         name: jinja2.pass_context(function) for name, function in template_dialect.FILTERS.items()
     }
     environment.filters |= {
-        "_weighed": _at_run_time(_charge_size),
-        "_looped": _at_run_time(_metered_loop),
-        "_spend": _at_run_time(lambda steps: METER.get().spend(steps)),
+        "_weighed": _prevent_constant_folding(_charge_size),
+        "_looped": _prevent_constant_folding(_metered_loop),
+        "_spend": _prevent_constant_folding(lambda steps: METER.get().spend(steps)),
     }
     environment.tests = {
         name: _metered(name, template_filters.adapted_test(name, test))
@@ -304,7 +304,7 @@ def compile_template(text: str, *, is_mode_0_3: bool = False) -> jinja2.Template
     _check_size(len(text))
     environment = _environment(is_mode_0_3=is_mode_0_3)
     try:
-        tree = template_dialect.CheckInserter().visit(_Metering().visit(environment.parse(text)))
+        tree = template_dialect.CheckInserter().visit(_StepCountInserter().visit(environment.parse(text)))
         code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
     except (RecursionError, SyntaxError, MemoryError, ValueError):  # the limits of Python's own compiler
         raise LimitExceededError(
@@ -328,7 +328,7 @@ def referenced_names(text: str) -> frozenset[str]:
     return frozenset(found)
 
 
-def doubtful_comments(text: str) -> tuple[int, ...]:
+def suspicious_comment_lines(text: str) -> tuple[int, ...]:
     """Return the lines of a valid template on which a comment starts that was probably meant as text."""
     return tuple(_environment().lexer.doubtful_comments(text))
 
@@ -342,7 +342,7 @@ def spacing_depends_on_mode(text: str) -> bool:
     return first != second
 
 
-def render(template: jinja2.Template, names: Mapping[str, object], meter: Meter) -> str:
+def render(template: jinja2.Template, names: Mapping[str, object], meter: StepCounter) -> str:
     """Render a template. Raises `LimitExceededError` and whatever the template's expressions raise."""
     token = METER.set(meter)
     try:

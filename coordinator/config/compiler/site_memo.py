@@ -52,7 +52,7 @@ class Memo:
             and all(now.outlines.get(site) == before.outlines[site] for site in work.account.consulted)
         }
 
-    def forget(self) -> bool:
+    def clear(self) -> bool:
         """Forget all work, and return whether there was any."""
         last, self._last = self._last, (Fingerprints(), {})
         return bool(last[1])
@@ -76,20 +76,20 @@ def fingerprints(shared: values.SharedState, others: object) -> Fingerprints:
     sites, outlines = dict[str | None, bytes](), dict[str | None, bytes]()
     for name, site in generated.sites.items():
         roles = by_site[site]
-        if not _is_separate(site, roles):
+        if not _is_self_contained_site(site, roles):
             return Fingerprints()
         outlines[name] = _digest(
             site.labels,
             {key: role.name for key, role in site.roles.items()},
             [(key, one.name, one.settings.labels, list(one.selected)) for key, one in site.servers.items()],
-            _outline(roles, visible),
+            _role_fingerprint_input(roles, visible),
         )
         scopes = (site.scopes, site.application_scopes, [server.scopes for server in site.servers.values()])
         own = b"".join([complete[role.definition] for role in roles])
         sites[name] = _digest(
             outlines[name], scopes, numbers.get(name), own, site.blueprint.pattern("role", "")
         )
-    outlines[None] = _digest(outlines, _outline(by_site[None], visible))
+    outlines[None] = _digest(outlines, _role_fingerprint_input(by_site[None], visible))
     applications = {name: (one.variables, list(one.templates)) for name, one in document.applications.items()}
     common = _digest(
         document.variables,
@@ -103,14 +103,16 @@ def fingerprints(shared: values.SharedState, others: object) -> Fingerprints:
     return Fingerprints(common, sites, outlines)
 
 
-def _outline(roles: Iterable[layout.Role], visible: Mapping[layout.Definition, bytes]) -> object:
+def _role_fingerprint_input(
+    roles: Iterable[layout.Role], visible: Mapping[layout.RoleDefinition, bytes]
+) -> object:
     return [
         (role.name, role.server and role.server.name, role.of_site, visible[role.definition])
         for role in roles
     ]
 
 
-def _is_separate(site: layout.Site, roles: Iterable[layout.Role]) -> bool:
+def _is_self_contained_site(site: layout.Site, roles: Iterable[layout.Role]) -> bool:
     """Return whether a site lists all its servers, and shares no server and no role with another site."""
     servers = {None, *site.servers.values()}
     placed = [role for server in site.servers.values() for role in server.roles]

@@ -352,7 +352,7 @@ def template_path(document: SourceDocument, name: str) -> tuple[str, ...]:
     return ("templates", name) if owner is None else ("applications", owner, "templates", name)
 
 
-def has_key(path: tuple[str | int, ...]) -> bool:
+def schema_allows_key(path: tuple[str | int, ...]) -> bool:
     """Return whether `tiercast/2` allows the key at this path. It is called for keys that `tiercast/1` rejects as
     unknown.
     """

@@ -20,7 +20,12 @@ OWN_NAMES = ("site", "server", "role", "vars", "roles", "range", "namespace")
 """The names that Tiercast provides. A variable with the same name takes precedence."""
 HIDDEN = "hidden names"
 """The key under which a template's context holds Tiercast's values for the names that variables have taken over."""
-_WITH_ATTRIBUTES = (template_values.Value, runtime.LoopContext, jinja2.utils.Namespace, jinja2.Undefined)
+_WITH_ATTRIBUTES = (
+    template_values.TemplateObject,
+    runtime.LoopContext,
+    jinja2.utils.Namespace,
+    jinja2.Undefined,
+)
 _COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
     "eq": lambda left, right: left == right,
     "ne": lambda left, right: left != right,
@@ -51,10 +56,10 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
             late_values.fill_placement(argument),
         )
         if isinstance(obj, str):
-            late_values.require_known("an index", obj)
+            late_values.warn_if_placeholder("an index", obj)
         if isinstance(obj, dict) and key not in obj:
             key = template_values.spelling_of(key)
-            late_values.require_known("a lookup", key)
+            late_values.warn_if_placeholder("a lookup", key)
         try:
             return obj[key]
         except (TypeError, LookupError):
@@ -97,23 +102,23 @@ class CheckInserter(visitor.NodeTransformer):
             others = (operand.expr for operand in node.ops)
             return apply_filter("_compared", node.expr, operators, *others)
         if isinstance(node, nodes.Call | nodes.Getattr | nodes.Getitem):
-            node.node = _subject(node)
+            node.node = _rewrite_operand(node)
         elif isinstance(node, nodes.Concat):
             node.nodes = [apply_filter("_converted", child) for child in node.nodes]
         elif isinstance(node, nodes.Not):
-            node.node = _condition(node.node)
+            node.node = _checked_condition(node.node)
         elif isinstance(node, nodes.And):
-            node.left = _condition(node.left)
+            node.left = _checked_condition(node.left)
         if isinstance(node, nodes.If | nodes.CondExpr | nodes.For) and node.test is not None:
-            node.test = _condition(node.test)
+            node.test = _checked_condition(node.test)
         return node
 
 
-def _condition(node: Any) -> nodes.Expr:
+def _checked_condition(node: Any) -> nodes.Expr:
     return apply_filter("_tested", node)
 
 
-def _subject(node: nodes.Call | nodes.Getattr | nodes.Getitem) -> nodes.Expr:
+def _rewrite_operand(node: nodes.Call | nodes.Getattr | nodes.Getitem) -> nodes.Expr:
     """Return the rewritten expression that a call, an attribute or an index applies to."""
     subject = node.node
     if isinstance(node, nodes.Getitem) and isinstance(node.arg, nodes.Slice):
@@ -150,7 +155,7 @@ def _compare(_context: runtime.Context, left: Any, operators: tuple[str, ...], *
 def _check_slice(_context: runtime.Context, value: Any) -> Any:
     value = late_values.fill_placement(template_values.spelling_of(value))
     if isinstance(value, str):
-        late_values.require_known("a slice", value)
+        late_values.warn_if_placeholder("a slice", value)
     return value
 
 
@@ -159,7 +164,7 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "_method": lambda context, owner, name: context.environment.method(owner, name),
     "_converted": lambda _context, value: template_values.to_text(value),
     "_sliced": _check_slice,
-    "_spelled": lambda _context, number, spelling: template_values.literal(number, spelling),
+    "_spelled": lambda _context, number, spelling: template_values.number_literal(number, spelling),
     "_tested": lambda _context, value: template_filters.check_condition(value),
     "_unhidden": _resolve_shadowed,
 }

@@ -68,7 +68,7 @@ def check_comparison(operator: str, left: Any, right: Any, line: int = 0) -> tup
             if isinstance(other, bool) and template_values.reads_as_boolean(text):
                 _warn_boolean(text)
     elif operator not in {"in", "notin"}:
-        late_values.require_known("a comparison", left, right)
+        late_values.warn_if_placeholder("a comparison", left, right)
         if isinstance(left, str) or isinstance(right, str):
             left, right = template_values.spelling_of(left), template_values.spelling_of(right)
     elif isinstance(right, str | template_values.SpelledNumber):
@@ -89,14 +89,18 @@ def check_operands(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
     if operator == "+" and isinstance(left, list | tuple):
         return left, right
     if operator == "+" and (isinstance(left, str) or isinstance(right, str)):
-        has_port = late_values.is_port(left) or late_values.is_port(right)
-        is_sum = all(isinstance(item, int | float) or late_values.is_port(item) for item in (left, right))
+        has_port = late_values.is_port_placeholder(left) or late_values.is_port_placeholder(right)
+        is_sum = all(
+            isinstance(item, int | float) or late_values.is_port_placeholder(item) for item in (left, right)
+        )
         if not (has_port and is_sum):
             return spelling_of(left), spelling_of(right)
     if not isinstance(left, list | tuple):
-        for port in filter(late_values.is_port, (left, right)):
-            raise late_values.rejection("a calculation", late_values.find_placeholders(port)[0])
-        late_values.require_known("a calculation", left, right)
+        for port in filter(late_values.is_port_placeholder, (left, right)):
+            raise late_values.placeholder_error(
+                "a calculation", late_values.find_unresolved_placeholders(port)[0]
+            )
+        late_values.warn_if_placeholder("a calculation", left, right)
     return left, right
 
 
@@ -108,7 +112,7 @@ def _fields(text: str, values: Any) -> Any:
         printed = late_values.fill_placement(template_values.to_text(value))
         if forms == {"s"}:
             return printed
-        late_values.require_known("a format other than %s", printed)
+        late_values.warn_if_placeholder("a format other than %s", printed)
         return value if isinstance(value, int | float) else printed
 
     if isinstance(values, dict | list) and not fields:  # Python accepts both
@@ -134,16 +138,16 @@ def check_method(owner: Any, name: str, args: tuple[Any, ...]) -> Callable[..., 
     elif name == "strip":
         _check_trim(operation, owner, args)
     else:
-        late_values.require_known(operation, owner, args[:1])
+        late_values.warn_if_placeholder(operation, owner, args[:1])
     return getattr(owner, name)  # type: ignore[no-any-return]  # one of the sandbox's methods
 
 
 def _check_trim(operation: str, text: str, args: Iterable[Any]) -> None:
     characters = next(iter(args), None)
-    for match in late_values.find_placeholders(text):
+    for match in late_values.find_unresolved_placeholders(text):
         before, after = text[: match.start()], text[match.end() :]
         if characters is None and match[0] == text:
-            late_values.require_no_secret(operation, text)
+            late_values.warn_if_secret(operation, text)
         elif characters is not None and not (before.strip(characters) and after.strip(characters)):
             for character in characters:
                 late_values.check_search(operation, match[0], character)
@@ -158,9 +162,9 @@ def _checked_text(name: str, value: Any, args: tuple[Any, ...], kwargs: Mapping[
     elif name == "trim":
         _check_trim(operation, text, (*args, *kwargs.values()))
     elif name == "indent":
-        late_values.require_no_secret(operation, text)  # the secret may have several lines
+        late_values.warn_if_secret(operation, text)  # the secret may have several lines
     elif name not in _PASSING_ON and name != "format":
-        late_values.require_known(operation, text)
+        late_values.warn_if_placeholder(operation, text)
     return text
 
 
@@ -177,11 +181,11 @@ def _checked_input(
     if name in _ORDERING and not isinstance(value, str):
         attribute = kwargs.get("attribute", next(iter(args[2 if name == "sort" else 1 :]), None))
         keys = map(filters.make_multi_attrgetter(environment, attribute), value)
-        late_values.require_known(operation, *_deciding_keys(list(keys)))
+        late_values.warn_if_placeholder(operation, *_significant_sort_keys(list(keys)))
     elif name == "dictsort" and "value" in (*args, *kwargs.values()) and isinstance(value, dict):
-        late_values.require_known(operation, *value.values())
+        late_values.warn_if_placeholder(operation, *value.values())
     elif name not in _PASSING_ON and isinstance(value, str):
-        late_values.require_known(operation, value)
+        late_values.warn_if_placeholder(operation, value)
     elif name in _SELECTING and len(args) == name.endswith("attr"):
         for item in map(filters.make_attrgetter(environment, args[0] if args else None), value):
             check_condition(item)
@@ -189,7 +193,7 @@ def _checked_input(
     return template_values.spelling_of(value) if name in _OF_ITEMS or has_base else value
 
 
-def _deciding_keys(keys: list[Any]) -> list[Any]:
+def _significant_sort_keys(keys: list[Any]) -> list[Any]:
     """Return the parts of sort keys that can decide the order. For the items of a map, these are the names."""
     names = [key[0][0] for key in keys if isinstance(key[0], tuple) and key[0] and isinstance(key[0][0], str)]
     return names if len({name.lower() for name in names}) == len(keys) else keys
@@ -217,9 +221,9 @@ def adapted_test(name: str, function: Any) -> Callable[..., Any]:
     def adapted(value: Any, *args: Any, **kwargs: Any) -> object:
         if (name in _EQUALITY or name == "in") and len(args) == 1:
             return function(*check_comparison(name, value, args[0]))
-        if name not in _KIND_TESTS or late_values.is_port(value):
+        if name not in _KIND_TESTS or late_values.is_port_placeholder(value):
             value = late_values.fill_placement(value)
-            late_values.require_known(f"the test `{name}`", value, args)
+            late_values.warn_if_placeholder(f"the test `{name}`", value, args)
         return function(value, *args, **kwargs)
 
     return adapted
@@ -249,11 +253,11 @@ def _urlencode(value: Any) -> str:
 
 
 def _tojson(value: Any, indent: int | str | None = None) -> str:
-    return template_values.to_json(value, indent, late_values.for_json)
+    return template_values.to_json(value, indent, late_values.mark_secrets_for_json)
 
 
 _OWN: Mapping[str, Callable[..., Any]] = {
-    "bool": template_values.boolean,
+    "bool": template_values.bool_filter,
     "format": _format,
     "join": _join,
     "lower": late_values.to_lower,

@@ -35,9 +35,9 @@ class _Tag(msgspec.Struct, eq=False):
     """For the first tag of a complete block, the block's other tags: each `elif` and `else`, and the end."""
 
 
-def adjust(source: str, tokens: Sequence[Token]) -> Iterator[Token]:
+def trim_tag_whitespace(source: str, tokens: Sequence[Token]) -> Iterator[Token]:
     """Yield the tokens of a template, with the spaces around its tags removed or moved."""
-    starts = list(_starts(source, tokens))
+    starts = list(_token_offsets(source, tokens))
     tags = _tags(tokens, starts)
     masked = _mask(source, ((tag.start, tag.end) for tag in tags))
     dropped = bytearray(len(source))
@@ -59,7 +59,7 @@ def adjust(source: str, tokens: Sequence[Token]) -> Iterator[Token]:
             yield line, lexer.TOKEN_DATA, inserted[index]
 
 
-def _starts(source: str, tokens: Sequence[Token]) -> Iterator[int]:
+def _token_offsets(source: str, tokens: Sequence[Token]) -> Iterator[int]:
     """Yield the offset of each token. The only text between two tokens is the space that `{%-` has removed."""
     position = 0
     for _line, _kind, text in tokens:
@@ -153,11 +153,11 @@ def _moved_indentation(
     for position, indentation in indented.items():
         if has_whole_lines(starting[position]):
             drop(position)
-            branches = _innermost(starting[position], starting, has_whole_lines)
+            branches = _innermost_branch_tags(starting[position], starting, has_whole_lines)
             yield from ((branch.last_token, indentation) for branch in branches if branch.start not in lines)
 
 
-def _innermost(
+def _innermost_branch_tags(
     first: _Tag, starting: Mapping[int, _Tag], is_entered: Callable[[_Tag], bool]
 ) -> Iterator[_Tag]:
     """Yield the tag before each branch of a block. If a branch begins with another block, yield that block's."""

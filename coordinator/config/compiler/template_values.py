@@ -24,7 +24,7 @@ _ROUNDINGS = {"common": decimal.ROUND_HALF_UP, "ceil": decimal.ROUND_CEILING, "f
 _DIGITS = 400  # more than any float has before the decimal point
 
 
-class Value:
+class TemplateObject:
     """The base class of the objects that a Jinja file template may read. If a template prints such an object, the
     output is the object's name.
     """
@@ -86,11 +86,11 @@ class _Decimal(float):
         are_versions = any(spelling.endswith(".10") for spelling in spellings)
         hint = "to compare versions, write them in quotes; to compare numbers, convert one with the filter `float`"
         if self.is_variable and other.is_variable and not are_versions:
-            are_versions = template_warnings.follows_0_5()
+            are_versions = template_warnings.uses_0_5_rules()
             pair = sorted((self, other), key=lambda one: one.spelling)
-            versions = " and ".join(_assignment(one.path, f'"{one.spelling}"') for one in pair)
+            versions = " and ".join(_assignment_hint(one.path, f'"{one.spelling}"') for one in pair)
             plain = float.__repr__(self)
-            numbers = " and ".join(_assignment(one.path, plain) for one in pair if one.spelling != plain)
+            numbers = " and ".join(_assignment_hint(one.path, plain) for one in pair if one.spelling != plain)
             hint = f"releases differ here: to compare versions as 0.5.0 did, write {versions}; to compare numbers, write {numbers}"
         template_warnings.record(
             f"treats {' and '.join(sorted(spellings))} as {'different versions' if are_versions else 'the same number'}",
@@ -113,7 +113,7 @@ class _SpelledFloat(SpelledNumber, _Decimal):
     pass
 
 
-def _assignment(path: findings.Path, value: str) -> str:
+def _assignment_hint(path: findings.Path, value: str) -> str:
     """Return, for a hint, the text that gives `value` to the variable or list item at `path`."""
     if path and isinstance(path[-1], str):
         return f"`{path[-1]}: {value}`"
@@ -127,9 +127,9 @@ def with_spelling(number: float, spelling: str) -> SpelledNumber:
     return result
 
 
-def of_variable(value: object, number: float | None, path: findings.Path = ()) -> object:
+def variable_for_template(value: object, number: float | None, path: findings.Path = ()) -> object:
     """Return a scalar of a variable as a template sees it. `number` is given if `value` is that number's spelling."""
-    if number is not None and not template_warnings.follows_0_3():
+    if number is not None and not template_warnings.uses_0_3_rules():
         value = with_spelling(number, str(value))
     elif isinstance(value, float):
         value = _Decimal(value)
@@ -141,7 +141,7 @@ def of_variable(value: object, number: float | None, path: findings.Path = ()) -
     return value
 
 
-def literal(number: float, spelling: str) -> object:
+def number_literal(number: float, spelling: str) -> object:
     """Return a decimal number that is written in a template."""
     rendering = template_warnings.CURRENT.get()
     if spelling != str(number):
@@ -159,7 +159,7 @@ def to_output(value: object) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, str | int | float | jinja2.Undefined) or (
-        isinstance(value, Value) and hasattr(value, "name")
+        isinstance(value, TemplateObject) and hasattr(value, "name")
     ):
         return str(value)
     if value is None:
@@ -174,14 +174,14 @@ def to_output(value: object) -> str:
             f"prints {'a map' if isinstance(value, dict) else 'a list'} in Python's notation",
             "use a loop, or one of the filters `join` and `tojson`",
         )
-    return repr(_in_python(value))
+    return repr(_to_plain_python(value))
 
 
-def _in_python(value: Any) -> object:  # noqa: ANN401 any value of a template
+def _to_plain_python(value: Any) -> object:  # noqa: ANN401 any value of a template
     if isinstance(value, dict):
-        return {_in_python(key): _in_python(item) for key, item in value.items()}
+        return {_to_plain_python(key): _to_plain_python(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        items = [_in_python(item) for item in value]
+        items = [_to_plain_python(item) for item in value]
         return items if isinstance(value, list) else tuple(items)
     if isinstance(value, _SpelledFloat) and not value.is_variable:
         return float(value)
@@ -197,7 +197,7 @@ def to_text(value: object) -> str:
             'converts a missing value to the text "None"', "give the value a default, as in `get(NAME, '')`"
         )
         return str(value)
-    return str(value) if isinstance(value, bool) and template_warnings.follows_0_3() else to_output(value)
+    return str(value) if isinstance(value, bool) and template_warnings.uses_0_3_rules() else to_output(value)
 
 
 def reads_as_false(value: object) -> bool:
@@ -210,7 +210,7 @@ def reads_as_boolean(value: object) -> bool:
     return isinstance(value, str) and len(value) <= len("false") and value.lower() in _TRUE | _FALSE
 
 
-def boolean(value: object) -> bool:
+def bool_filter(value: object) -> bool:
     """Implement the filter `bool`, which reads the usual words for true and false, and rejects any other text."""
     if isinstance(value, int | float):
         return bool(value)
@@ -233,17 +233,17 @@ def round_half_up(value: float, precision: int = 0, method: str = "common") -> f
     return int(result) if isinstance(value, int) else float(result) + 0.0
 
 
-def _is_json_text(number: SpelledNumber) -> bool:
+def _is_quoted_in_json(number: SpelledNumber) -> bool:
     """Return whether JSON gets a number as text. Releases differ on a short number with a plus sign, such as `+49`."""
     if _DIGITS_AS_TEXT.fullmatch(number.spelling):
         return True
     if not _SIGNED_DIGITS.fullmatch(number.spelling):
         return False
-    is_text, text, digits = template_warnings.follows_0_5(), f'"{number}"', number.spelling[1:]
+    is_text, text, digits = template_warnings.uses_0_5_rules(), f'"{number}"', number.spelling[1:]
     template_warnings.record(
         f"writes {number} as {f'the text {text}' if is_text else f'the number {digits}'}",
-        f"releases differ here: for text as in 0.5.0, write {_assignment(number.path, text)}; "
-        f"for a number, write {_assignment(number.path, digits)}",
+        f"releases differ here: for text as in 0.5.0, write {_assignment_hint(number.path, text)}; "
+        f"for a number, write {_assignment_hint(number.path, digits)}",
     )
     return is_text
 
@@ -255,7 +255,7 @@ def to_json(value: object, indent: int | str | None, escape: Callable[[str], str
         if isinstance(item, SpelledNumber):
             if _JSON_NUMBER.fullmatch(item.spelling):
                 return _NUMBER_MARK + item.spelling
-            return item.spelling if _is_json_text(item) else item
+            return item.spelling if _is_quoted_in_json(item) else item
         if isinstance(item, dict):
             return {
                 escape(key) if isinstance(key, str) else spelling_of(key): plain(item[key]) for key in item

@@ -37,14 +37,14 @@ class Rendering(msgspec.Struct):
 CURRENT: contextvars.ContextVar[Rendering] = contextvars.ContextVar("rendering")
 
 
-def follows_0_3() -> bool:
+def uses_0_3_rules() -> bool:
     """Return whether the rule of release 0.3.0 applies. Call this function only where the rules differ."""
     rendering = CURRENT.get()
     rendering.note_dependence()
     return rendering.is_mode_0_3
 
 
-def follows_0_5() -> bool:
+def uses_0_5_rules() -> bool:
     """Return whether the rule of release 0.5.0 applies. Call this function only where the rules differ."""
     rendering = CURRENT.get()
     rendering.note_dependence()

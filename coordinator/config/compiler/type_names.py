@@ -24,7 +24,7 @@ _Site = TypeVar("_Site", bound=source.SiteTemplate)
 
 
 def resolve(
-    document: source.SourceDocument, catalogue: role_api.Catalogue, system: running.System
+    document: source.SourceDocument, catalogue: role_api.Catalogue, system: running.RunningSystemLookup
 ) -> source.SourceDocument:
     """Return the document with the core types in place of their other names."""
     users = [item for item in _typed_entries(document) if item.type in CORE_TYPES]
@@ -41,8 +41,10 @@ def resolve(
         document,
         templates={name: _rename_type(template, types) for name, template in document.templates.items()},
         roles={name: _rename_type(role, types) for name, role in document.roles.items()},
-        sites={name: _site(site, types) for name, site in document.sites.items()},
-        site_templates={name: _site(site, types) for name, site in document.site_templates.items()},
+        sites={name: _rename_types_in_site(site, types) for name, site in document.sites.items()},
+        site_templates={
+            name: _rename_types_in_site(site, types) for name, site in document.site_templates.items()
+        },
         requirements=model.Requirements(tuple(types.get(kind, kind) for kind in required)),
     )
 
@@ -58,6 +60,6 @@ def _rename_type(item: _Typed, types: Mapping[Any, str]) -> _Typed:
     return msgspec.structs.replace(item, type=types[item.type]) if item.type in types else item
 
 
-def _site(site: _Site, types: Mapping[str, str]) -> _Site:
+def _rename_types_in_site(site: _Site, types: Mapping[str, str]) -> _Site:
     roles = {key: role and _rename_type(role, types) for key, role in site.roles.items()}
     return msgspec.structs.replace(site, roles=roles)

@@ -72,7 +72,7 @@ def _referenced(values: Iterable[object]) -> Iterator[str]:
         if isinstance(value, list | dict):
             yield from _referenced(value.values() if isinstance(value, dict) else value)
         elif isinstance(value, str) and "{var:" in value:
-            for match in placeholders.matches(value, placeholders.Filler.COMPILER):
+            for match in placeholders.matches(value, placeholders.FillingComponent.COMPILER):
                 if match["kind"] == placeholders.VARIABLE and match["argument"]:
                     yield match["argument"]
                 yield from _referenced([match["argument"]])

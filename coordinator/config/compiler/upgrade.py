@@ -26,14 +26,16 @@ def to_source(document: model.Document) -> source.SourceDocument:
     expanded = expansion.expand(document, aliased=False, referring=False)
     templates = {
         name: msgspec.structs.replace(
-            template, params=_params(document, template.type, template.params, template.params)
+            template, params=_escape_params(document, template.type, template.params, template.params)
         )
         for name, template in document.templates.items()
     }
     roles = {
         name: msgspec.structs.replace(
             role,
-            params=_params(document, expanded.roles[name].type, expanded.roles[name].params, role.params),
+            params=_escape_params(
+                document, expanded.roles[name].type, expanded.roles[name].params, role.params
+            ),
         )
         for name, role in document.roles.items()
     }
@@ -41,7 +43,7 @@ def to_source(document: model.Document) -> source.SourceDocument:
     return msgspec.convert(with_nested_templates(msgspec.to_builtins(escaped)), source.SourceDocument)
 
 
-def make_printable(document: model.Document) -> model.Document:
+def make_round_trippable(document: model.Document) -> model.Document:
     """Prepare a flat document for printing, so that parsing the printed text yields the same document."""
     return to_source(document) if document.schema == model.SOURCE_SCHEMA else document
 
@@ -74,17 +76,17 @@ def _flat_applications(document: Mapping[str, Any]) -> Iterator[tuple[str, dict[
             yield name, result
 
 
-def _params(
+def _escape_params(
     document: model.Document, kind: str, merged: parameters.Params, own: parameters.Params
 ) -> parameters.Params:
     written = dict(parameters.walk(own))
-    for keys, _value, filler in parameters.fillers(kind, merged) if own else ():
+    for keys, _value, filler in parameters.fillable_values(kind, merged) if own else ():
         if keys in written and (escaped := _escape(document, written[keys], filler)) != written[keys]:
             own = parameters.with_value(own, keys, escaped)
     return own
 
 
-def _escape(document: model.Document, value: Any, filler: placeholders.Filler) -> Any:  # noqa: ANN401 plain data
+def _escape(document: model.Document, value: Any, filler: placeholders.FillingComponent) -> Any:  # noqa: ANN401 plain data
     if isinstance(value, list | tuple):
         return [_escape(document, item, filler) for item in value]
     if isinstance(value, dict):
@@ -93,8 +95,8 @@ def _escape(document: model.Document, value: Any, filler: placeholders.Filler) -
         return value
     pieces, end = [], 0
     for match in placeholders.matches(value, filler):
-        if not (filler is placeholders.Filler.SERVER and _is_filled_by_server(document, match)):
-            pieces += [value[end : match.start()], _literal(document, match, filler)]
+        if not (filler is placeholders.FillingComponent.SERVER and _is_filled_by_server(document, match)):
+            pieces += [value[end : match.start()], _escape_placeholder(document, match, filler)]
             end = match.end()
     return "".join((*pieces, value[end:]))
 
@@ -105,7 +107,9 @@ def _is_filled_by_server(document: model.Document, match: re.Match[str]) -> bool
     return match["kind"] in placeholders.PASSED_ON and document.schema == model.SOURCE_SCHEMA
 
 
-def _literal(document: model.Document, match: re.Match[str], filler: placeholders.Filler) -> str:
+def _escape_placeholder(
+    document: model.Document, match: re.Match[str], filler: placeholders.FillingComponent
+) -> str:
     inside = match[0][1:]
     if match["kind"] and "{" not in inside and len(inside) < limits.NAME_CHARACTERS:
         return f"{{{placeholders.LITERAL}:{inside}"

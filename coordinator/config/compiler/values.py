@@ -16,7 +16,7 @@ from coordinator.config import findings, references
 from coordinator.config.compiler import counted_roles, layout, parameters, placeholders, running, source
 
 Path = findings.Path
-Filler = placeholders.Filler
+Filler = placeholders.FillingComponent
 VALUES = 5_000_000  # fifty for each of the most roles that a document may have
 _ESCAPE = "to pass the braces to the program, write {{literal:{0}}}"
 
@@ -40,15 +40,15 @@ class SharedState:
         generated: layout.Layout,
         collector: findings.Findings,
         numbers: source.Numbers | None = None,
-        system: running.System | None = None,
+        system: running.RunningSystemLookup | None = None,
     ) -> None:
-        self.system = system or running.System(running.NONE)
+        self.system = system or running.RunningSystemLookup(running.NONE)
         self.numbers = numbers or {}
         self.document = document
         self.layout = generated
         self.collector = collector
         self.has_counts = any(role.index for role in generated.roles.values())
-        self.scanner = parameters.Scanner()
+        self.scanner = parameters.PlaceholderScanner()
         self.account = SiteUsage()
         """The account of the site whose roles are being filled in."""
         self._texts: dict[Hashable, str] = {}
@@ -63,7 +63,7 @@ class SharedState:
         self._characters += sum(len(text) for key, text in account.texts.items() if key not in self._texts)
         self._texts |= account.texts
 
-    def consult(self, site: layout.Site | None) -> None:
+    def record_site_dependency(self, site: layout.Site | None) -> None:
         """Note that the current role depends on a site, or on the whole system if `site` is None."""
         self.account.consulted.add(None if site is None else site.name)
 
@@ -130,7 +130,7 @@ def as_text(value: object) -> str:
     return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 
-class Context:
+class PlaceholderFiller:
     """Fills in the placeholders in the parameters of one role."""
 
     def __init__(
@@ -193,8 +193,10 @@ class Context:
             return text
         self.shared.count(len(parsed.slots), self.path)
         if typed and parsed.pieces == (0,) and parsed.slots[0].kind == placeholders.VARIABLE:
-            return self._variable_slot(parsed.slots[0], filler)
-        return self.shared.join(parsed, tuple([self._slot(slot, filler) for slot in parsed.slots]), self.path)
+            return self._fill_variable(parsed.slots[0], filler)
+        return self.shared.join(
+            parsed, tuple([self._fill_placeholder(slot, filler) for slot in parsed.slots]), self.path
+        )
 
     def variable(self, name: str, filler: Filler) -> Any:  # noqa: ANN401 plain data
         """Return the filled-in value of a variable, or `msgspec.UNSET` if the variable is not in scope for the
@@ -211,7 +213,7 @@ class Context:
         return msgspec.UNSET
 
     def _evaluate(self, name: str, value: Any, path: Path, filler: Filler) -> Any:  # noqa: ANN401 plain data
-        if not isinstance(value, list | dict) and not self.shared.scanner.varies(value, filler):
+        if not isinstance(value, list | dict) and not self.shared.scanner.has_placeholders(value, filler):
             return value
         if name in self._evaluating:
             cycle = " -> ".join((*self._evaluating[self._evaluating.index(name) :], name))
@@ -238,10 +240,10 @@ class Context:
         role = (server.selected.get(name) if server else None) or (site.roles.get(name) if site else None)
         if role is None:
             role = self.shared.layout.roles.get(name)
-            self.shared.consult(None if role is None else role.site)
+            self.shared.record_site_dependency(None if role is None else role.site)
         return role
 
-    def full_names(self, key: str, value: Any) -> Any:  # noqa: ANN401 the static rules report other types
+    def expand_short_names(self, key: str, value: Any) -> Any:  # noqa: ANN401 the static rules report other types
         """Replace the short role names in `start_after` and `follows`, or the short server name in `standby_on`, with
         the full generated names.
         """
@@ -270,15 +272,15 @@ class Context:
         """
         if not self.quiet:
             finding = findings.WordFinding("S08", severity, self.path(), message, hint, word=word)
-            self.shared.collector.add(finding, subject_of(self.role))
+            self.shared.collector.add(finding, error_subject_of(self.role))
         return word
 
-    def _slot(self, slot: placeholders.Slot, filler: Filler) -> str:
+    def _fill_placeholder(self, slot: placeholders.Placeholder, filler: Filler) -> str:
         kind = slot.kind
         if slot.argument is None:
-            return self._bare(slot)
+            return self._fill_argumentless(slot)
         if kind == placeholders.VARIABLE:
-            value = self._variable_slot(slot, filler)
+            value = self._fill_variable(slot, filler)
             if isinstance(value, list | dict):
                 message = f"{slot.word} is a list or map, so it cannot be inserted into a text"
                 return self.error(
@@ -286,19 +288,23 @@ class Context:
                 )
             return as_text(value)
         if kind == placeholders.LITERAL:
-            return self._literal(slot, filler)
+            return self._fill_literal(slot, filler)
         if kind not in placeholders.REFERENCES and kind not in placeholders.PASSED_ON:
-            return self._unknown(slot, f"{kind}:")
+            return self._report_unknown_placeholder(slot, f"{kind}:")
         is_directory = kind == "artifact" and str(self.params.get("directory")).startswith(slot.word)
         if filler is not Filler.SERVER and not is_directory:
-            return self._only_on_server(slot)
-        return self._reference(slot) if kind in placeholders.REFERENCES else self._passed_on(slot)
+            return self._check_server_filled(slot)
+        return (
+            self._fill_role_reference(slot)
+            if kind in placeholders.REFERENCES
+            else self._check_declared_argument(slot)
+        )
 
-    def _argument(self, slot: placeholders.Slot) -> str:
+    def _fill_argument(self, slot: placeholders.Placeholder) -> str:
         argument = slot.argument or ""
         return self.text(argument, Filler.COMPILER) if "{" in argument else argument
 
-    def _bare(self, slot: placeholders.Slot) -> str:
+    def _fill_argumentless(self, slot: placeholders.Placeholder) -> str:
         if slot.kind == placeholders.MALFORMED:
             hint = "write the placeholder as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, write {literal:(}"
             return self.error(slot.word, f"the placeholder {slot.word} is malformed", hint)
@@ -309,14 +315,14 @@ class Context:
             owner = {"site": self.role.site, "server": self.role.server, "role": self.role}[slot.kind]
             return owner.name if owner else slot.word
         if slot.kind in placeholders.OF_THE_SERVER:
-            return self._only_on_server(slot)
+            return self._check_server_filled(slot)
         if slot.word == placeholders.CHECKED_FILE and placeholders.has_render_check(
             self.params.get("command")
         ):
             return slot.word
-        return self._unknown(slot, slot.kind)
+        return self._report_unknown_placeholder(slot, slot.kind)
 
-    def _only_on_server(self, slot: placeholders.Slot) -> str:
+    def _check_server_filled(self, slot: placeholders.Placeholder) -> str:
         if self._kind and self._kind not in parameters.PROGRAM_TYPES:
             types = " or ".join(sorted(parameters.PROGRAM_TYPES - {references.BUILTIN_JOB}))
             message = f"{slot.word} can be used only in a role of type {types}, but this role has the type {self._kind!r}"
@@ -325,7 +331,7 @@ class Context:
         message = f"{slot.word} can be used only in the commands, environment and files of a program"
         return self.error(slot.word, message, _ESCAPE.format(slot.word[1:-1]))
 
-    def _unknown(self, slot: placeholders.Slot, name: str) -> str:
+    def _report_unknown_placeholder(self, slot: placeholders.Placeholder, name: str) -> str:
         hint = _ESCAPE.format(slot.word[1:-1])
         if any(name in variables for _path, variables in self.scopes):
             hint = f"did you mean {{var:{name}}}?"
@@ -333,14 +339,14 @@ class Context:
             hint = f"did you mean {{{similar}{slot.argument or ''}}}? Otherwise, {hint}"
         return self.error(slot.word, f"{slot.word} is not a known placeholder", hint)
 
-    def _literal(self, slot: placeholders.Slot, filler: Filler) -> str:
+    def _fill_literal(self, slot: placeholders.Placeholder, filler: Filler) -> str:
         if filler is Filler.SERVER and slot.argument in placeholders.OF_THE_SERVER[:-1]:
             message = f"the server always fills in {{{slot.argument}}}, so {slot.word} has no effect"
             return self.error(slot.word, message, "put the text in a file with `placeholders: false`")
         return "{" if slot.argument == "(" else f"{{{slot.argument}}}"
 
-    def _variable_slot(self, slot: placeholders.Slot, filler: Filler) -> Any:  # noqa: ANN401 plain data
-        name = self._argument(slot)
+    def _fill_variable(self, slot: placeholders.Placeholder, filler: Filler) -> Any:  # noqa: ANN401 plain data
+        name = self._fill_argument(slot)
         value = self.variable(name, filler)
         if value is None:
             hint = 'set the variable for the site, server or role, or write "" for an empty string'
@@ -352,8 +358,8 @@ class Context:
             return self.error(slot.word, f"there is no variable named {name!r}", hint)
         return value
 
-    def _reference(self, slot: placeholders.Slot) -> str:
-        name, site = self._argument(slot), self.role.site
+    def _fill_role_reference(self, slot: placeholders.Placeholder) -> str:
+        name, site = self._fill_argument(slot), self.role.site
         target = self.find_role(name)
         if target is None:
             if "{" in name:  # the placeholder inside has been reported
@@ -386,8 +392,8 @@ class Context:
     def _role_names(self) -> Collection[str]:
         return [*(self.role.site.roles if self.role.site else ()), *self.shared.document.roles]
 
-    def _passed_on(self, slot: placeholders.Slot) -> str:
-        name, parameter = self._argument(slot), placeholders.PASSED_ON[slot.kind]
+    def _check_declared_argument(self, slot: placeholders.Placeholder) -> str:
+        name, parameter = self._fill_argument(slot), placeholders.PASSED_ON[slot.kind]
         declared = self.params.get(parameter)
         known = list(declared) if isinstance(declared, dict) else []
         if name not in known:
@@ -400,12 +406,12 @@ class Context:
         return f"{{{slot.kind}:{name}}}"
 
 
-def server_context(shared: SharedState, server: layout.Server) -> Context:
+def server_context(shared: SharedState, server: layout.Server) -> PlaceholderFiller:
     """Return the context in which the settings of a server itself are filled in."""
-    return Context(shared, layout.Role("", layout.Definition("", ()), server.site, server), {})
+    return PlaceholderFiller(shared, layout.Role("", layout.RoleDefinition("", ()), server.site, server), {})
 
 
-def subject_of(role: layout.Role) -> findings.Subject:
+def error_subject_of(role: layout.Role) -> findings.Subject:
     """Return the names of a role, its server and its site, for use in a validation error. The names allow identical
     errors in several roles to be merged into one.
     """

@@ -56,7 +56,10 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
             )
             servers[name] = active[name] if server == active[name] else server
         if name in changing:
-            notes += [_note(name, draft.servers[name], *item) for item in sorted(former_addresses.items())]
+            notes += [
+                _dual_listen_note(name, draft.servers[name], *item)
+                for item in sorted(former_addresses.items())
+            ]
         elif old_addresses and not former_addresses:
             notes.append(f"{name} stops listening on {', '.join(address for _, address in old_addresses)}")
     if any(
@@ -64,9 +67,9 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     ):  # the migration is in progress
         moved = [name for name, old_addresses in old.items() if old_addresses]
         gates += (
-            kinds.require_ready(turn.observed)
+            kinds.all_ready_preconditions(turn.observed)
             if changing
-            else kinds.require_settled(turn.observed.restrict_to(moved))
+            else kinds.all_settled_preconditions(turn.observed.restrict_to(moved))
         )
     if servers != draft.servers:
         draft = msgspec.structs.replace(draft, servers=servers)
@@ -80,13 +83,15 @@ def _old_addresses(
     old, changing = {}, set[names.ServerName]()
     for name, wanted in goal.items():
         if (server := active.get(name, wanted)) != wanted:
-            old[name], is_in_use = _given_up(server, wanted)
+            old[name], is_in_use = _old_addresses_and_usage(server, wanted)
             if is_in_use:
                 changing.add(name)
     return old, changing
 
 
-def _given_up(active: model.Server, goal: model.Server) -> tuple[Sequence[tuple[str, str]], bool]:
+def _old_addresses_and_usage(
+    active: model.Server, goal: model.Server
+) -> tuple[Sequence[tuple[str, str]], bool]:
     """Return the old addresses of a server (see `_released_addresses`), and whether the server still uses one of them. `active` and
     `goal` are the server's definitions in the active document and in the migration's goal.
 
@@ -162,7 +167,7 @@ def _addresses_in_use(
         if name in live.document.servers
         for address in _contact_addresses(live.document.servers[name], turn.active.document.servers[name])
     }
-    known.update(_of_store(turn.observed, name))
+    known.update(_store_member_address(turn.observed, name))
     return (item for item in old if item[1] in known)
 
 
@@ -174,7 +179,7 @@ def _contact_addresses(before: model.Server, active: model.Server) -> Iterator[s
     yield from {*before.interfaces.values()} - {*active.interfaces.values()}
 
 
-def _of_store(observed: kinds.ObservedState, name: names.ServerName) -> Iterator[str]:
+def _store_member_address(observed: kinds.ObservedState, name: names.ServerName) -> Iterator[str]:
     """If the server `name` is a member of the coordinator's store, yield the address that the other members connect
     to. The module `mic` plans changes to that address.
     """
@@ -199,5 +204,5 @@ def _merge_former(first: _Former, second: _Former) -> _Former:
     }
 
 
-def _note(name: names.ServerName, goal: model.Server, alias: str, old: tuple[str, ...]) -> str:
+def _dual_listen_note(name: names.ServerName, goal: model.Server, alias: str, old: tuple[str, ...]) -> str:
     return f"{name} listens on {goal.interfaces[alias]} ({alias}) and still on {', '.join(old)}"

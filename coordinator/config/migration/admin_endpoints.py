@@ -29,7 +29,7 @@ _KNOWN = "waiting clients have learned"
 AdminEndpoints = tuple[admin_access.AdminEndpoint, ...]
 
 
-def fact_key(place: tuple[str, int]) -> str:
+def reached_fact_key(place: tuple[str, int]) -> str:
     """Return a key for `Observed.facts`. The value under this key shows whether an administrator has reached the
     API at the address and port `place`.
     """
@@ -43,20 +43,20 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """
     proposal = _keep_endpoint(turn, draft)
     url = turn.observed.facts.get(FOLLOWED)
-    if url is None or not _leaves_former(turn, proposal.document):
+    if url is None or not _drops_former_address(turn, proposal.document):
         return proposal
     gate = kinds.Precondition(f"{_KNOWN} {url}", closed=f"for at most {LEARN_S:g} s")
     return msgspec.structs.replace(proposal, gates=(*proposal.gates, gate))
 
 
-def is_waited_for(gates: Iterable[kinds.Precondition]) -> bool:
+def waits_for_clients(gates: Iterable[kinds.Precondition]) -> bool:
     """Return whether the migration is waiting until its watching clients know the new API address. The
     coordinator's next response to such a client satisfies this precondition.
     """
     return any(gate.text.startswith(_KNOWN) for gate in gates)
 
 
-def _leaves_former(turn: kinds.PlanInput, draft: model.Document) -> bool:
+def _drops_former_address(turn: kinds.PlanInput, draft: model.Document) -> bool:
     before, after = (
         admin_access.listen_addresses(admin_access.endpoints(expanded))
         for expanded in (turn.active, expansion.expand(draft))
@@ -90,7 +90,8 @@ def _remove_endpoints(
     notes = tuple(f"{endpoint.role} stops listening on {endpoint.url}" for endpoint in going)
     reachable = (endpoint for endpoint in staying if endpoint.server not in turn.observed.absent)
     if any(
-        turn.observed.facts.get(fact_key(endpoint.address_and_port)) == ANSWERED for endpoint in reachable
+        turn.observed.facts.get(reached_fact_key(endpoint.address_and_port)) == ANSWERED
+        for endpoint in reachable
     ):
         return kinds.Proposal(draft, notes=notes)
     urls = tuple(endpoint.url for endpoint in staying)
@@ -117,7 +118,7 @@ def _add_endpoint(
         next_draft = _restore_web_role(turn, next_draft, after, turn.active.roles[endpoint.role])
     added_name = target.role
     if any(endpoint.role == target.role for endpoint in old):
-        added_name = edits.free_name(next_draft, target.role)
+        added_name = edits.unused_role_name(next_draft, target.role)
         alone = msgspec.structs.replace(wanted, node=None, separate=True)  # it restarts no other role
         temporary_role = msgspec.structs.replace(alone, id=None, order=edits.next_order(next_draft))
         next_draft = edits.with_role(next_draft, added_name, temporary_role)
@@ -141,7 +142,7 @@ def _restore_web_role(
         role = msgspec.structs.replace(role, type=core_params.WS, like=None, params=old.params)
     if site != document_pair.master_site(after):
         role = msgspec.structs.replace(role, params={**role.params, "admin": True})
-    others = (placed for placed in topology.instances(after, core_params.WS) if placed.name != old.name)
+    others = (placed for placed in topology.roles_of_type(after, core_params.WS) if placed.name != old.name)
     if (site, old.group, old.order) in {(placed.site, placed.group, placed.order) for placed in others}:
         role = msgspec.structs.replace(role, order=edits.next_order(draft))
     draft = edits.with_role(draft, old.name, role)

@@ -15,10 +15,12 @@ _Servers = Mapping[names.ServerName, tuple[names.RoleName, ...]]
 
 def unplace_server(document: model.Document, server: names.ServerName) -> model.Document:
     """Remove a server from the document's structure."""
-    return _structure(document, lambda servers: {name: at for name, at in servers.items() if name != server})
+    return _map_structure(
+        document, lambda servers: {name: at for name, at in servers.items() if name != server}
+    )
 
 
-def evacuate_server(
+def unplace_keeping_roles(
     document: model.Document, server: names.ServerName, active: expansion.Expanded
 ) -> model.Document:
     """Remove a server from the document's `structure` section. If a role was going to move to that server, the role
@@ -97,7 +99,7 @@ def with_site(document: model.Document, site: names.SiteName, active: expansion.
     )
     sites = {**document.sites, site: msgspec.structs.replace(old, domains=domains)}
     document = msgspec.structs.replace(document, sites=sites)
-    for placed in topology.instances(active, core_params.IC):
+    for placed in topology.roles_of_type(active, core_params.IC):
         if placed.site == site and placed.server is not None:
             document = place_role(document, placed.name, (site, placed.server), active.document)
     return document
@@ -110,7 +112,7 @@ def with_role(document: model.Document, name: names.RoleName, role: model.Role) 
 
 def without_role(document: model.Document, name: names.RoleName) -> model.Document:
     """Remove a role from the document."""
-    bare = _structure(
+    bare = _map_structure(
         document,
         lambda servers: {at: tuple(role for role in roles if role != name) for at, roles in servers.items()},
     )
@@ -118,7 +120,7 @@ def without_role(document: model.Document, name: names.RoleName) -> model.Docume
     return msgspec.structs.replace(bare, roles=roles)
 
 
-def free_name(document: model.Document, name: names.RoleName) -> names.RoleName:
+def unused_role_name(document: model.Document, name: names.RoleName) -> names.RoleName:
     """Return an unused name for a temporary copy of a role. The same document always gives the same name."""
     base = name[: limits.NAME_CHARACTERS - len(SUFFIX) - 2]
     candidates = (f"{base}{SUFFIX}{number or ''}" for number in range(len(document.roles) + 1))
@@ -130,6 +132,6 @@ def next_order(document: model.Document) -> int:
     return 1 + max((role.order or 0 for role in document.roles.values()), default=0)
 
 
-def _structure(document: model.Document, change: Callable[[_Servers], _Servers]) -> model.Document:
+def _map_structure(document: model.Document, change: Callable[[_Servers], _Servers]) -> model.Document:
     structure = {site: change(servers) for site, servers in document.structure.items()}
     return msgspec.structs.replace(document, structure=structure)

@@ -17,7 +17,7 @@ from coordinator.support import endpoints
 Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 
 
-def fact_key(server: names.ServerName, place: endpoints.Endpoint) -> str:
+def listen_error_fact_key(server: names.ServerName, place: endpoints.Endpoint) -> str:
     """Return a key for `Observed.facts`. The value under this key explains why the server cannot listen on the
     address and port `place`.
     """
@@ -38,9 +38,12 @@ def needed_ports(active: expansion.Expanded, new: expansion.Expanded, catalogue:
         names_before = {one.name for one in before}
         if all(one.name in names_before for one in placed):
             continue
-        used_ports = {place.port for one in before for place in _listens(one, catalogue)}
+        used_ports = {place.port for one in before for place in _listen_endpoints(one, catalogue)}
         fresh = {
-            place for one in placed if one.name not in names_before for place in _listens(one, catalogue)
+            place
+            for one in placed
+            if one.name not in names_before
+            for place in _listen_endpoints(one, catalogue)
         }
         wanted = frozenset(place for place in fresh if place.port not in used_ports)
         if wanted:
@@ -48,7 +51,9 @@ def needed_ports(active: expansion.Expanded, new: expansion.Expanded, catalogue:
     return result
 
 
-def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterator[endpoints.Endpoint]:
+def _listen_endpoints(
+    placed: expansion.PlacedRole, catalogue: role.Catalogue
+) -> Iterator[endpoints.Endpoint]:
     role_type = catalogue.get(placed.type)
     if role_type is None or not placed.running or placed.type == core_params.MIC or not placed.address:
         return
@@ -60,12 +65,12 @@ def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterato
         yield endpoints.Endpoint(placed.address, port)
 
 
-def preconditions(places: Places, observed: kinds.ObservedState) -> tuple[kinds.Precondition, ...]:
+def busy_port_preconditions(places: Places, observed: kinds.ObservedState) -> tuple[kinds.Precondition, ...]:
     """Return an unmet precondition for each port that a migration step needs but that is in use. The result
     reflects the last check of the servers.
     """
     observations = (
-        (server, place, observed.facts.get(fact_key(server, place), ""))
+        (server, place, observed.facts.get(listen_error_fact_key(server, place), ""))
         for server, server_places in sorted(places.items())
         for place in sorted(server_places, key=str)
     )

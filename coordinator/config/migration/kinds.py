@@ -28,7 +28,7 @@ class ObservedState(msgspec.Struct, frozen=True):
     """The state of the system that preconditions and change rules evaluate."""
 
     catalogue: role.Catalogue
-    live: tuple[transition.LiveDocument, ...]
+    live: tuple[transition.DocumentInUse, ...]
     """The active document, followed by older ones that a server may still hold. Skipped offline servers are
     ignored.
     """
@@ -43,7 +43,7 @@ class ObservedState(msgspec.Struct, frozen=True):
     """The offline servers that the administrator has chosen to skip, even though they will then have to join the
     system again.
     """
-    abandoned: tuple[transition.LiveDocument, ...] = ()
+    abandoned: tuple[transition.DocumentInUse, ...] = ()
     """The documents that the skipped offline servers (`stranded`) may still have."""
     facts: Mapping[str, str] = {}
     """Further observations. Each key starts with the kind of change that uses the observation. For example, the
@@ -56,7 +56,7 @@ class ObservedState(msgspec.Struct, frozen=True):
     """How the request for the migration reached the coordinator."""
     is_just_aborted: bool = False
     """Whether the migration undoes an aborted change, and has not taken its first step back yet."""
-    skipped: tuple[transition.LiveDocument, ...] = ()
+    skipped: tuple[transition.DocumentInUse, ...] = ()
     """The older documents of the servers in `stranded`, connected or not. The rules about data still apply to them."""
 
     @property
@@ -70,7 +70,7 @@ class ObservedState(msgspec.Struct, frozen=True):
             return self
 
         def relevant(document: model.Document, servers: Collection[names.ServerName]) -> Servers:
-            dialling = networks.dialling_servers(document, targets)
+            dialling = networks.possible_client_servers(document, targets)
             return frozenset(servers) if dialling is None else dialling.intersection(servers)
 
         older = [(live, relevant(live.document, live.servers)) for live in self.live[1:]]
@@ -108,7 +108,7 @@ class Precondition(msgspec.Struct, frozen=True):
         return not self.servers and not self.closed
 
 
-class Action(msgspec.Struct, frozen=True):
+class NonDocumentStep(msgspec.Struct, frozen=True):
     """A migration step that is not a document change, such as copying the store. The coordinator runs it through a
     handler in `coordinator.mic.migration.actions`.
 
@@ -146,7 +146,7 @@ class Proposal(msgspec.Struct, frozen=True):
     document: model.Document
     gates: tuple[Precondition, ...] = ()
     """The preconditions that must all be met before the next step is issued."""
-    actions: tuple[Action, ...] = ()
+    actions: tuple[NonDocumentStep, ...] = ()
     """The actions to run, such as copying the store. The first action runs only after the document edits of all
     proposals have become active.
     """
@@ -166,7 +166,7 @@ class Kind(Protocol):
     def __call__(self, turn: PlanInput, draft: model.Document) -> Proposal: ...
 
 
-def require_settled(observed: ObservedState) -> tuple[Precondition, ...]:
+def all_settled_preconditions(observed: ObservedState) -> tuple[Precondition, ...]:
     """Return the usual precondition for a migration step that depends on the previous step: every server must have
     the active document, and every connected server must be ready on it.
     """
@@ -174,7 +174,7 @@ def require_settled(observed: ObservedState) -> tuple[Precondition, ...]:
     return (Precondition("every server has applied the previous step", tuple(waited)),)
 
 
-def require_ready(observed: ObservedState) -> tuple[Precondition, ...]:
+def all_ready_preconditions(observed: ObservedState) -> tuple[Precondition, ...]:
     """Return the precondition for starting the next batch of servers in a migration: every connected server must be
     ready on the active document.
     """

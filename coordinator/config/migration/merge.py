@@ -27,7 +27,7 @@ class MergeResult(msgspec.Struct, frozen=True):
     base: model.Document
 
 
-class DisagreementError(Exception):
+class MergeConflictError(Exception):
     """A new change conflicts with the migration in progress, because both modify the same paths of the document."""
 
     def __init__(self, places: tuple[str, ...]) -> None:
@@ -40,12 +40,12 @@ def merge(
 ) -> MergeResult:
     """Apply the change in the document `new` to both the active document and the migration's goal.
 
-    Raises `DisagreementError` if the change conflicts with the migration, and `msgspec.ValidationError` if a merged
+    Raises `MergeConflictError` if the change conflicts with the migration, and `msgspec.ValidationError` if a merged
     result does not have the shape of a document.
     """
     result, conflicts = merge_with_conflicts(active, goal, base, new)
     if conflicts:
-        raise DisagreementError(conflicts)
+        raise MergeConflictError(conflicts)
     return result
 
 
@@ -55,10 +55,10 @@ def merge_with_conflicts(
     """Apply the change in the document `new` to both the active document and the migration's goal. Return the
     result and the paths at which the change conflicts with the migration.
 
-    Unlike `merge`, this function does not raise `DisagreementError`; a conflicting path keeps its value. Raises
+    Unlike `merge`, this function does not raise `MergeConflictError`; a conflicting path keeps its value. Raises
     `msgspec.ValidationError` if a result does not have the shape of a document.
     """
-    plain = [_plain(document) for document in (active, goal, base, new)]
+    plain = [_to_builtins(document) for document in (active, goal, base, new)]
     conflicts: list[str] = []
     new_active = _merge_value(plain[1], plain[3], plain[0], "", conflicts)
     new_goal = _merge_value(plain[0], plain[3], plain[1], "", conflicts)
@@ -67,7 +67,7 @@ def merge_with_conflicts(
     return result, tuple(dict.fromkeys(conflicts))
 
 
-def _plain(document: model.Document) -> Any:  # noqa: ANN401 JSON
+def _to_builtins(document: model.Document) -> Any:  # noqa: ANN401 JSON
     return msgspec.json.decode(model.canonical(document))
 
 

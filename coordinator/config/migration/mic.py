@@ -34,11 +34,11 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     if (
         old
         and new
-        and _has_members(turn.observed, new)
+        and _store_has_members(turn.observed, new)
         and not new.keys() <= topology.site_by_server(draft).keys()
     ):
         return kinds.Proposal(_keep_coordinator(turn, draft))  # a server of mic changes its site first
-    if not old or not new or _has_members(turn.observed, new):
+    if not old or not new or _store_has_members(turn.observed, new):
         moves = bool(old and new) and old.keys() != new.keys()
         return kinds.Proposal(
             draft, notes=(f"the coordinator runs on {', '.join(sorted(new))}",) if moves else ()
@@ -48,17 +48,17 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
         return kinds.Proposal(draft if old.keys() == new.keys() else _keep_coordinator(turn, draft))
     listed = ", ".join(sorted(new))
     after = {**turn.observed.facts, FACT: format_members(new)}
-    action = kinds.Action(
+    action = kinds.NonDocumentStep(
         ACTION, f"the store is copied to {listed}", {"members": dict(new)}, {"members": frozenset(new), "facts": after}
     )  # fmt: skip
     interim_document = _keep_coordinator(turn, draft)
     gates = (
-        _connection_gates(turn, new) if interim_document == turn.active.document else ()
+        _members_connected_condition(turn, new) if interim_document == turn.active.document else ()
     )  # a document before the copy waits for no member
     return kinds.Proposal(interim_document, gates, actions=(action,))
 
 
-def _connection_gates(turn: kinds.PlanInput, new: Places) -> tuple[kinds.Precondition, ...]:
+def _members_connected_condition(turn: kinds.PlanInput, new: Places) -> tuple[kinds.Precondition, ...]:
     """Return the precondition for copying the store: every new member is connected."""
     away = new.keys() & turn.observed.absent - (turn.observed.members or frozenset())
     return (
@@ -70,7 +70,7 @@ def _connection_gates(turn: kinds.PlanInput, new: Places) -> tuple[kinds.Precond
 
 def member_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
     """Return the address of each server that runs a coordinator."""
-    coordinators = topology.instances(expanded, core_params.MIC)
+    coordinators = topology.roles_of_type(expanded, core_params.MIC)
     return {placed.server: placed.address for placed in coordinators if placed.server is not None}
 
 
@@ -83,7 +83,7 @@ def format_members(members: Places) -> str:
     )
 
 
-def _has_members(observed: kinds.ObservedState, wanted: Places) -> bool:
+def _store_has_members(observed: kinds.ObservedState, wanted: Places) -> bool:
     """Return whether the coordinator's store already runs on the `wanted` servers and addresses, or is ready to
     switch to them. If the store has only one member, its address is ignored, because that member does not listen
     for peers.
@@ -105,7 +105,7 @@ def _keep_coordinator(turn: kinds.PlanInput, draft: model.Document) -> model.Doc
     pair = (_master(active.document), _master(goal.document))
     if renamed.get(pair[0], pair[0]) != pair[1]:
         together |= {core_params.DC, core_params.WS}  # the master site needs a dc and an admin endpoint
-        draft = _sites(draft, active.document, renamed)
+        draft = _keep_master_site(draft, active.document, renamed)
     for name, role in goal.roles.items():
         if role.type == core_params.MIC and name not in active.roles:
             draft = edits.without_role(draft, name)
@@ -113,7 +113,7 @@ def _keep_coordinator(turn: kinds.PlanInput, draft: model.Document) -> model.Doc
         leaves = (
             placed.server in goal.by_server
             and placed.server not in sites
-            and _is_spare(placed, active, sites)
+            and _is_dispensable(placed, active, sites)
         )
         if placed.type in together and placed.server is not None and placed.site is not None and not leaves:
             site = sites.get(placed.server, renamed.get(placed.site, placed.site))
@@ -123,7 +123,7 @@ def _keep_coordinator(turn: kinds.PlanInput, draft: model.Document) -> model.Doc
     return _keep_old_addresses(_resolve_order_conflicts(draft, active), active)
 
 
-def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: Places) -> bool:
+def _is_dispensable(placed: expansion.PlacedRole, active: expansion.Expanded, sites: Places) -> bool:
     """Return whether the master site can temporarily run without the role `placed`. This matters when the role's
     server moves to another site.
 
@@ -142,7 +142,7 @@ def _resolve_order_conflicts(draft: model.Document, active: expansion.Expanded) 
     """
     expanded = expansion.expand(draft)
     for kind in (core_params.DC, core_params.WS):
-        placed = topology.instances(expanded, kind)
+        placed = topology.roles_of_type(expanded, kind)
         used_orders = {(one.site, one.group, one.order) for one in placed if one.name in active.roles}
         for one in placed:
             if one.name not in active.roles and (one.site, one.group, one.order) in used_orders:
@@ -155,7 +155,7 @@ def _master(document: model.Document) -> names.SiteName:
     return next((name for name, site in document.sites.items() if site.type in MASTERS), names.SiteName(""))
 
 
-def _sites(
+def _keep_master_site(
     draft: model.Document, active: model.Document, renamed: Mapping[names.SiteName, names.SiteName]
 ) -> model.Document:
     """Keep the current master site in the next migration step, and return the updated draft of that step. Each site

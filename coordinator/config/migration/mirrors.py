@@ -36,7 +36,7 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
                 continue
             draft, temporary_name = _add_temporary_instance(turn, draft, (old.name, site, old.server), new)
             notes.append(f"{temporary_name} runs on {new.server} in addition to {name} on {old.server}")
-    gates = kinds.require_settled(turn.observed) if has_takeover else ()
+    gates = kinds.all_settled_preconditions(turn.observed) if has_takeover else ()
     return kinds.Proposal(draft, gates, notes=tuple(notes))
 
 
@@ -59,7 +59,7 @@ def _add_temporary_instance(
     assert new.site is not None
     name, site, server = old
     with_old_role = edits.place_role(draft, name, (site, server), turn.active.document)
-    temporary_name = edits.free_name(draft, name)
+    temporary_name = edits.unused_role_name(draft, name)
     temporary_role = msgspec.structs.replace(draft.roles[name], id=None, order=edits.next_order(draft))
     with_both = edits.with_role(with_old_role, temporary_name, temporary_role)
     return edits.place_role(

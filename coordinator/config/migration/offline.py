@@ -25,7 +25,7 @@ def plan_migration(
     members = mic.member_addresses(expansion.expand(old))
     observed = kinds.ObservedState(
         catalogue,
-        (transition.LiveDocument(None, old),),
+        (transition.DocumentInUse(None, old),),
         members=frozenset(members),
         facts={mic.FACT: mic.format_members(members)},
         today=today,

@@ -14,7 +14,7 @@ from coordinator.support import endpoints
 _CLIENT_FACING = frozenset({core_params.MIC, core_params.WS})
 
 
-def context_commands(old: model.Document, new: model.Document) -> Iterator[str]:
+def context_update_commands(old: model.Document, new: model.Document) -> Iterator[str]:
     """For each admin API address that is removed, yield the command that points a CLI context to the new address."""
     before, after = (
         admin_access.endpoints(_expand_client_facing(old)),
@@ -33,16 +33,16 @@ def context_commands(old: model.Document, new: model.Document) -> Iterator[str]:
         yield f"contexts with {endpoint.url}{note}: tiercast context servers {replacement.url}"
 
 
-def join_address(old: model.Document, new: model.Document) -> str:
+def replacement_join_address(old: model.Document, new: model.Document) -> str:
     """Return a new coordinator address if the change from `old` to `new` invalidates every address in the existing
     join tokens. A joining server must then use the new address. Return an empty string if the existing join tokens
     still work.
     """
     before = [
-        _format_address(parent) for parent in topology.coordinators_from(_expand_client_facing(old), None)
+        _format_address(parent) for parent in topology.coordinators_for_site(_expand_client_facing(old), None)
     ]
     after = [
-        _format_address(parent) for parent in topology.coordinators_from(_expand_client_facing(new), None)
+        _format_address(parent) for parent in topology.coordinators_for_site(_expand_client_facing(new), None)
     ]
     return after[0] if after and not {*before} & {*after} else ""
 

@@ -31,7 +31,7 @@ def document(active: expansion.Expanded, goal: expansion.Expanded) -> model.Docu
         elif not _references_resolve(wanted, active, goal):
             continue
         elif current is not None:
-            draft = edits.with_role(draft, name, _with_standby_of(current, goal.document.roles[name]))
+            draft = edits.with_role(draft, name, _with_current_standby(current, goal.document.roles[name]))
         elif _STANDBY not in wanted.params and wanted.server and wanted.site == places.get(wanted.server):
             assert wanted.site is not None
             draft = edits.with_role(draft, name, goal.document.roles[name])
@@ -49,7 +49,7 @@ def _references_resolve(
     return all(placed is None or placed.server for placed in referred)
 
 
-def _with_standby_of(current: expansion.PlacedRole, wanted: model.Role) -> model.Role:
+def _with_current_standby(current: expansion.PlacedRole, wanted: model.Role) -> model.Role:
     """Return the `wanted` definition of a role, with the second instance that the role has now."""
     params = {key: value for key, value in wanted.params.items() if key != _STANDBY_ON}
     if _STANDBY_ON in current.params:

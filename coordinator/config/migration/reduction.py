@@ -50,7 +50,7 @@ class _References(msgspec.Struct):
         self.servers.update([standby_on] if isinstance(standby_on, str) else ())
 
 
-class Reduction(msgspec.Struct, frozen=True):
+class OmittedParts(msgspec.Struct, frozen=True):
     """The unaffected roles and servers that were removed from the documents of a migration to make planning
     faster.
     """
@@ -69,14 +69,14 @@ class Reduction(msgspec.Struct, frozen=True):
             return document
         roles = {name: role for name, role in document.roles.items() if name not in self.roles}
         servers = {name: server for name, server in document.servers.items() if name not in self.servers}
-        structure = _lists(document, self._bare, self.servers)
+        structure = _map_role_lists(document, self._without_omitted_roles, self.servers)
         return msgspec.structs.replace(document, roles=roles, servers=servers, structure=structure)
 
     def restore(self, document: model.Document) -> model.Document:
         """Add the unaffected roles and servers back to a document, and return the result. This reverses `reduce`."""
         if not self.lists:
             return document
-        structure = _lists(document, self._whole)
+        structure = _map_role_lists(document, self._whole)
         for server, site in self.places.items():
             structure.setdefault(site, {})[server] = self.lists[server]
         return msgspec.structs.replace(
@@ -86,7 +86,7 @@ class Reduction(msgspec.Struct, frozen=True):
             structure=structure,
         )
 
-    def _bare(
+    def _without_omitted_roles(
         self, server: names.ServerName, placed: tuple[names.RoleName, ...]
     ) -> tuple[names.RoleName, ...]:
         if server not in self.lists:
@@ -103,7 +103,7 @@ class Reduction(msgspec.Struct, frozen=True):
         return tuple(name for name in whole if name in self.roles or name in placed) + added
 
 
-def _lists(
+def _map_role_lists(
     document: model.Document,
     change: Callable[[names.ServerName, tuple[names.RoleName, ...]], tuple[names.RoleName, ...]],
     without: Container[names.ServerName] = (),
@@ -118,7 +118,7 @@ def _lists(
     }
 
 
-def build(documents: Sequence[model.Document], *, servers_too: bool = False) -> Reduction:
+def find_omittable_parts(documents: Sequence[model.Document], *, servers_too: bool = False) -> OmittedParts:
     """Find the roles and servers that are the same in all these documents and can be left out during planning.
     Their definitions are taken from the first document.
 
@@ -127,7 +127,7 @@ def build(documents: Sequence[model.Document], *, servers_too: bool = False) -> 
     """
     first, *others = documents
     if any((one.templates, one.aliases, one.requirements) != _shared(first) for one in others):
-        return Reduction()
+        return OmittedParts()
     needed, referenced = (
         frozenset(first.requirements.every_communication_site),
         _collect_references(documents),
@@ -151,7 +151,7 @@ def build(documents: Sequence[model.Document], *, servers_too: bool = False) -> 
                 continue
             roles |= spare
             lists[server] = tuple(placed)
-    return Reduction(roles, lists, omitted_servers, at)
+    return OmittedParts(roles, lists, omitted_servers, at)
 
 
 def _collect_references(documents: Sequence[model.Document]) -> _References:

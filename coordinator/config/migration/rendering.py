@@ -9,13 +9,15 @@ from coordinator.support import wording
 INDENT = "    "
 
 
-def page(way: steps.MigrationPlan, *, full: bool, room: int = rendering.UNBOUNDED) -> rendering.Rendered:
+def render_migration(
+    way: steps.MigrationPlan, *, full: bool, room: int = rendering.UNBOUNDED
+) -> rendering.Rendered:
     """Format a migration as text: each step with its preconditions and changes, and then how the migration can be
     undone.
     """
     lines, left_out = [f"in {count(len(way.steps))}:"], 0
     for number, step in enumerate(way.steps, 1):
-        rendered = difference(step, full=full, room=room // len(way.steps))
+        rendered = render_step_changes(step, full=full, room=room // len(way.steps))
         left_out += rendered.left_out
         lines.append(f"step {number}: {text(step)}")
         lines += [f"{INDENT}waits until {wait}" for wait in precondition_texts(step)]
@@ -42,13 +44,13 @@ def servers(names: tuple[str, ...]) -> str:
     return wording.listing(names)
 
 
-def difference(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered:
+def render_step_changes(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered:
     """Format the changes that a migration step makes on each server. The text is empty if the step is an action,
     because an action does not change the document.
     """
     if step.plan is None:
         return rendering.Rendered("", 0)
-    return rendering.plan_page(step.plan, full=full, room=room)
+    return rendering.render_plan_with_omissions(step.plan, full=full, room=room)
 
 
 def undo_text(way: steps.MigrationPlan) -> str:

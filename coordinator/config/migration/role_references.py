@@ -28,10 +28,12 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     draft = model.normalise(draft, turn.active.document)
     expanded, sites = expansion.expand(draft, earlier=turn.active.document), topology.site_by_server(draft)
     roles: dict[names.RoleName, model.Role] = {}
-    for placed in expansion.with_unresolved_references(draft):
+    for placed in expansion.unresolved_programs(draft):
         unresolved = references.in_params(placed.params) - placed.references.keys()
         known = {
-            reference: value for reference in sorted(unresolved) if (value := _value(turn, placed, reference))
+            reference: value
+            for reference in sorted(unresolved)
+            if (value := _resolve_reference(turn, placed, reference))
         }
         if known:
             filled = references.fill(placed.params, known)
@@ -45,12 +47,12 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     return kinds.Proposal(msgspec.structs.replace(draft, roles={**draft.roles, **roles}) if roles else draft)
 
 
-def _value(turn: kinds.PlanInput, placed: expansion.PlacedRole, reference: str) -> str:
+def _resolve_reference(turn: kinds.PlanInput, placed: expansion.PlacedRole, reference: str) -> str:
     """Return the address or port that a reference such as `address:redis1` resolves to in the active document. If
     the reference does not resolve there, use the migration's goal document.
     """
     values = (
-        expansion.value_of(expanded.roles, placed.name, reference, expanded.document)
+        expansion.resolve_reference(expanded.roles, placed.name, reference, expanded.document)
         for expanded in (turn.active, turn.goal)
     )
     return next((value for value in values if value), "")

@@ -25,7 +25,7 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     for server, site in sorted(after.items()):
         old = before.get(server)
         if old is not None and turn.renamed.get(old, old) != site:
-            draft = edits.evacuate_server(draft, server, turn.active)
+            draft = edits.unplace_keeping_roles(draft, server, turn.active)
             leaves[server] = f"{server} leaves {old} and stops its roles"
         elif old is None and server in turn.active.document.servers:
             places_a_server = True
@@ -38,7 +38,7 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     gate = kinds.Precondition(
         "every server that changes its site has stopped its roles", tuple(sorted(awaited))
     )
-    draft = _drop_sites_without_relay(turn, _with_old_ics(turn, draft)) if leaves else draft
+    draft = _drop_sites_without_relay(turn, _keep_current_relays(turn, draft)) if leaves else draft
     return kinds.Proposal(draft, (gate,) if places_a_server else (), notes=tuple(notes), leaves=leaves)
 
 
@@ -46,12 +46,12 @@ def _sites_with_relay(draft: model.Document) -> frozenset[names.SiteName]:
     return document_pair.sites_with_ic(expansion.expand(draft))
 
 
-def _with_old_ics(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
+def _keep_current_relays(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
     """Keep a site's current relays in the next migration step if the site would otherwise have no relay. Return the
     updated draft of that step.
     """
     sites_with_relay = _sites_with_relay(draft)
-    for placed in topology.instances(turn.active, core_params.IC):
+    for placed in topology.roles_of_type(turn.active, core_params.IC):
         assert placed.server is not None
         assert placed.site is not None
         site = turn.renamed.get(placed.site, placed.site)
@@ -65,7 +65,7 @@ def _drop_sites_without_relay(turn: kinds.PlanInput, draft: model.Document) -> m
     existing_sites = turn.active.document.sites.keys() | set(turn.renamed.values())
     for site in sorted(draft.sites.keys() - existing_sites - _sites_with_relay(draft)):
         for server in draft.structure.get(site, {}):
-            draft = edits.evacuate_server(draft, server, turn.active)
+            draft = edits.unplace_keeping_roles(draft, server, turn.active)
         sites = {name: entry for name, entry in draft.sites.items() if name != site}
         structure = {name: entry for name, entry in draft.structure.items() if name != site}
         draft = msgspec.structs.replace(draft, sites=sites, structure=structure)

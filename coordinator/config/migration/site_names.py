@@ -23,7 +23,8 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
         if any(former in before for former in old_names):
             in_progress = True
             awaited.update(
-                active.structure.get(name, ()), *(_holders(turn.observed, one) for one in old_names)
+                active.structure.get(name, ()),
+                *(_servers_using_site_name(turn.observed, one) for one in old_names),
             )
         if names_in_use:
             sites[name] = msgspec.structs.replace(goal, former=(*goal.former, *names_in_use))
@@ -40,10 +41,10 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
 
 
 def _is_in_use(observed: kinds.ObservedState, site: names.SiteName) -> bool:
-    return site in observed.live[0].document.sites or bool(_holders(observed, site))
+    return site in observed.live[0].document.sites or bool(_servers_using_site_name(observed, site))
 
 
-def _holders(observed: kinds.ObservedState, site: names.SiteName) -> set[names.ServerName]:
+def _servers_using_site_name(observed: kinds.ObservedState, site: names.SiteName) -> set[names.ServerName]:
     """Return the servers that may still have an older document which places them on a site of this name."""
     return {
         server

@@ -23,14 +23,14 @@ def state_key(role: names.RoleName, server: names.ServerName) -> str:
     return f"stateful.{role}@{server}"
 
 
-def reason_key(contest: str) -> str:
+def handover_wait_reason_key(contest: str) -> str:
     """Return a key for `Observed.facts`. The value under this key explains why a handover in the standby set
     `contest` has not completed yet.
     """
     return f"stateful.{contest}"
 
 
-def failure_key(contest: str) -> str:
+def handover_failure_key(contest: str) -> str:
     """Return a key for `Observed.facts`. The value under this key explains why the last handover in the standby set
     `contest` was abandoned.
     """
@@ -53,7 +53,7 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
         standby_server = old.params.get("standby_on")
         if old.server == new.server:
             if standby_server and standby_server != new.params.get("standby_on"):
-                gates.append(_has_taken_over(turn, old))
+                gates.append(_takeover_precondition(turn, old))
                 notes.append(f"{name} leaves {standby_server}")
         elif new.server not in topology.site_by_server(
             draft
@@ -64,12 +64,12 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
         elif standby_server != new.server and _waits_for_its_group(turn, draft, old):
             draft = _restore_placement(turn, draft, old)
         elif standby_server != new.server:
-            draft = _at_old_place(turn, draft, old, new.server)
+            draft = _keep_with_new_standby(turn, draft, old, new.server)
             followed = "the active instance" if _other_instances(turn, old) else old.server
             notes.append(f"{name} runs on {new.server} as standby of {followed}")
         else:
             draft = edits.with_role(draft, name, _with_standby_on(draft.roles[name], old.server))
-            draft = _with_server(turn, draft, old)
+            draft = _keep_old_server(turn, draft, old)
             gates.append(_precondition(turn, old, new.server, (SYNCED, ACTIVE), "is synced"))
             notes.append(_handover_note(turn, old, new.server))
     return kinds.Proposal(draft, tuple(gates), notes=tuple(notes))
@@ -121,7 +121,7 @@ def _handover_note(turn: kinds.PlanInput, old: expansion.PlacedRole, server: nam
     return note if is_certain else f"{note}, if it is the active instance of its group"
 
 
-def _has_taken_over(turn: kinds.PlanInput, placed: expansion.PlacedRole) -> kinds.Precondition:
+def _takeover_precondition(turn: kinds.PlanInput, placed: expansion.PlacedRole) -> kinds.Precondition:
     """Return the precondition for removing a role's second instance, which runs on the `standby_on` server. The
     last step of a move is one such removal.
 
@@ -154,21 +154,23 @@ def _precondition(
     if state == SYNCED and _other_instances(turn, placed):
         problem = "it is still a standby, and no other role of its group is active"
     standby_group = standby.name_of(placed) if placed.lease else placed.name
-    if SYNCED not in states and (abandoned := turn.observed.facts.get(failure_key(standby_group), "")):
+    if SYNCED not in states and (
+        abandoned := turn.observed.facts.get(handover_failure_key(standby_group), "")
+    ):
         return kinds.Precondition(text, closed=abandoned, halts=True)
-    if explanation := turn.observed.facts.get(reason_key(standby_group), ""):
+    if explanation := turn.observed.facts.get(handover_wait_reason_key(standby_group), ""):
         problem += f"; {explanation}"
     others = {placed.server, placed.params.get("standby_on")} - {server}
     offline = tuple(sorted(one for one in turn.observed.absent if one in others))
     if offline:
         problem += (
             f". If {offline[0]} is permanently down, make sure that it is switched off, then run "
-            f"`tiercast switchover {standby.title(standby_group)} --to {server} --force`"
+            f"`tiercast switchover {standby.display_name(standby_group)} --to {server} --force`"
         )
     return kinds.Precondition(text, offline, problem, protects_data=True)
 
 
-def _at_old_place(
+def _keep_with_new_standby(
     turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole, other: names.ServerName
 ) -> model.Document:
     """Keep a moving role on its old server, and give the role a standby on the new server `other`. Return the
@@ -190,7 +192,9 @@ def _restore_placement(
     return edits.place_role(draft, old.name, (site, old.server), turn.active.document)
 
 
-def _with_server(turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
+def _keep_old_server(
+    turn: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole
+) -> model.Document:
     """Keep a moving role's old server in the next migration step, even if the goal document removes that server.
     Return the updated draft of the step.
     """

@@ -62,7 +62,7 @@ class Step(msgspec.Struct, frozen=True):
     notes: tuple[str, ...] = ()
     gates: tuple[kinds.Precondition, ...] = ()
     """The preconditions of the step."""
-    action: kinds.Action | None = None
+    action: kinds.NonDocumentStep | None = None
     plan: transition.Plan | None = None
     """The plan that describes the effects of activating the document."""
     final: str = ""
@@ -111,9 +111,9 @@ def next_step(
     if active == goal:
         return Done()
     left_out, observed = _reduce(active, goal, observed)
-    pair, observed = _pair(left_out.reduce(active), left_out.reduce(goal), observed)
+    pair, observed = _expand_active_and_goal(left_out.reduce(active), left_out.reduce(goal), observed)
     outcome = _next_or_partial_undo(pair, observed, table)
-    return _restore_step(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
+    return _restore_omitted_parts(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
 
 
 def plan_migration(
@@ -125,19 +125,19 @@ def plan_migration(
     """Plan a migration: return all steps from the active document to the `goal` document."""
     left_out, observed = _reduce(active, goal, observed)
     reduced_plan = _plan_steps(left_out.reduce(active), left_out.reduce(goal), observed, table)
-    steps = tuple(_restore_step(step, left_out, goal) for step in reduced_plan.steps)
+    steps = tuple(_restore_omitted_parts(step, left_out, goal) for step in reduced_plan.steps)
     return MigrationPlan(steps, reduced_plan.refusals)
 
 
 def _reduce(
     active: model.Document, goal: model.Document, observed: kinds.ObservedState
-) -> tuple[reduction.Reduction, kinds.ObservedState]:
+) -> tuple[reduction.OmittedParts, kinds.ObservedState]:
     """Speed up planning by leaving out the roles and servers that are the same in all documents of the migration.
     Return the omitted parts, and a copy of the observed state without those parts.
     """
     document_lists = (observed.live, observed.abandoned, observed.skipped)
     documents = (active, goal, *(live.document for some in document_lists for live in some))
-    left_out = reduction.build(documents, servers_too=not observed.absent)
+    left_out = reduction.find_omittable_parts(documents, servers_too=not observed.absent)
     live, abandoned, skipped = (
         tuple(msgspec.structs.replace(item, document=left_out.reduce(item.document)) for item in some)
         for some in document_lists
@@ -160,7 +160,7 @@ def permanent_obstacles(
     return (*unsolved, *(refusal for refusal in way.refusals if refusal.rule not in known))
 
 
-def _restore_step(step: Step, left_out: reduction.Reduction, goal: model.Document) -> Step:
+def _restore_omitted_parts(step: Step, left_out: reduction.OmittedParts, goal: model.Document) -> Step:
     document = msgspec.structs.replace(left_out.restore(step.document))  # a copy keeps no derived values
     plan = step.plan
     if plan is not None:
@@ -178,13 +178,13 @@ def _plan_steps(
     table: Mapping[str, kinds.Kind],
 ) -> MigrationPlan:
     steps: list[Step] = []
-    pair, observed = _pair(active, goal, observed)
+    pair, observed = _expand_active_and_goal(active, goal, observed)
     while pair.active.document != pair.goal.document:
         outcome = _next_or_partial_undo(pair, observed, table)
         observed = msgspec.structs.replace(observed, is_just_aborted=False)
         if isinstance(outcome, Wait):
             observed = _predict_settled(observed)
-            outcome = _add_wait_gates(_next(pair, observed, table, ideal=True), outcome)
+            outcome = _add_unmet_preconditions(_compute_next_step(pair, observed, table, ideal=True), outcome)
         if isinstance(outcome, Refused):
             return MigrationPlan(tuple(steps), outcome.refusals)
         assert isinstance(outcome, Step), outcome
@@ -193,7 +193,7 @@ def _plan_steps(
         steps.append(outcome)
         observed = _predict_after(outcome, observed)
         if outcome.action is None:
-            pair = _Pair(expansion.expand(outcome.document), pair.goal, pair.validated)
+            pair = _ActiveAndGoal(expansion.expand(outcome.document), pair.goal, pair.validated)
     return MigrationPlan(tuple(steps))
 
 
@@ -206,7 +206,7 @@ def _predict_settled(observed: kinds.ObservedState) -> kinds.ObservedState:
     )
 
 
-def _add_wait_gates(outcome: Outcome, wait: Wait) -> Outcome:
+def _add_unmet_preconditions(outcome: Outcome, wait: Wait) -> Outcome:
     """Copy the unmet preconditions from `wait` to the next migration step (`outcome`). The plan can then show what
     that step is waiting for. If `outcome` is not a step, return it unchanged.
     """
@@ -217,19 +217,19 @@ def _add_wait_gates(outcome: Outcome, wait: Wait) -> Outcome:
     return msgspec.structs.replace(outcome, gates=gates)
 
 
-class _Pair(msgspec.Struct, frozen=True):
+class _ActiveAndGoal(msgspec.Struct, frozen=True):
     active: expansion.Expanded
     goal: expansion.Expanded
     validated: validation.Memo
 
 
-def _pair(
+def _expand_active_and_goal(
     active: model.Document, goal: model.Document, observed: kinds.ObservedState
-) -> tuple[_Pair, kinds.ObservedState]:
+) -> tuple[_ActiveAndGoal, kinds.ObservedState]:
     """Expand both ends of a migration, so that they and all steps between them share their equal parts."""
     active = model.normalise(active)
     goal = model.normalise(goal, active)
-    pair = _Pair(expansion.expand(active), expansion.expand(goal, earlier=active), validation.Memo())
+    pair = _ActiveAndGoal(expansion.expand(active), expansion.expand(goal, earlier=active), validation.Memo())
     live = (
         msgspec.structs.replace(one, document=active) if one.document == active else one
         for one in observed.live
@@ -249,24 +249,24 @@ def _predict_after(step: Step, observed: kinds.ObservedState) -> kinds.ObservedS
         & topology.site_by_server(before.document).keys() - observed.unenrolled - observed.stranded
     )
     live = [
-        transition.LiveDocument(None, step.document, attached=before.attached, inhabited=before.inhabited)
+        transition.DocumentInUse(None, step.document, attached=before.attached, inhabited=before.inhabited)
     ]
     if away:
-        live.append(transition.LiveDocument(None, before.document, away))
+        live.append(transition.DocumentInUse(None, before.document, away))
     # by then, clients may use another endpoint
     entry = document_pair.RequestOrigin(local=observed.entry.local)
     return msgspec.structs.replace(observed, live=tuple(live), unready={}, entry=entry)
 
 
 def _next_or_partial_undo(
-    pair: _Pair, observed: kinds.ObservedState, table: Mapping[str, kinds.Kind]
+    pair: _ActiveAndGoal, observed: kinds.ObservedState, table: Mapping[str, kinds.Kind]
 ) -> Outcome:
     """Compute the next step. If the first step back after an abort has to wait, undo the rest of the change first."""
-    outcome = _next(pair, observed, table, ideal=False)
+    outcome = _compute_next_step(pair, observed, table, ideal=False)
     if not (isinstance(outcome, Wait) and observed.is_just_aborted):
         return outcome
     draft = model.normalise(partial_undo.document(pair.active, pair.goal), pair.active.document)
-    if draft == pair.active.document or _findings(draft, pair, observed):
+    if draft == pair.active.document or _validate_intermediate(draft, pair, observed):
         return outcome
     plan = _plan(draft, observed)
     return (
@@ -276,8 +276,8 @@ def _next_or_partial_undo(
     )
 
 
-def _next(
-    pair: _Pair, observed: kinds.ObservedState, table: Mapping[str, kinds.Kind], *, ideal: bool
+def _compute_next_step(
+    pair: _ActiveAndGoal, observed: kinds.ObservedState, table: Mapping[str, kinds.Kind], *, ideal: bool
 ) -> Outcome:
     """Compute the next migration step, or the reason why the migration must wait or cannot continue. If `ideal` is
     set, assume that all preconditions are met.
@@ -306,10 +306,10 @@ def _next(
     if draft is not pair.goal.document:
         draft = model.normalise(draft, pair.active.document)
         expansion.expand(draft, earlier=pair.active.document)
-    invalid = _findings(draft, pair, observed)
+    invalid = _validate_intermediate(draft, pair, observed)
     if invalid:
         return Refused(invalid)
-    port_gates = free_ports.preconditions(
+    port_gates = free_ports.busy_port_preconditions(
         free_ports.needed_ports(pair.active, expansion.expand(draft), observed.catalogue), observed
     )
     if port_gates and not ideal:
@@ -319,7 +319,7 @@ def _next(
     if refused:
         return Refused(refused)
     if plan.refusals and not ideal:
-        return Wait(tuple(_still_held(refusal) for refusal in plan.refusals))
+        return Wait(tuple(_refusal_as_precondition(refusal) for refusal in plan.refusals))
     return Step(draft, notes, (*gates, *port_gates), None, plan, final)
 
 
@@ -347,8 +347,8 @@ def _plan(draft: model.Document, observed: kinds.ObservedState) -> transition.Pl
     )
 
 
-def _findings(
-    draft: model.Document, pair: _Pair, observed: kinds.ObservedState
+def _validate_intermediate(
+    draft: model.Document, pair: _ActiveAndGoal, observed: kinds.ObservedState
 ) -> tuple[transition.Refusal, ...]:
     """Validate an intermediate document of a migration, and return its errors as rejections. The goal document is
     skipped, because it was validated when it was read.
@@ -417,7 +417,7 @@ def _replace_advice(refusal: transition.Refusal) -> transition.Refusal:
     return msgspec.structs.replace(refusal, steps=advice)
 
 
-def _still_held(refusal: transition.Refusal) -> kinds.Precondition:
+def _refusal_as_precondition(refusal: transition.Refusal) -> kinds.Precondition:
     servers = tuple(names.ServerName(server) for server in refusal.held_by)
     return kinds.Precondition(refusal.message, servers, protects_data=refusal.rule in data_sets.RULES)
 

@@ -53,15 +53,19 @@ def with_sections(base: _Files, other: _Files, wanted: Collection[str]) -> Files
             sections[name] = offered.sections[name]
         elif name not in index.sections:
             continue
-        result = next(one for one in _attempts(result, given, name) if _has(one, sections, index.rest))
+        result = next(
+            one
+            for one in _splice_candidates(result, given, name)
+            if _matches_expected_content(one, sections, index.rest)
+        )
     return result
 
 
 def as_yaml(name: str, text: str) -> str:
     """Return a JSON file in the form that `with_sections` gives it."""
     files = ((name, text),)
-    piece = _target(files, applications.DEFAULT)
-    lines = _written_piece(piece, _content(files, piece))
+    piece = _find_section_document(files, applications.DEFAULT)
+    lines = _yaml_document_lines(piece, _content(files, piece))
     return _replace_lines(files, piece.file, piece.start, piece.end, lines)[0][1]
 
 
@@ -82,7 +86,7 @@ def relocate_findings(
     moved = []
     for finding in reported:
         is_given = finding.path[:1] == (KEY,) and any(name in wanted for name in finding.path[1:2])
-        place = (new if is_given else old).corresponding(finding, result)
+        place = (new if is_given else old).map_finding_position(finding, result)
         file = place.file if is_given else f"{place.file} (active document)"
         moved.append(msgspec.structs.replace(finding, file=file, line=place.line, column=place.column))
     return tuple(moved)
@@ -95,7 +99,7 @@ class _Positions:
         self._parts = [part for _, _, part in section_index.parts(files)]
         self._lines = {file[0]: section_index.lines(file) for file in files}
 
-    def corresponding(self, finding: findings.Finding, other: "_Positions") -> positions.Position:
+    def map_finding_position(self, finding: findings.Finding, other: "_Positions") -> positions.Position:
         """Return the position that corresponds to that of a finding in the files of `other`."""
         if not self._parts:
             return positions.Position(finding.file, finding.line, finding.column)
@@ -113,41 +117,41 @@ class _Positions:
         return "".join(self._lines.get(file, [])[max(number - 1, 0) : number])
 
 
-def _has(files: Files, sections: dict[str, bytes], rest: bytes) -> bool:
+def _matches_expected_content(files: Files, sections: dict[str, bytes], rest: bytes) -> bool:
     with contextlib.suppress(errors.UsageError):
         index = section_index.build(files)
         return (index.sections, index.rest) == (sections, rest)
     return False
 
 
-def _attempts(base: Files, other: Files, name: str) -> Iterator[Files]:
+def _splice_candidates(base: Files, other: Files, name: str) -> Iterator[Files]:
     """Yield versions of `base` with one section from `other`, starting with the one that keeps most of the text."""
     if not section_index.build(base).pieces:
         base = (*base, (f"{name}.yaml", f"{KEY}:\n"))
     for files in _restyled_variants(base, name):
-        piece = _target(files, name)
+        piece = _find_section_document(files, name)
         if None not in (*piece.keys.values(), *piece.sections.values()):
             yield from (_splice(files, piece, name, section) for section in _section_texts(other, name))
-    piece = _target(base, name)
+    piece = _find_section_document(base, name)
     whole = _content(base, piece)
     sections = {key: value for key, value in (whole.pop(KEY, None) or {}).items() if key != name}
     sections |= _section(other, name)
     whole |= {KEY: sections} if sections else {}
-    yield _replace_lines(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
+    yield _replace_lines(base, piece.file, piece.start, piece.end, _yaml_document_lines(piece, whole))
 
 
 def _restyled_variants(base: Files, name: str) -> Iterator[Files]:
     """Yield the files unchanged, then with `applications` in block style, and then with its whole YAML document so."""
     yield base
-    piece = _target(base, name)
+    piece = _find_section_document(base, name)
     whole = _content(base, piece)
     if (block := piece.keys.get(KEY)) is not None:
         lines = _shift_lines(_to_yaml_lines({KEY: whole[KEY] or None}), block.margin)
         yield _replace_lines(base, piece.file, block.key, block.end, lines)
-    yield _replace_lines(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
+    yield _replace_lines(base, piece.file, piece.start, piece.end, _yaml_document_lines(piece, whole))
 
 
-def _target(files: Files, name: str) -> section_index.Piece:
+def _find_section_document(files: Files, name: str) -> section_index.YamlDocumentEntry:
     """Return the YAML document that has the section of an application, or that is the best place for it."""
     return max(
         section_index.build(files).pieces,
@@ -155,9 +159,11 @@ def _target(files: Files, name: str) -> section_index.Piece:
     )
 
 
-def _content(files: Files, piece: section_index.Piece) -> dict[str, Any]:
+def _content(files: Files, piece: section_index.YamlDocumentEntry) -> dict[str, Any]:
     parts = section_index.parts((files[piece.file],), needs_marks=True)
-    return next(section_index.content(part) for _, text, part in parts if text.lines_before == piece.start)
+    return next(
+        section_index.data_with_spelling(part) for _, text, part in parts if text.lines_before == piece.start
+    )
 
 
 def _section(files: Files, name: str) -> dict[str, Any]:
@@ -173,7 +179,7 @@ def _section_texts(files: Files, name: str) -> Iterator[list[str]]:
     yield _to_yaml_lines(_section(files, name))
 
 
-def _splice(files: Files, piece: section_index.Piece, name: str, section: list[str]) -> Files:
+def _splice(files: Files, piece: section_index.YamlDocumentEntry, name: str, section: list[str]) -> Files:
     """Put the lines of a section in place of the current ones. Without lines, the section is removed."""
     outer, own = piece.keys.get(KEY), piece.sections.get(name)
     if own is not None and outer is not None:
@@ -205,7 +211,7 @@ def _to_yaml_lines(value: dict[str, Any]) -> list[str]:
     return yaml_output.dump(value).split("\n")[:-1]
 
 
-def _written_piece(piece: section_index.Piece, value: dict[str, Any]) -> list[str]:
+def _yaml_document_lines(piece: section_index.YamlDocumentEntry, value: dict[str, Any]) -> list[str]:
     return [*(["---"] if piece.start else []), *(_to_yaml_lines(value) or ["{}"])]
 
 

@@ -68,7 +68,7 @@ class Reading(msgspec.Struct, frozen=True):
         """Return the source text of the whole document. If there are several files, they are concatenated, and each
         file is preceded by its name.
         """
-        return notation.stream(tuple(self.texts.items()))
+        return notation.join_yaml_files(tuple(self.texts.items()))
 
 
 class TracedReading(msgspec.Struct, frozen=True):
@@ -77,7 +77,7 @@ class TracedReading(msgspec.Struct, frozen=True):
     """
 
     reading: Reading
-    parts: Sequence[merge.Part] = ()
+    parts: Sequence[merge.ParsedPart] = ()
     written: model.Document | None = None
     """The document before compilation."""
     compiled: flatten.Compiled | None = None
@@ -85,7 +85,7 @@ class TracedReading(msgspec.Struct, frozen=True):
 
     def position(self, path: findings.Path) -> positions.Position:
         """Return the file, line and column at which the value at a source path is written."""
-        return _part_with(self.parts, path).position(path)
+        return _part_defining(self.parts, path).position(path)
 
 
 class Memo(msgspec.Struct, frozen=True):
@@ -95,11 +95,11 @@ class Memo(msgspec.Struct, frozen=True):
     validated: validation.Memo = msgspec.field(default_factory=validation.Memo)
 
 
-class _Setting(msgspec.Struct, frozen=True):
+class _CompileInputs(msgspec.Struct, frozen=True):
     """The inputs of the compiler and the static rules, besides the document."""
 
     catalogue: role.Catalogue | None
-    system: running.System
+    system: running.RunningSystemLookup
     memo: Memo | None
 
 
@@ -117,7 +117,7 @@ def check(
     """Parse and compile the document in these files, and check all static rules. Every error and warning has a
     file, line and column. With a `memo`, the result is equal, but the keys of its document are sorted.
     """
-    with _without_collections():
+    with _pause_gc():
         result = read_traced(sources, catalogue, basis, memo)
         reading = result.reading
         if result.compiled is not None:
@@ -135,35 +135,39 @@ def read_traced(
     """Parse and compile a document, and keep the mapping from its values to their source positions. The static
     rules are checked only if `catalogue` is given. `basis` is the system from which the defaults come.
     """
-    system = running.System(basis)
+    system = running.RunningSystemLookup(basis)
     collector, lost = findings.Findings(), document_stream.RejectedPaths([], [])
-    with _without_collections():
-        texts = _texts(sources, collector)
+    with _pause_gc():
+        texts = _decode_sources(sources, collector)
         with_content = {name: text for name, text in texts.items() if not document_stream.is_blank(text)}
         parsed = [
             merge.read(text)
             for name, file_text in (with_content or texts).items()
-            for text in document_stream.texts(name, file_text, collector, lost)
+            for text in document_stream.split_documents(name, file_text, collector, lost)
         ]
         parts = [part for part in parsed if part is not None]
         if len(texts) < len(sources) or len(parts) < len(parsed):
             lost.parts.append(())
         written, compiled, document = (
-            _check_parts(parts, collector, lost, _Setting(catalogue, system, memo))
+            _compile_and_validate(parts, collector, lost, _CompileInputs(catalogue, system, memo))
             if parts
             else (None, None, None)
         )
         has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
-        document = None if document is None else rollout_settings.to_portable(document, has_keep=has_keep)
+        document = (
+            None if document is None else rollout_settings.for_older_servers(document, has_keep=has_keep)
+        )
         is_valid = catalogue is not None and not findings.has_errors(collector.result())
         if (
             is_valid
             and document is not None
-            and (warning := rollouts.unstated_keep(document, is_flat=compiled is None))
+            and (warning := rollouts.missing_keep_warning(document, is_flat=compiled is None))
         ):
             collector.add(_add_position(parts, warning, key=True))
         return TracedReading(
-            Reading(document, _by_place(collector.result()), texts, system.is_consulted, _former(written)),
+            Reading(
+                document, _sort_by_position(collector.result()), texts, system.is_consulted, _former(written)
+            ),
             parts,
             written,
             compiled,
@@ -177,7 +181,7 @@ def _former(written: object) -> dict[names.SiteName, tuple[names.SiteName, ...]]
 
 
 @contextlib.contextmanager
-def _without_collections() -> Iterator[None]:
+def _pause_gc() -> Iterator[None]:
     """Pause the garbage collector. Parsed data has no cycles, and scanning millions of values would take longer
     than parsing them.
     """
@@ -190,7 +194,7 @@ def _without_collections() -> Iterator[None]:
             gc.enable()
 
 
-def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str, str]:
+def _decode_sources(sources: Sequence[Source], collector: findings.Findings) -> dict[str, str]:
     size = sum(len(file.data) for file in sources)
     if size > limits.DOCUMENT_BYTES:
         collector.error(
@@ -215,11 +219,11 @@ def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str,
     return texts
 
 
-def _check_parts(
-    parts: Sequence[merge.Part],
+def _compile_and_validate(
+    parts: Sequence[merge.ParsedPart],
     collector: findings.Findings,
     lost: document_stream.RejectedPaths,
-    setting: _Setting,
+    setting: _CompileInputs,
 ) -> tuple[model.Document | None, flatten.Compiled | None, model.Document | None]:
     """Merge, compile and validate the parsed files, and report all errors to `collector`. Return the document as
     written, the compiler's result and the flat document. Each of the three is None if it could not be built.
@@ -231,11 +235,13 @@ def _check_parts(
     program_texts.keep_spelling(value, spelling, is_source=is_source)
     repaired = _convert(value, is_source=is_source)
     whole = () not in lost.parts
-    _report_shape(parts, repaired.faults, collector, lost, is_source=is_source)
+    _report_type_errors(parts, repaired.faults, collector, lost, is_source=is_source)
     missing = (*lost.paths, *repaired.lost)
     if repaired.document is None or not whole or (is_source and (missing or repaired.faults)):
         return None, None, None
-    if not is_source and any(fault.at_key and source.has_key(fault.path) for fault in repaired.faults):
+    if not is_source and any(
+        fault.at_key and source.schema_allows_key(fault.path) for fault in repaired.faults
+    ):
         return None, None, None
     broken = findings.has_errors(collector.result())
     faulty = [*missing, *(fault.path for fault in repaired.faults if not fault.at_key and not fault.missing)]
@@ -256,7 +262,7 @@ def _check_parts(
         else validation.validate(document, catalogue, lost=missing, origin=origin, memo=memo)
     ):
         if finding.path in lost.stand_ins:
-            collector.without_hint(finding.path)
+            collector.remove_hints_at(finding.path)
         if not faulty or (
             finding.severity == "error" and not any(_paths_overlap(finding.path, path) for path in faulty)
         ):
@@ -272,8 +278,8 @@ def _convert(value: dict[str, Any], *, is_source: bool) -> repair.RepairResult:
     return repair.convert(value, model.Document)
 
 
-def _report_shape(
-    parts: Sequence[merge.Part],
+def _report_type_errors(
+    parts: Sequence[merge.ParsedPart],
     faults: Sequence[shape.Fault],
     collector: findings.Findings,
     lost: document_stream.RejectedPaths,
@@ -283,10 +289,10 @@ def _report_shape(
     whole = () not in lost.parts
     for fault in faults:
         if fault.path in lost.stand_ins:
-            collector.without_hint(fault.path)
-        elif (whole or not fault.missing) and not _within(fault.path, lost.stand_ins):
+            collector.remove_hints_at(fault.path)
+        elif (whole or not fault.missing) and not _is_under_any(fault.path, lost.stand_ins):
             message, hint = fault.message, fault.hint
-            if fault.at_key and not is_source and source.has_key(fault.path):
+            if fault.at_key and not is_source and source.schema_allows_key(fault.path):
                 message, hint = (
                     f"the key {fault.path[-1]!r} requires `schema: {model.SOURCE_SCHEMA}`",
                     shape_hints.UPGRADE,
@@ -298,11 +304,11 @@ def _report_shape(
 
 
 def _compile_source(
-    parts: Sequence[merge.Part],
+    parts: Sequence[merge.ParsedPart],
     document: source.SourceDocument,
     numbers: source.Numbers,
     collector: findings.Findings,
-    setting: _Setting,
+    setting: _CompileInputs,
 ) -> tuple[flatten.Compiled | None, list[findings.Path]]:
     """Compile a `tiercast/2` source document. Return the compiler's result and the paths at which the compiler
     found errors.
@@ -310,10 +316,10 @@ def _compile_source(
     catalogue, memo = setting.catalogue or {}, setting.memo.compiled if setting.memo else None
     of_compiler = findings.Findings()
     compiled = flatten.compile_source(document, of_compiler, catalogue, numbers, setting.system, memo)
-    if compiled is None and memo is not None and memo.forget():
+    if compiled is None and memo is not None and memo.clear():
         # Only a full compilation shows whether and where a limit is exceeded.
         return _compile_source(parts, document, numbers, collector, setting)
-    for finding in _unwritten_removals(parts, document):
+    for finding in _empty_key_removal_warnings(parts, document):
         collector.add(_add_position(parts, finding, key=True))
     reported = of_compiler.result()
     for finding in reported:
@@ -321,8 +327,8 @@ def _compile_source(
     return compiled, [finding.path for finding in reported if finding.severity == "error"]
 
 
-def _unwritten_removals(
-    parts: Sequence[merge.Part], document: source.SourceDocument
+def _empty_key_removal_warnings(
+    parts: Sequence[merge.ParsedPart], document: source.SourceDocument
 ) -> Iterator[findings.Finding]:
     """Warn about each role or server that is removed by a key without a value. Such a key is what remains if all lines
     below it are commented out.
@@ -338,28 +344,28 @@ def _unwritten_removals(
                         yield findings.Finding("S06", "warning", path, message, hint)
 
 
-def _spelling(parts: Sequence[merge.Part], path: findings.Path) -> str:
-    return _part_with(parts, path).spelling(path)
+def _spelling(parts: Sequence[merge.ParsedPart], path: findings.Path) -> str:
+    return _part_defining(parts, path).spelling(path)
 
 
-def _part_with(parts: Sequence[merge.Part], path: findings.Path) -> merge.Part:
+def _part_defining(parts: Sequence[merge.ParsedPart], path: findings.Path) -> merge.ParsedPart:
     """Return the parsed file that defines the value at a path. If no file contains the whole path, return the first
     file that contains the longest prefix of the path.
     """
     return max(parts, key=lambda part: part.depth(path))
 
 
-def _within(path: findings.Path, others: Iterable[findings.Path]) -> bool:
+def _is_under_any(path: findings.Path, others: Iterable[findings.Path]) -> bool:
     return any(path[: len(other)] == other for other in others)
 
 
 def _add_position(
-    parts: Sequence[merge.Part], finding: findings.Finding, *, key: bool = False
+    parts: Sequence[merge.ParsedPart], finding: findings.Finding, *, key: bool = False
 ) -> findings.Finding:
     """Return a validation error or warning with its file, line and column added. Numbers in the message are changed
     to their spelling in the source, such as `0644` instead of `644`.
     """
-    part = _part_with(parts, finding.path)
+    part = _part_defining(parts, finding.path)
     place = (
         part.word_position(finding.path, finding.word)
         if isinstance(finding, findings.WordFinding)
@@ -383,7 +389,7 @@ def _paths_overlap(item: findings.Path, other: findings.Path) -> bool:
     return item[:shared] == other[:shared]
 
 
-def _by_place(items: Sequence[findings.Finding]) -> tuple[findings.Finding, ...]:
+def _sort_by_position(items: Sequence[findings.Finding]) -> tuple[findings.Finding, ...]:
     return tuple(
         sorted(
             items,

@@ -17,7 +17,9 @@ NEEDED = frozenset(("sites", "servers", "roles", "structure"))
 """The sections that every valid document needs. An empty one is reported as an error instead of being filled in."""
 
 
-def fill(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
+def fill_empty_keys(
+    document: Mapping[str, Any], kind: type[model.Document] = model.Document
+) -> dict[str, Any]:
     """Fill in the keys that have no value, and return the updated document. Such a key gets an empty map or list if
     the format expects one.
     """
@@ -26,7 +28,7 @@ def fill(document: Mapping[str, Any], kind: type[model.Document] = model.Documen
 
 
 def _fill_value(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type
-    kind = _without_notes(kind, value)
+    kind = _unwrap_type(kind, value)
     if kind is None:
         return value
     fields = _fields(kind)
@@ -45,7 +47,7 @@ def _fill_value(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any typ
     return {**value, **filled} if any(filled[key] is not value[key] for key in filled) else value
 
 
-def _without_notes(kind: Any, value: object) -> Any:  # noqa: ANN401
+def _unwrap_type(kind: Any, value: object) -> Any:  # noqa: ANN401
     """Return the type without its `Annotated` and `NewType` wrappers, or None if the type allows null or any
     value.
     """

@@ -39,7 +39,7 @@ class Explanation(msgspec.Struct, frozen=True):
     """
 
 
-def of_role(traced: reading.TracedReading, name: str) -> Explanation:
+def explain_role(traced: reading.TracedReading, name: str) -> Explanation:
     """Explain a role of a document that was read without errors. Raises `NotFoundError` if the document has no
     such role.
     """
@@ -51,12 +51,15 @@ def of_role(traced: reading.TracedReading, name: str) -> Explanation:
         generated = [other for other in expanded.roles if f"-{name}-" in f"-{other}-"]
         hint = f"did you mean {generated[0]!r}?" if generated else findings.suggest(name, expanded.roles)
         raise errors.NotFoundError(f"the document has no role named {name[:80]!r}", hint=hint)
-    value = functools.partial(_value, traced)
+    value = functools.partial(_explain_value, traced)
     variables = traced.compiled.variables(name) if traced.compiled else {}
     return Explanation(
         name,
-        tuple(value(*item) for item in (*_place(expanded, placed), *_settings(expanded, placed))),
-        tuple(_written(traced, variable, content, path) for variable, (content, path) in variables.items()),
+        tuple(value(*item) for item in (*_placement_items(expanded, placed), *_settings(expanded, placed))),
+        tuple(
+            _value_with_source_position(traced, variable, content, path)
+            for variable, (content, path) in variables.items()
+        ),
         tuple(value(*item) for item in _references(expanded, placed)),
     )
 
@@ -65,26 +68,28 @@ _Item = tuple[str, Any, findings.Path]
 """A name, a value, and the value's path in the flat document."""
 
 
-def _value(traced: reading.TracedReading, name: str, value: object, path: findings.Path) -> Value:
+def _explain_value(traced: reading.TracedReading, name: str, value: object, path: findings.Path) -> Value:
     document = traced.reading.document
     assert document is not None
     if traced.compiled is not None and path[0] != "sites":
-        return _written(traced, name, value, traced.compiled.origins.source_path(path))
+        return _value_with_source_position(traced, name, value, traced.compiled.origins.source_path(path))
     if path[0] == "roles":
         role = document.roles[names.RoleName(str(path[1]))]
         if role.like and parameters.matching_depth(msgspec.to_builtins(role), path[2:]) < len(path[2:]):
             path = ("templates", role.like, *path[2:])
-    return _written(traced, name, value, path)
+    return _value_with_source_position(traced, name, value, path)
 
 
-def _written(traced: reading.TracedReading, name: str, value: object, path: findings.Path) -> Value:
+def _value_with_source_position(
+    traced: reading.TracedReading, name: str, value: object, path: findings.Path
+) -> Value:
     if traced.compiled is not None and traced.compiled.origins.is_default(path):
         return Value(name, value, "", 0, "")
     place = traced.position(path)
     return Value(name, value, place.file, place.line, findings.format_path(path))
 
 
-def _place(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[_Item]:
+def _placement_items(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[_Item]:
     if placed.site is None or placed.server is None:
         return
     listed = expanded.document.structure[placed.site][placed.server]

@@ -51,7 +51,7 @@ class _Reader:
     def read(self, path: str) -> None:
         """Read a file, or the files of a folder."""
         place = Path(path)
-        if not _mode(place, stat.S_ISDIR):
+        if not _has_file_type(place, stat.S_ISDIR):
             self._file(place)
             return
         below = sorted(self._walk(place))
@@ -71,24 +71,26 @@ class _Reader:
         while waiting:
             folder = waiting.pop()
             with _translate_errors(folder):
-                identity, entries = _identity(folder), list(folder.iterdir())
+                identity, entries = _device_and_inode(folder), list(folder.iterdir())
             if identity in seen:
                 continue
             seen.add(identity)
             for entry in entries:
                 if entry.name.startswith("."):
                     continue
-                if _mode(entry, stat.S_ISDIR):
+                if _has_file_type(entry, stat.S_ISDIR):
                     waiting.append(entry)
-                elif entry.suffix.lower() in ENDINGS and (entry.is_symlink() or _mode(entry, stat.S_ISREG)):
+                elif entry.suffix.lower() in ENDINGS and (
+                    entry.is_symlink() or _has_file_type(entry, stat.S_ISREG)
+                ):
                     yield entry
                 else:
                     self._left_out(_display_path(entry))
 
     def _file(self, place: Path) -> None:
         with _translate_errors(place), place.open("rb") as opened:
-            identity = _identity(place)
-            if identity in self._read and _mode(place, stat.S_ISREG):
+            identity = _device_and_inode(place)
+            if identity in self._read and _has_file_type(place, stat.S_ISREG):
                 return
             self._read.add(identity)
             data = opened.read(self._room)
@@ -96,12 +98,12 @@ class _Reader:
         self.sources.append(document.Source(_display_path(place), data))
 
 
-def _identity(place: Path) -> _Identity:
+def _device_and_inode(place: Path) -> _Identity:
     status = place.stat()
     return status.st_dev, status.st_ino
 
 
-def _mode(place: Path, is_kind: Callable[[int], bool]) -> bool:
+def _has_file_type(place: Path, is_kind: Callable[[int], bool]) -> bool:
     """Return whether a path exists and its file mode passes the test `is_kind`, such as `stat.S_ISDIR`."""
     try:
         return is_kind(place.stat().st_mode)

@@ -86,7 +86,7 @@ def parse(text: str) -> dict[str, Any]:
             object_pairs_hook=_unique_keys,
             parse_int=scalars.parse_int,
             parse_float=scalars.parse_float,
-            parse_constant=_refuse,
+            parse_constant=_reject_non_finite,
         )
         _check_depth(value, 0)
         if "\\u" in text:
@@ -105,7 +105,7 @@ def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return value
 
 
-def _refuse(constant: str) -> NoReturn:
+def _reject_non_finite(constant: str) -> NoReturn:
     raise NotStrictError(f"{constant} is not a finite number")
 
 
@@ -119,23 +119,25 @@ def _check_depth(value: object, depth: int) -> None:
 
 def _number(written: str) -> scalars.Scalar:
     if written in _NOT_FINITE:
-        raise scalars.ScalarError(f"{written} is not a finite number")
+        raise scalars.NumberRangeError(f"{written} is not a finite number")
     return scalars.resolve(written)
 
 
-def parse_with_marks(source: document_stream.Text, begin: int) -> tuple[dict[str, Any], positions.Mark]:
+def parse_with_marks(
+    source: document_stream.Text, begin: int
+) -> tuple[dict[str, Any], positions.PositionNode]:
     """Parse the object at offset `begin`, return it with its source positions, and report every error.
 
     Raises `json.JSONDecodeError` or `NotStrictError` if parsing cannot continue.
     """
-    marker = _Marker(source)
+    marker = _PositionTrackingParser(source)
     value, mark, end = marker.value(begin, (0, 0))
     marker.end(end)
     assert isinstance(value, dict)
     return value, mark
 
 
-class _Marker:
+class _PositionTrackingParser:
     """A recursive-descent JSON parser that records the position of each value."""
 
     def __init__(self, source: document_stream.Text) -> None:
@@ -145,13 +147,17 @@ class _Marker:
         self._scalar = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=str).raw_decode
         self._path: list[str | int] = []
 
-    def value(self, position: int, key: tuple[int, int]) -> tuple[Any, positions.Mark, int]:
+    def value(self, position: int, key: tuple[int, int]) -> tuple[Any, positions.PositionNode, int]:
         """Parse the value at an offset. Return the value, its source position, and the offset after the value."""
         first, place = self._text[position : position + 1], self._line_and_column(position)
         if first not in {"{", "["}:
             value, end = self._scalar(self._text, position)
             written = "" if first == '"' else self._text[position:end]
-            return self._check_scalar(value, written, place), positions.Mark(*place, *key, None, written), end
+            return (
+                self._check_scalar(value, written, place),
+                positions.PositionNode(*place, *key, None, written),
+                end,
+            )
         if len(self._path) >= limits.NESTING:
             message = f"the document is nested too deeply (limit {limits.NESTING} levels)"
             self._source.report_error(place, message, path=tuple(self._path[:4]))
@@ -159,7 +165,7 @@ class _Marker:
         result: Any
         below: Any
         result, below, end = self._object(position + 1) if first == "{" else self._array(position + 1)
-        return result, positions.Mark(*place, *key, below), end
+        return result, positions.PositionNode(*place, *key, below), end
 
     def end(self, position: int) -> None:
         """Raise `json.JSONDecodeError` if anything other than white space follows."""
@@ -167,9 +173,9 @@ class _Marker:
         if position < len(self._text):
             raise json.JSONDecodeError("Extra data", self._text, position)
 
-    def _object(self, position: int) -> tuple[dict[str, Any], dict[str, positions.Mark], int]:
+    def _object(self, position: int) -> tuple[dict[str, Any], dict[str, positions.PositionNode], int]:
         values: dict[str, Any] = {}
-        below: dict[str, positions.Mark] = {}
+        below: dict[str, positions.PositionNode] = {}
         position = self._after(position)
         while self._text[position : position + 1] != "}":
             if self._text[position : position + 1] != '"':
@@ -192,9 +198,9 @@ class _Marker:
             position = self._next(end, "}")
         return values, below, position + 1
 
-    def _array(self, position: int) -> tuple[list[Any], list[positions.Mark], int]:
+    def _array(self, position: int) -> tuple[list[Any], list[positions.PositionNode], int]:
         values: list[Any] = []
-        below: list[positions.Mark] = []
+        below: list[positions.PositionNode] = []
         position = self._after(position)
         while self._text[position : position + 1] != "]":
             self._path.append(len(values))
@@ -236,7 +242,7 @@ class _Marker:
                 "write the character itself instead of the escape sequence",
             )
             value = ""
-        except scalars.ScalarError as error:
+        except scalars.NumberRangeError as error:
             self._report(place, str(error), f'write it in quotes: "{written[:60]}"')
             value = written
         else:

@@ -18,20 +18,20 @@ _WHOLE = frozenset(("schema", "general", "roles", "structure"))
 """A file with all of these sections is a complete document rather than a part of one."""
 
 
-class Part:
+class ParsedPart:
     """The parsed content of one YAML or JSON text. Source positions are computed only when the first error or
     warning needs them.
     """
 
     def __init__(
-        self, text: document_stream.Text, value: dict[str, Any], mark: Callable[[], positions.Mark]
+        self, text: document_stream.Text, value: dict[str, Any], mark: Callable[[], positions.PositionNode]
     ) -> None:
         self.value = value
         self._text = text
         self._make = mark
-        self._cached_marks: positions.Mark | None = None
+        self._cached_marks: positions.PositionNode | None = None
 
-    def marks(self) -> positions.Mark:
+    def marks(self) -> positions.PositionNode:
         """Return the positions of all values, with lines that count from the start of this text."""
         self._cached_marks = self._cached_marks or self._make()
         return self._cached_marks
@@ -86,7 +86,7 @@ class Part:
         return len(path)
 
 
-def read(text: document_stream.Text, *, needs_marks: bool = False) -> Part | None:
+def read(text: document_stream.Text, *, needs_marks: bool = False) -> ParsedPart | None:
     """Parse one YAML or JSON text. If the text has a syntax error, report the error and return None. `needs_marks`
     saves time if the caller will ask for positions.
     """
@@ -97,19 +97,19 @@ def read(text: document_stream.Text, *, needs_marks: bool = False) -> Part | Non
         value = json_text.parse(text.text[begin:] if begin else text.text)
     except ValueError:
         return _json_or_yaml(text, begin)
-    return Part(text, value, lambda: json_text.parse_with_marks(text.fresh_copy(), begin)[1])
+    return ParsedPart(text, value, lambda: json_text.parse_with_marks(text.fresh_copy(), begin)[1])
 
 
-def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> Part | None:
+def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> ParsedPart | None:
     plain = None if needs_marks else yaml_values.parse(text.text)
     if plain is not None:
-        return Part(text, plain, lambda: _read_marks(text))
+        return ParsedPart(text, plain, lambda: _read_marks(text))
     parsed = yaml_text.parse(text)
     if parsed is None:
         return None
     value, mark = parsed
     if isinstance(value, dict):
-        return Part(text, value, lambda: mark)
+        return ParsedPart(text, value, lambda: mark)
     text.report_error(
         (1, 1),
         "the document must be a map of sections, but it is a list or a single value",
@@ -118,13 +118,13 @@ def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> Part | No
     return None
 
 
-def _read_marks(text: document_stream.Text) -> positions.Mark:
+def _read_marks(text: document_stream.Text) -> positions.PositionNode:
     parsed = yaml_text.parse(text.fresh_copy())
     assert parsed is not None, "the same text has already been parsed without errors"
     return parsed[1]
 
 
-def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
+def _json_or_yaml(text: document_stream.Text, begin: int) -> ParsedPart | None:
     """Parse a text that starts with `{` but is not strict JSON. The text is either faulty JSON or flow-style YAML,
     such as JSON with comments.
 
@@ -147,11 +147,11 @@ def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
         text.copy_findings(of_yaml)
         return part
     text.copy_findings(of_json)
-    return Part(text, value, lambda: mark)
+    return ParsedPart(text, value, lambda: mark)
 
 
 def join(
-    parts: Sequence[Part], collector: findings.Findings, lost: document_stream.RejectedPaths
+    parts: Sequence[ParsedPart], collector: findings.Findings, lost: document_stream.RejectedPaths
 ) -> dict[str, Any]:
     """Merge the top-level sections of all parsed files into one map. A name that several files define is reported
     as an error.
@@ -179,7 +179,7 @@ def join(
     return value
 
 
-def _report_second_document(first: Part, part: Part, collector: findings.Findings) -> None:
+def _report_second_document(first: ParsedPart, part: ParsedPart, collector: findings.Findings) -> None:
     """Report that two files each contain a complete document, as a file and its copy do. This gives one error
     instead of one error per duplicate name.
     """
@@ -195,8 +195,8 @@ def _report_second_document(first: Part, part: Part, collector: findings.Finding
 
 def _report_duplicates(
     twice: Sequence[findings.Path],
-    parts: Sequence[Part],
-    part: Part,
+    parts: Sequence[ParsedPart],
+    part: ParsedPart,
     collector: findings.Findings,
     lost: document_stream.RejectedPaths,
 ) -> None:

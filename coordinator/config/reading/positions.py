@@ -8,7 +8,7 @@ import msgspec
 from coordinator.config import findings
 
 
-class Mark(msgspec.Struct, frozen=True, gc=False):
+class PositionNode(msgspec.Struct, frozen=True, gc=False):
     """The source position of one value and of its key, together with the positions of the values nested in it.
     Lines and columns start at 1.
     """
@@ -17,7 +17,7 @@ class Mark(msgspec.Struct, frozen=True, gc=False):
     column: int
     key_line: int = 0
     key_column: int = 0
-    below: "dict[str, Mark] | list[Mark] | None" = None
+    below: "dict[str, PositionNode] | list[PositionNode] | None" = None
     written: str = ""
     """The original spelling of a number, boolean or null, such as `0644` for the number 644."""
 
@@ -33,14 +33,14 @@ class Position(msgspec.Struct, frozen=True, order=True):
         return f"{self.file}:{self.line}:{self.column}"
 
 
-def at_key(file: str, mark: Mark) -> Position:
+def at_key(file: str, mark: PositionNode) -> Position:
     """Return the position of a value's key, or the position of the value itself if it has no key."""
     if mark.key_line:
         return Position(file, mark.key_line, mark.key_column)
     return Position(file, mark.line, mark.column)
 
 
-def nearest(root: Mark, path: findings.Path) -> tuple[Mark, bool]:
+def nearest(root: PositionNode, path: findings.Path) -> tuple[PositionNode, bool]:
     """Return the position of a path or of its nearest existing ancestor, and whether the whole path exists."""
     mark = root
     for part in path:
@@ -51,7 +51,7 @@ def nearest(root: Mark, path: findings.Path) -> tuple[Mark, bool]:
     return mark, True
 
 
-def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> Position:
+def locate(file: str, root: PositionNode, path: findings.Path, *, key: bool = False) -> Position:
     """Return the position of a scalar value. For a map or list, or if `key` is set, return the position of its
     key.
     """
@@ -63,7 +63,7 @@ def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> 
     return at_key(file, mark)
 
 
-def next_position(root: Mark, path: findings.Path) -> tuple[int, int] | None:
+def next_position(root: PositionNode, path: findings.Path) -> tuple[int, int] | None:
     """Find the value that follows the value at `path` in the text, and return its line and column. Return None if
     no value follows.
     """
@@ -78,11 +78,11 @@ def next_position(root: Mark, path: findings.Path) -> tuple[int, int] | None:
     return result
 
 
-def _start(mark: Mark) -> tuple[int, int]:
+def _start(mark: PositionNode) -> tuple[int, int]:
     return (mark.key_line, mark.key_column) if mark.key_line else (mark.line, mark.column)
 
 
-def _below(mark: Mark, part: str | int) -> Mark | None:
+def _below(mark: PositionNode, part: str | int) -> PositionNode | None:
     if isinstance(part, str):
         return mark.below.get(part) if isinstance(mark.below, dict) else None
     return mark.below[part] if isinstance(mark.below, list) and part < len(mark.below) else None

@@ -54,7 +54,7 @@ def convert(value: dict[str, Any], kind: type[model.Document] = model.Document) 
     try:
         return RepairResult(msgspec.convert(value, kind), faults, lost)
     except msgspec.ValidationError:
-        value = _with_joined_window(empty_parts.fill(value, kind))
+        value = _with_joined_window(empty_parts.fill_empty_keys(value, kind))
     for _ in range(_ROUNDS):
         try:
             return RepairResult(msgspec.convert(value, kind), faults, lost)
@@ -64,7 +64,7 @@ def convert(value: dict[str, Any], kind: type[model.Document] = model.Document) 
         if len(faults) >= limits.FINDINGS:
             break
         repaired = _Copy(value)
-        for fault in sorted(new_faults, key=_from_the_end, reverse=True):
+        for fault in sorted(new_faults, key=_deepest_last_first_key, reverse=True):
             _repair(repaired, fault, lost)
         value = repaired.value
     return RepairResult(None, faults, lost)
@@ -86,7 +86,7 @@ def _is_side_effect(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:
     return fault.path in lost or (*fault.path, fault.missing) in lost
 
 
-def _from_the_end(fault: shape.Fault) -> tuple[int, int]:
+def _deepest_last_first_key(fault: shape.Fault) -> tuple[int, int]:
     """Return a sort key that puts deeper errors first, and later list items before earlier ones. Removing an item
     then does not shift the items that still need repair.
     """

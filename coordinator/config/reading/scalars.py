@@ -22,12 +22,12 @@ INT_MIN, INT_MAX = -(2**63), 2**63 - 1
 Scalar = str | int | float | bool | None
 
 
-class ScalarError(ValueError):
+class NumberRangeError(ValueError):
     """A number outside the supported range."""
 
 
 def resolve(text: str) -> Scalar:
-    """Return the value of a plain scalar. Raises `ScalarError` for a number outside the supported range."""
+    """Return the value of a plain scalar. Raises `NumberRangeError` for a number outside the supported range."""
     if not text or text in _NULL:
         return None
     if text[0] not in STARTS:
@@ -41,24 +41,24 @@ def resolve(text: str) -> Scalar:
     if _FLOAT.fullmatch(text):
         return parse_float(text)
     if _NOT_FINITE.fullmatch(text):
-        raise ScalarError(f"{text} is not a finite number")
+        raise NumberRangeError(f"{text} is not a finite number")
     return text
 
 
 def parse_int(text: str) -> int:
-    """Parse a decimal, octal (`0o`) or hexadecimal (`0x`) integer. Raises `ScalarError` if it does not fit into
+    """Parse a decimal, octal (`0o`) or hexadecimal (`0x`) integer. Raises `NumberRangeError` if it does not fit into
     64 bits.
     """
     base = {"0o": 8, "0x": 16}.get(text[:2], 10)
     value = int(text, base) if len(text) <= _DIGITS else INT_MAX + 1
     if not INT_MIN <= value <= INT_MAX:
-        raise ScalarError(f"the number {text[:_DIGITS]} does not fit into 64 bits")
+        raise NumberRangeError(f"the number {text[:_DIGITS]} does not fit into 64 bits")
     return value
 
 
 def parse_float(text: str) -> float:
-    """Parse a floating-point number. Raises `ScalarError` if it is not finite."""
+    """Parse a floating-point number. Raises `NumberRangeError` if it is not finite."""
     value = float(text)
     if not math.isfinite(value):
-        raise ScalarError(f"the number {text[:_DIGITS]} is too large")
+        raise NumberRangeError(f"the number {text[:_DIGITS]} is too large")
     return value

@@ -22,7 +22,7 @@ KEY = "applications"
 Files = tuple[tuple[str, str], ...]
 
 
-class Block(msgspec.Struct, frozen=True):
+class EntryLineRange(msgspec.Struct, frozen=True):
     """The lines of one entry of a map in block style. Lines count from 0, and `end` is the first line after the entry."""
 
     start: int
@@ -32,28 +32,28 @@ class Block(msgspec.Struct, frozen=True):
     margin: int
 
 
-class Piece(msgspec.Struct, frozen=True):
+class YamlDocumentEntry(msgspec.Struct, frozen=True):
     """One YAML document of a file."""
 
     file: int
     start: int
     end: int
-    keys: Mapping[str, Block | None]
+    keys: Mapping[str, EntryLineRange | None]
     """The top-level keys, with None if the map is in flow style."""
-    sections: Mapping[str, Block | None]
+    sections: Mapping[str, EntryLineRange | None]
     """The applications, with None if their map is in flow style."""
 
 
 class Index(msgspec.Struct, frozen=True):
     """The places and digests of a document's sections."""
 
-    pieces: tuple[Piece, ...]
+    pieces: tuple[YamlDocumentEntry, ...]
     sections: Mapping[str, bytes]
     """The digest of each application's content."""
     rest: bytes
     """The digest of the content outside the sections."""
 
-    def piece_of(self, name: str) -> Piece | None:
+    def piece_of(self, name: str) -> YamlDocumentEntry | None:
         return next((piece for piece in self.pieces if name in piece.sections), None)
 
 
@@ -64,7 +64,7 @@ def lines(file: tuple[str, str]) -> list[str]:
 
 def parts(
     files: Files, *, needs_marks: bool = False
-) -> Iterator[tuple[int, document_stream.Text, merge.Part]]:
+) -> Iterator[tuple[int, document_stream.Text, merge.ParsedPart]]:
     """Yield the number of the file, the text and the content of each YAML document. Raises `UsageError` if a file is
     unreadable.
     """
@@ -72,7 +72,9 @@ def parts(
     for number, (name, written) in enumerate(files):
         whole = _decode(name, written)
         for text in (
-            () if document_stream.is_blank(whole) else document_stream.texts(name, whole, collector, lost)
+            ()
+            if document_stream.is_blank(whole)
+            else document_stream.split_documents(name, whole, collector, lost)
         ):
             part = merge.read(text, needs_marks=needs_marks)
             _raise_first_error(collector)
@@ -80,7 +82,7 @@ def parts(
             yield number, text, part
 
 
-def content(part: merge.Part) -> dict[str, Any]:
+def data_with_spelling(part: merge.ParsedPart) -> dict[str, Any]:
     """Return the data of a YAML document, with each number and boolean as a `msgspec.Raw` in its own spelling."""
     return upgrade.with_nested_templates(_with_spelling(part.value, part.marks()))
 
@@ -98,7 +100,7 @@ def build(files: Files) -> Index:
                 f"{part.position((KEY,))}: `{KEY}` must be a map",
                 hint="write the name of each application as a key",
             )
-        for key, value in content(part).items():
+        for key, value in data_with_spelling(part).items():
             whole[key] = whole[key] | value if isinstance(whole.get(key), dict) else value
     sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
     rest = {key: value for key, value in whole.items() if value != {}}
@@ -134,19 +136,19 @@ def _digest(value: object) -> bytes:
     return hashlib.sha256(msgspec.json.encode(value, order="sorted")).digest()
 
 
-def _piece(file: int, text: document_stream.Text, part: merge.Part) -> Piece:
+def _piece(file: int, text: document_stream.Text, part: merge.ParsedPart) -> YamlDocumentEntry:
     own, root, offset = text.text.removesuffix("\n").split("\n"), part.marks(), text.lines_before
     keys = _blocks(own, root, len(own), offset)
-    sections: Mapping[str, Block | None] = {}
+    sections: Mapping[str, EntryLineRange | None] = {}
     if KEY in keys:
         outer, mark = keys[KEY], positions.nearest(root, (KEY,))[0]
         sections = _blocks(own, mark, None if outer is None else outer.end - offset, offset)
-    return Piece(file, offset, offset + len(own), keys, sections)
+    return YamlDocumentEntry(file, offset, offset + len(own), keys, sections)
 
 
 def _blocks(
-    own: Sequence[str], mark: positions.Mark, end: int | None, offset: int
-) -> dict[str, Block | None]:
+    own: Sequence[str], mark: positions.PositionNode, end: int | None, offset: int
+) -> dict[str, EntryLineRange | None]:
     """Return the lines of each entry of a map that ends before the line `end`, if it has lines of its own."""
     entries = mark.below if isinstance(mark.below, dict) else {}
     starts = [(one.key_line - 1, one.key_column - 1) for one in entries.values()]
@@ -159,15 +161,15 @@ def _blocks(
     }
 
 
-def _block(own: Sequence[str], key: int, end: int, margin: int, offset: int) -> Block:
+def _block(own: Sequence[str], key: int, end: int, margin: int, offset: int) -> EntryLineRange:
     start = key
     while start and own[start - 1].startswith(" " * margin + "#"):
         start -= 1
-    while end > key + 1 and _is_outside(own[end - 1], margin):
+    while end > key + 1 and _belongs_to_next_entry(own[end - 1], margin):
         end -= 1
-    return Block(start + offset, key + offset, end + offset, margin)
+    return EntryLineRange(start + offset, key + offset, end + offset, margin)
 
 
-def _is_outside(line: str, margin: int) -> bool:
+def _belongs_to_next_entry(line: str, margin: int) -> bool:
     """Return whether a line at the end of an entry belongs to what follows it."""
     return not line.strip() or line[: margin + 1].lstrip().startswith("#") or line.rstrip() == "..."

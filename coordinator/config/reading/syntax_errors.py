@@ -90,7 +90,7 @@ def explain(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError:
     foreign = _OTHER_LANGUAGE.match(text)
     if foreign is not None:
         return _foreign_syntax_error(foreign)
-    quoted = _opened_before(text, mark.line)
+    quoted = _unclosed_quote_position(text, mark.line)
     if quoted is not None:
         message = f"syntax: the quote that opens here is not closed until line {mark.line + 1 + lines_before}"
         return ParseError(_place(quoted), message, "add the closing quote at the end of the text")
@@ -111,16 +111,16 @@ def explain(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError:
             message,
             f"the line contains the character U+{ord(odd[0]):04X}, which looks like a space; replace it with a normal space",
         )
-    joined = _without_colon(lines, mark.line) if problem == _NOT_HERE else None
+    joined = _missing_colon_error(lines, mark.line) if problem == _NOT_HERE else None
     if joined is not None:
         return joined
-    hint = _HINTS.get(problem) or _by_character(lines, mark, problem)
+    hint = _HINTS.get(problem) or _hint_for_character(lines, mark, problem)
     if hint == _TABS:
         message = "syntax: YAML does not allow a tab here"
     return ParseError(_place(mark), message, hint)
 
 
-def _without_colon(lines: Sequence[str], line: int) -> ParseError | None:
+def _missing_colon_error(lines: Sequence[str], line: int) -> ParseError | None:
     """Return an error if the previous line is `key:value` or `key value` instead of `key: value`. YAML would join
     such a line and the next key into one string.
     """
@@ -155,7 +155,7 @@ def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts
     return mark.line + 1, mark.column + 1
 
 
-def _opened_before(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAML's
+def _unclosed_quote_position(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAML's
     """Return the position of an opening quote whose closing quote was probably forgotten, or None if there is none.
 
     Only the last quoted string before the syntax error is examined. That string is suspicious if it spans several
@@ -171,7 +171,7 @@ def _opened_before(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAM
     return last.start_mark if last is not None and last.start_mark.line < last.end_mark.line == line else None
 
 
-def _by_character(lines: Sequence[str], mark: Any, problem: str) -> str:  # noqa: ANN401 as above
+def _hint_for_character(lines: Sequence[str], mark: Any, problem: str) -> str:  # noqa: ANN401 as above
     character = lines[mark.line][mark.column : mark.column + 1] if mark.line < len(lines) else ""
     if character == "\t" or "tab character" in problem:
         return _TABS

@@ -35,7 +35,7 @@ _FOLDED_AWAY = re.compile(f"{_TAB}[ \t]*")
 Text = document_stream.Text
 
 
-def parse(source: Text) -> tuple[Any, positions.Mark] | None:
+def parse(source: Text) -> tuple[Any, positions.PositionNode] | None:
     """Parse a YAML text, and return its value together with the source positions. Return None if the text cannot be
     parsed.
     """
@@ -52,12 +52,12 @@ def parse(source: Text) -> tuple[Any, positions.Mark] | None:
             return _compose(text, source, hidden=hidden)
         with_tabs = _TAB_FIRST.sub(rf"\1{_TAB}", text) if may_hide and _TAB_PROBLEM in str(error) else text
         if with_tabs == text:
-            _refuse(error, text, source)
+            _report_syntax_error(error, text, source)
             return None
     try:
         return _compose(with_tabs, source, hidden=True)
     except yaml.YAMLError as error:
-        _refuse(error, with_tabs, source)
+        _report_syntax_error(error, with_tabs, source)
         return None
 
 
@@ -74,11 +74,11 @@ def _without_blank_tabs(text: str, error: yaml.YAMLError) -> tuple[str, yaml.YAM
             break
         lines[mark.line] = ""
         text = "\n".join(lines)
-        remaining_error = _fault(text)
+        remaining_error = _first_parse_error(text)
     return text, remaining_error
 
 
-def _fault(text: str) -> yaml.YAMLError | None:
+def _first_parse_error(text: str) -> yaml.YAMLError | None:
     try:
         for _event in yaml.parse(text, Loader=yaml.CSafeLoader):
             pass
@@ -87,19 +87,19 @@ def _fault(text: str) -> yaml.YAMLError | None:
     return None
 
 
-def _compose(text: str, source: Text, *, hidden: bool) -> tuple[Any, positions.Mark] | None:
+def _compose(text: str, source: Text, *, hidden: bool) -> tuple[Any, positions.PositionNode] | None:
     try:
         return _Composer(text, source, hidden=hidden).document()
     except _StopError:
         return None
 
 
-def _refuse(error: yaml.YAMLError, text: str, source: Text) -> None:
+def _report_syntax_error(error: yaml.YAMLError, text: str, source: Text) -> None:
     content = syntax_errors.explain(error, text, source.lines_before)
     source.report_error(content.position, content.message, content.hint)
 
 
-def _as_written(text: str, style: str) -> str:
+def _restore_hidden_characters(text: str, style: str) -> str:
     """Restore the characters of a scalar that were hidden from libyaml.
 
     libyaml mishandles some tabs and Unicode line breaks, so they are replaced with private-use characters before
@@ -123,7 +123,7 @@ class _Composer:
         """The interned unquoted keys. A large document repeats the same few keys many times."""
         self._path: list[str | int] = []
 
-    def document(self) -> tuple[Any, positions.Mark] | None:
+    def document(self) -> tuple[Any, positions.PositionNode] | None:
         result = None
         while (event := self._next()) is not None and not isinstance(event, yaml.StreamEndEvent):
             if not isinstance(event, yaml.DocumentStartEvent):
@@ -138,7 +138,7 @@ class _Composer:
             self._source.report_error((1, 1), "the document is empty", hint)
         return result
 
-    def _value(self, event: _Event, key_line: int, key_column: int) -> tuple[Any, positions.Mark]:
+    def _value(self, event: _Event, key_line: int, key_column: int) -> tuple[Any, positions.PositionNode]:
         """Build the value that starts with this event, and return it with its position. `_path` holds the value's
         path.
         """
@@ -149,7 +149,7 @@ class _Composer:
             self._report(event, f"YAML {feature} are not supported", _TEMPLATES)
             if kind is yaml.AliasEvent:
                 self._source.lost.stand_ins.append(tuple(self._path))
-                return None, positions.Mark(line, column, key_line, key_column)
+                return None, positions.PositionNode(line, column, key_line, key_column)
         if event.tag is not None:
             self._report(event, f"YAML tags ({event.tag}) are not supported", "remove the tag")
         if kind is yaml.ScalarEvent:
@@ -161,28 +161,32 @@ class _Composer:
         value: Any
         below: Any
         value, below = self._mapping() if kind is yaml.MappingStartEvent else self._sequence()
-        return value, positions.Mark(line, column, key_line, key_column, below)
+        return value, positions.PositionNode(line, column, key_line, key_column, below)
 
-    def _scalar(self, event: _Event, key_line: int, key_column: int) -> tuple[scalars.Scalar, positions.Mark]:
+    def _scalar(
+        self, event: _Event, key_line: int, key_column: int
+    ) -> tuple[scalars.Scalar, positions.PositionNode]:
         start, text, value = event.start_mark, event.value, event.value
         if self._hidden:
-            text = value = _as_written(text, event.style)
+            text = value = _restore_hidden_characters(text, event.style)
         if not event.style and text[:1] in scalars.STARTS:
             value = self._resolve(event, text)
         written = "" if value is text else text
-        return value, positions.Mark(start.line + 1, start.column + 1, key_line, key_column, None, written)
+        return value, positions.PositionNode(
+            start.line + 1, start.column + 1, key_line, key_column, None, written
+        )
 
     def _resolve(self, event: _Event, text: str) -> scalars.Scalar:
         try:
             return scalars.resolve(text)
-        except scalars.ScalarError as error:
+        except scalars.NumberRangeError as error:
             self._report(event, str(error), f'write it in quotes: "{text[:60]}"')
             self._source.lost.stand_ins.append(tuple(self._path))
             return text
 
-    def _mapping(self) -> tuple[dict[str, Any], dict[str, positions.Mark]]:
+    def _mapping(self) -> tuple[dict[str, Any], dict[str, positions.PositionNode]]:
         values: dict[str, Any] = {}
-        below: dict[str, positions.Mark] = {}
+        below: dict[str, positions.PositionNode] = {}
         next_event, path, known = self._next, self._path, self._names
         path.append("?")
         event: _Event
@@ -203,7 +207,7 @@ class _Composer:
         path.pop()
         return values, below
 
-    def _report_duplicate_key(self, key: str, start: Any, first: positions.Mark) -> None:  # noqa: ANN401 a mark of PyYAML's
+    def _report_duplicate_key(self, key: str, start: Any, first: positions.PositionNode) -> None:  # noqa: ANN401 a mark of PyYAML's
         where = self._source.line(first.key_line)
         message = f"the key {key!r} appears a second time (first in {where})"
         place, path = (start.line + 1, start.column + 1), tuple(self._path)
@@ -230,9 +234,9 @@ class _Composer:
         self._path.append("?")
         return None
 
-    def _sequence(self) -> tuple[list[Any], list[positions.Mark]]:
+    def _sequence(self) -> tuple[list[Any], list[positions.PositionNode]]:
         values: list[Any] = []
-        below: list[positions.Mark] = []
+        below: list[positions.PositionNode] = []
         next_event, path = self._next, self._path
         path.append(0)
         event: _Event

@@ -4,7 +4,7 @@ rules D14 and D15.
 The rules check whether a new document can safely replace a running document in a single step. Each reason
 against the change is an `Obstacle`.
 
-Each rule is a function of a `document_pair.Pair`, so its result depends only on the two documents and the given
+Each rule is a function of a `document_pair.ChangeRuleInput`, so its result depends only on the two documents and the given
 state of the system. The module `transition` applies overrides and decides whether the change is allowed.
 """
 
@@ -61,13 +61,13 @@ class Obstacle(msgspec.Struct, frozen=True):
     """The only servers for which it matters whether they still have the older document, or None for all servers."""
 
 
-def obstacles(between: document_pair.Pair) -> Iterator[Obstacle]:
+def obstacles(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     """Check a change against the change rules, and yield every violation and warning in the order of the rules."""
     for rule in _CHECKS:
         yield from rule(between)
 
 
-def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _mic_servers(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     if document_pair.has_master_moved(between):
         return
     old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
@@ -81,7 +81,7 @@ def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
     )
 
 
-def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _mic_without_store(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     """Reject a change if the coordinator's new servers would not include a majority of the store's members. Without
     that majority, no coordinator could become the leader, and the coordinator could not be moved again.
     """
@@ -98,7 +98,7 @@ def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
     )
 
 
-def _mic_site(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _mic_site(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     if not document_pair.has_master_moved(between):
         return
     if between.stepping and between.members == frozenset(document_pair.servers_of_mic(between.new)):
@@ -112,8 +112,8 @@ def _mic_site(between: document_pair.Pair) -> Iterator[Obstacle]:
     )
 
 
-def _exchanged_addresses(
-    between: document_pair.Pair, servers: Sequence[names.ServerName]
+def _check_address_exchange(
+    between: document_pair.ChangeRuleInput, servers: Sequence[names.ServerName]
 ) -> Iterator[Obstacle]:
     if servers:
         yield Obstacle(
@@ -121,19 +121,21 @@ def _exchanged_addresses(
             ", ".join(servers),
             f"{', '.join(servers)} would exchange their addresses, so each would have to wait for another to release its address",
             (f"give {servers[0]} an unused address, and apply", "then apply this document"),
-            concerns=_dialling(between, *servers),
+            concerns=_possible_client_servers(between, *servers),
         )
 
 
-def _dialling(between: document_pair.Pair, *servers: names.ServerName) -> frozenset[names.ServerName] | None:
-    return networks.dialling_servers(between.old.document, servers)
+def _possible_client_servers(
+    between: document_pair.ChangeRuleInput, *servers: names.ServerName
+) -> frozenset[names.ServerName] | None:
+    return networks.possible_client_servers(between.old.document, servers)
 
 
-def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _addresses(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     exchanged = taken_addresses.cyclic_waiters(
-        taken_addresses.waits(between.old.document, between.new.document)
+        taken_addresses.takeover_dependencies(between.old.document, between.new.document)
     )
-    yield from _exchanged_addresses(between, sorted(exchanged))
+    yield from _check_address_exchange(between, sorted(exchanged))
     changed = model.changed_names(between.old.document.servers, between.new.document.servers)
     for name in sorted((changed & between.old_places.keys() & between.new_places.keys()) - exchanged):
         old, new = between.old.document.servers[name], between.new.document.servers[name]
@@ -156,7 +158,7 @@ def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
             if before in still_served or model.AUTO in {before, after}:  # no server connects to `auto`
                 continue
             yield msgspec.structs.replace(
-                _address(name, alias, before, after), concerns=_dialling(between, name)
+                _address(name, alias, before, after), concerns=_possible_client_servers(between, name)
             )
 
 
@@ -169,7 +171,7 @@ def _address(name: names.ServerName, alias: str, before: str, after: str) -> Obs
     )
 
 
-def _old_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _old_addresses(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     for left in old_addresses.find_stale(between.old, between.new):
         reference = "{address}" if left.role == left.moved else f"{{address:{left.moved}}}"
         yield Obstacle(
@@ -181,7 +183,7 @@ def _old_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _stateful_moves(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _stateful_moves(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     for old, new in document_pair.moved_roles(between):
         if old.type == core_params.MIC or not document_pair.is_stateful(between, old):
             continue
@@ -202,7 +204,7 @@ def _stateful_moves(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle("D4", old.name, message, steps)
 
 
-def _site_names(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _site_names(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     for old, new in sorted(between.renamed.items()):
         if old in between.new.document.sites[new].former:
             continue
@@ -215,7 +217,7 @@ def _site_names(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _ids(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _ids(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     old_roles, new_roles = between.old.document.roles, between.new.document.roles
     for name in sorted(model.replaced_names(old_roles, new_roles) & old_roles.keys() & new_roles.keys()):
         before, after = old_roles[name].id, new_roles[name].id
@@ -232,7 +234,7 @@ def _ids(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _entities(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _entities(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     for name, entities in sorted(between.attached.items()):
         old, new = between.old.roles.get(name), between.new.roles.get(name)
         if not entities or old is None or not old.running:
@@ -251,7 +253,7 @@ def _entities(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _inhabited_domains(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _inhabited_domains(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     for domain in sorted(between.old.document.domains.keys() - between.new.document.domains.keys()):
         contents = between.inhabited.get(domain)
         if not contents or domain == between.old.document.general.master_domain:
@@ -269,7 +271,7 @@ def _inhabited_domains(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _master_domain(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _master_domain(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     old = between.old.document.general.master_domain
     new = between.new.document.general.master_domain
     if old != new:
@@ -281,7 +283,7 @@ def _master_domain(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _other_site(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _other_site(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     servers = (
         between.old_places if between.renamed else model.changed_names(between.old_places, between.new_places)
     )
@@ -297,7 +299,7 @@ def _other_site(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _last_ic(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _last_ic(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     old, new = document_pair.sites_with_ic(between.old), document_pair.sites_with_ic(between.new)
     staying = set(between.new_places.values())
     for site in sorted(old):
@@ -312,7 +314,7 @@ def _last_ic(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _may_run_twice(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _may_run_twice(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     for old, new in document_pair.moved_roles(between):
         if old.server not in between.silent or document_pair.is_replaced_in_place(between, new):
             continue
@@ -339,7 +341,7 @@ def _may_run_twice(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _admin_lockout(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _admin_lockout(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     lost = admin_access.find_lockout(between)
     if lost is not None:
         assert between.entry is not None, (
@@ -348,7 +350,7 @@ def _admin_lockout(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle("D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not between.entry.local)
 
 
-_CHECKS: tuple[Callable[[document_pair.Pair], Iterator[Obstacle]], ...] = (
+_CHECKS: tuple[Callable[[document_pair.ChangeRuleInput], Iterator[Obstacle]], ...] = (
     _mic_servers,
     _mic_without_store,
     _mic_site,

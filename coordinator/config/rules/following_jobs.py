@@ -28,7 +28,7 @@ def check_placement(judged: rule_input.Scope, collector: findings.Findings) -> N
     served = {(job.site, job.params["follows"]) for job in jobs if job.followed != ""}
     is_known: dict[str, bool] = {}
     for job in jobs:
-        name, path = job.params["follows"], rule_input.written_at(judged, job, "params", ("follows",))
+        name, path = job.params["follows"], rule_input.source_path_of(judged, job, "params", ("follows",))
         if job.followed:
             standby_group = standby_groups.get(expanded.roles[names.RoleName(job.followed)].contest)
             instances = () if standby_group is None else standby_group.instances

@@ -4,7 +4,7 @@ from coordinator.config import findings, model, published_keys, references, upwa
 from coordinator.config.rules import rule_input
 
 
-def check_distinct(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def check_no_overlap(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that no key can lie under two prefixes of `keys.report` and `keys.outbox`, so that each key has one
     writer (rule S19).
     """
@@ -21,22 +21,22 @@ def check_distinct(scope: rule_input.Scope, collector: findings.Findings) -> Non
             earlier.append(template)
 
 
-def check_matched(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def warn_unmatched_prefixes(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about a prefix in a role's `keys` under which its server neither gets nor writes any key (rule S18)."""
     templates = upward_keys.of_document(scope.document).both
     for placed in (one for kind in references.PROGRAMS for one in scope.expanded.by_type.get(kind, ())):
         listed = placed.params.get("keys")
         if not (isinstance(listed, list | tuple) and placed.site and placed.server):
             continue
-        usable = published_keys.of_site(scope.document, placed.site)
+        usable = published_keys.prefixes_for_site(scope.document, placed.site)
         usable += tuple(upward_keys.prefix(one, placed.site, placed.server) for one in templates)
         for index, prefix in enumerate(listed):
             if isinstance(prefix, str) and not published_keys.intersection(
-                (published_keys.absolute(prefix),), usable
+                (published_keys.absolute_key(prefix),), usable
             ):
                 collector.warn(
                     "S18",
-                    rule_input.written_at(scope, placed, "params", ("keys", index)),
+                    rule_input.source_path_of(scope, placed, "params", ("keys", index)),
                     f"{prefix[:80]!r} matches no prefix of `keys.publish`, `keys.report` or `keys.outbox`",
                     "correct the spelling, or add the prefix there; until then, the program cannot use these keys",
                 )

@@ -23,7 +23,9 @@ def check_schema(judged: rule_input.Scope, collector: findings.Findings) -> None
     written = judged.document.schema
     if written == model.SCHEMA:
         has_own_job_type = references.BUILTIN_JOB in judged.catalogue
-        for path in second_schema.features(judged.document, has_own_job_type=has_own_job_type):
+        for path in second_schema.paths_requiring_schema_2(
+            judged.document, has_own_job_type=has_own_job_type
+        ):
             collector.error(
                 "S01", path, f"`{path[-1]}` requires `schema: {model.SOURCE_SCHEMA}`", shape_hints.UPGRADE
             )
@@ -42,7 +44,7 @@ def check_master_domain(judged: rule_input.Scope, collector: findings.Findings) 
 
 def check_names(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that all names are valid as file names and host names (rule S03)."""
-    for path, name in _named(judged):
+    for path, name in _all_names(judged):
         if not _NAME.fullmatch(name):
             collector.error(
                 "S03",
@@ -60,7 +62,7 @@ def check_names(judged: rule_input.Scope, collector: findings.Findings) -> None:
             )
 
 
-def _named(scope: rule_input.Scope) -> Iterator[tuple[findings.Path, str]]:
+def _all_names(scope: rule_input.Scope) -> Iterator[tuple[findings.Path, str]]:
     document, roles = scope.document, rule_input.definitions(scope)
     maps: dict[str, Mapping[Any, object]] = {
         "domains": document.domains,
@@ -209,21 +211,23 @@ def check_limits(judged: rule_input.Scope, collector: findings.Findings) -> None
         value = to_check.get(section, getattr(document, section))
         if isinstance(value, Mapping):
             for name, thing in value.items():
-                _measure(thing, (section, name), collector)
+                _check_item_limits(thing, (section, name), collector)
         else:
-            _measure(value, (section,), collector)
+            _check_item_limits(value, (section,), collector)
 
 
-def _measure(thing: object, path: findings.Path, collector: findings.Findings) -> None:
+def _check_item_limits(thing: object, path: findings.Path, collector: findings.Findings) -> None:
     """Check the string lengths and the nesting depth of one item, such as a role or a server (rule S19). To save
     time, an item is skipped if its encoding is too small and too simple to exceed a limit.
     """
     body = msgspec.json.encode(thing)
     if len(body) > limits.STRING_BYTES or body.count(b"[") + body.count(b"{") > _FLAT:
-        _measure_parts(msgspec.to_builtins(thing), path, len(path) + 1, collector)
+        _check_nested_limits(msgspec.to_builtins(thing), path, len(path) + 1, collector)
 
 
-def _measure_parts(value: object, path: findings.Path, depth: int, collector: findings.Findings) -> None:
+def _check_nested_limits(
+    value: object, path: findings.Path, depth: int, collector: findings.Findings
+) -> None:
     if isinstance(value, str):
         if len(value) > limits.STRING_BYTES // 4 and len(value.encode()) > limits.STRING_BYTES:
             amount = f"{len(value.encode()):,} bytes (limit {limits.STRING_BYTES:,})"
@@ -238,5 +242,5 @@ def _measure_parts(value: object, path: findings.Path, depth: int, collector: fi
         return
     for key, item in value.items() if isinstance(value, Mapping) else enumerate(value):
         if isinstance(key, str):
-            _measure_parts(key, path, depth, collector)
-        _measure_parts(item, (*path, key), depth + 1, collector)
+            _check_nested_limits(key, path, depth, collector)
+        _check_nested_limits(item, (*path, key), depth + 1, collector)

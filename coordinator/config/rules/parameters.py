@@ -61,7 +61,7 @@ def check_aliases(judged: rule_input.Scope, collector: findings.Findings) -> Non
     for placed in rule_input.enabled_roles(judged):
         for below, text in _unresolved_aliases(placed.params, ()):
             match = expansion.ALIAS.search(text)
-            known = _paths(judged.document, placed)
+            known = _alias_paths(judged.document, placed)
             hint = (
                 collector.suggest(match[1], known, "define the alias under `aliases.paths`")
                 if match
@@ -70,7 +70,7 @@ def check_aliases(judged: rule_input.Scope, collector: findings.Findings) -> Non
             alias = match[0] if match else text[:80]
             collector.error(
                 "S08",
-                rule_input.written_at(judged, placed, "params", below),
+                rule_input.source_path_of(judged, placed, "params", below),
                 f"the alias {alias!r} is not defined",
                 hint,
             )
@@ -80,18 +80,18 @@ def warn_nested_references(judged: rule_input.Scope, collector: findings.Finding
     """Warn about a nested reference such as `{address:pg-{site}}` (rule S08). Such references are resolved only in
     a `tiercast/2` document.
     """
-    if not references.in_body(judged.body) or not _NESTED.search(judged.body.decode()):
+    if not references.may_be_in_body(judged.body) or not _NESTED.search(judged.body.decode()):
         return
     hint = f"write the full name of the role, or set `schema: {model.SOURCE_SCHEMA}`"
     for placed in expansion.programs(judged.expanded):
-        for below, text in references.texts(placed.params):
+        for below, text in references.referencing_strings(placed.params):
             if match := _NESTED.search(text):
                 message = f"{match[0]} is not resolved in {model.SCHEMA}, so the program receives it as text"
-                path = rule_input.written_at(judged, placed, "params", below)
+                path = rule_input.source_path_of(judged, placed, "params", below)
                 collector.add(findings.WordFinding("S08", "warning", path, message, hint, word=match[0]))
 
 
-def _paths(document: model.Document, placed: expansion.PlacedRole) -> Mapping[str, str]:
+def _alias_paths(document: model.Document, placed: expansion.PlacedRole) -> Mapping[str, str]:
     server = document.servers.get(placed.server) if placed.server else None
     return {**document.aliases.paths, **(server.paths if server else {})}
 
@@ -137,7 +137,7 @@ def _warn_of_null_values(
             )
 
 
-def check_token_ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def check_no_token_secrets(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that `etcd_tokens` does not contain the secret of an API token (rule S18). Disabled roles and unused
     templates are checked too, because every server receives the whole document.
     """
@@ -169,18 +169,18 @@ def check_params(judged: rule_input.Scope, collector: findings.Findings) -> None
     port_owners: dict[tuple[str, int], str] = {
         (server, limits.PORT_SHELL): "the server agent" for server in judged.servers
     }
-    checks: dict[tuple[str, int], _Check] = judged.checks
+    checks: dict[tuple[str, int], _ParamsCheckResult] = judged.checks
     for placed in rule_input.enabled_roles(judged):
         role_type = judged.catalogue.get(placed.type)
         if role_type is None:
             if placed.type:
-                _unknown(judged, placed, collector)
+                _report_unknown_type(judged, placed, collector)
             continue
         check = checks.get((placed.type, id(placed.params)))
         if check is None:
             check = checks[placed.type, id(placed.params)] = _check_values(placed.params, role_type)
         for fault in check.faults:
-            path = rule_input.written_at(judged, placed, "params", fault.path)
+            path = rule_input.source_path_of(judged, placed, "params", fault.path)
             collector.error(
                 "S18",
                 path,
@@ -188,13 +188,13 @@ def check_params(judged: rule_input.Scope, collector: findings.Findings) -> None
                 fault.hint,
             )
         for warning in check.warnings:
-            path = rule_input.written_at(judged, placed, "params", warning.path)
+            path = rule_input.source_path_of(judged, placed, "params", warning.path)
             collector.warn("S18", path, f"{placed.type} {placed.name}: {warning.message}", warning.hint)
         if placed.server is not None:
-            _ports(placed, check.ports, port_owners, collector)
+            _check_port_conflicts(placed, check.ports, port_owners, collector)
 
 
-class _Check(msgspec.Struct, frozen=True, gc=False):
+class _ParamsCheckResult(msgspec.Struct, frozen=True, gc=False):
     """The result of validating one set of parameters against its role type."""
 
     faults: Sequence[shape.Fault] = ()
@@ -202,37 +202,45 @@ class _Check(msgspec.Struct, frozen=True, gc=False):
     ports: tuple[int, ...] = ()
 
 
-def _unknown(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
+def _report_unknown_type(
+    scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings
+) -> None:
     otherwise = (
         f"install the role type on the server that runs {placed.name}; otherwise that server rejects the role"
     )
     hint = collector.suggest(placed.type, scope.catalogue, otherwise)
     collector.warn(
         "S18",
-        rule_input.written_at(scope, placed, "type"),
+        rule_input.source_path_of(scope, placed, "type"),
         f"the role type {placed.type!r} is not installed here, so its parameters cannot be checked",
         hint,
     )
 
 
-def _check_values(values: expansion.Params, role_type: role.RoleType) -> _Check:
+def _check_values(values: expansion.Params, role_type: role.RoleType) -> _ParamsCheckResult:
     try:
         parsed = role_type.read(values)
     except msgspec.ValidationError as error:
         if isinstance(error, pydantic_params.ParamsError):
-            return _Check([shape.Fault(item.path, item.message) for item in error.faults[: limits.FINDINGS]])
-        return _Check(
+            return _ParamsCheckResult(
+                [shape.Fault(item.path, item.message) for item in error.faults[: limits.FINDINGS]]
+            )
+        return _ParamsCheckResult(
             [
                 fault
                 if fault.path or fault.missing
-                else msgspec.structs.replace(fault, path=_cause(values, role_type, str(error)))
+                else msgspec.structs.replace(
+                    fault, path=_guess_faulty_parameter(values, role_type, str(error))
+                )
                 for fault in itertools.islice(shape.faults(values, role_type.params), limits.FINDINGS)
             ]
         )
-    return _Check((), role_type.doubts(parsed), role_type.ports(parsed))
+    return _ParamsCheckResult((), role_type.doubts(parsed), role_type.ports(parsed))
 
 
-def _cause(values: expansion.Params, role_type: role.RoleType, message: str) -> findings.Path:
+def _guess_faulty_parameter(
+    values: expansion.Params, role_type: role.RoleType, message: str
+) -> findings.Path:
     """Guess which parameter caused a validation error, if the role type's error does not name one.
 
     Look for a parameter whose removal makes the error disappear, and prefer one that the message mentions. If there
@@ -249,7 +257,7 @@ def _cause(values: expansion.Params, role_type: role.RoleType, message: str) -> 
     return tuple(key for key in candidates[:1] if key in message)
 
 
-def _ports(
+def _check_port_conflicts(
     placed: expansion.PlacedRole,
     ports: tuple[int, ...],
     port_owners: dict[tuple[str, int], str],

@@ -86,7 +86,7 @@ def check_interfaces(judged: rule_input.Scope, collector: findings.Findings) -> 
                 server_definition.interfaces,
                 f"the server's interfaces are {', '.join(sorted(server_definition.interfaces))}",
             )
-            path = rule_input.written_at(judged, placed, "interface")
+            path = rule_input.source_path_of(judged, placed, "interface")
             collector.error(
                 "S07", path, f"the server {placed.server} has no interface named {placed.interface!r}", hint
             )
@@ -123,7 +123,7 @@ def check_mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
             f"the document has {wording.count(len(coordinators), 'coordinator')} (role type mic), but must have 1, 3 or 5",
             hint,
         )
-        collector.add(_or_misspelt(judged, core_params.MIC, missing))
+        collector.add(_missing_role_finding(judged, core_params.MIC, missing))
 
 
 def check_ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -137,7 +137,7 @@ def check_ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
         missing = findings.Finding(
             "S10", "error", ("sites", name), f"the site {name} has no site relay (role type ic)", hint
         )
-        collector.add(_or_misspelt(judged, core_params.IC, missing, name))
+        collector.add(_missing_role_finding(judged, core_params.IC, missing, name))
 
 
 def check_dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -149,10 +149,10 @@ def check_dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 "add a role of type dc",
             )
             missing = findings.Finding("S11", "error", ("sites", name), message, hint)
-            collector.add(_or_misspelt(judged, core_params.DC, missing, name))
+            collector.add(_missing_role_finding(judged, core_params.DC, missing, name))
 
 
-def _or_misspelt(
+def _missing_role_finding(
     scope: rule_input.Scope,
     kind: names.RoleTypeName,
     missing: findings.Finding,
@@ -163,7 +163,7 @@ def _or_misspelt(
     """
     for placed in scope.doubt.misspelt.get(kind, ()):
         if site in {None, placed.site}:
-            path = rule_input.written_at(scope, placed, "type")
+            path = rule_input.source_path_of(scope, placed, "type")
             message = f"the role type {placed.type!r} is unknown, and {missing.message}"
             return msgspec.structs.replace(
                 missing, path=path, message=message, hint=f"did you mean {kind!r}?"
@@ -187,7 +187,7 @@ def check_addresses(judged: rule_input.Scope, collector: findings.Findings) -> N
     """Check that each address is valid and belongs to only one server (rule S14). Also check that loopback
     addresses are not mixed with other addresses.
     """
-    if _are_ordinary_and_unique(judged.document):
+    if _are_addresses_plain_unique(judged.document):
         return  # the usual case, which takes a fraction of the time of the search below
     owner: dict[tuple[str, _Address], str] = {}
     private = networks.private_servers(judged.document)
@@ -209,7 +209,7 @@ def check_addresses(judged: rule_input.Scope, collector: findings.Findings) -> N
             )
 
 
-def _are_ordinary_and_unique(document: model.Document) -> bool:
+def _are_addresses_plain_unique(document: model.Document) -> bool:
     private, servers = networks.private_servers(document), document.servers
     current = [
         (private.get(name), _normalise_address(text))
@@ -292,10 +292,10 @@ def check_domains(judged: rule_input.Scope, collector: findings.Findings) -> Non
                     path,
                     f"only the master site may serve the domain {domain}, because it is the master domain or a parent of the master domain",
                 )
-    _check_served(known, served if all_known else {""}, collector)
+    _check_domains_served(known, served if all_known else {""}, collector)
 
 
-def _check_served(
+def _check_domains_served(
     known: Mapping[str, model.Domain], served: Collection[str], collector: findings.Findings
 ) -> None:
     """Check that every domain is served by a site and has a unique `fqdn` (rule S16). A site that serves the root

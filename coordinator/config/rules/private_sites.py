@@ -21,7 +21,7 @@ def check_reachable(scope: rule_input.Scope, collector: findings.Findings) -> No
     private = networks.private_servers(scope.document)
     if not private:
         return
-    _coordinators(scope, collector)
+    _check_coordinators_reachable(scope, collector)
     for placed in (*expansion.programs(scope.expanded), *scope.expanded.seconds):
         for reference in placed.references:
             target = scope.expanded.roles[references.role_of(reference)]
@@ -29,7 +29,7 @@ def check_reachable(scope: rule_input.Scope, collector: findings.Findings) -> No
                 scope, target
             )
             if reference.startswith("address:") and not is_reachable:
-                _unreachable(scope, placed, target, collector)
+                _report_unreachable(scope, placed, target, collector)
     for standby_group in standby.groups(scope.expanded).values():
         sites = sorted({scope.places.get(instance.server, "") for instance in standby_group.instances})
         private_sites = [
@@ -41,7 +41,7 @@ def check_reachable(scope: rule_input.Scope, collector: findings.Findings) -> No
             message = f"the instances of {placed.name} are on several sites, but the site {private_sites[0]} has a private network"
             collector.error(
                 "S08",
-                rule_input.written_at(scope, placed, field, below),
+                rule_input.source_path_of(scope, placed, field, below),
                 message,
                 "place all instances on the same site",
             )
@@ -54,22 +54,22 @@ def _is_public(scope: rule_input.Scope, placed: expansion.PlacedRole) -> bool:
     )
 
 
-def _unreachable(
+def _report_unreachable(
     scope: rule_input.Scope,
     placed: expansion.PlacedRole,
     target: expansion.PlacedRole,
     collector: findings.Findings,
 ) -> None:
     word = f"{{address:{target.name}}}"
-    below = next((path for path, text in references.texts(placed.params) if word in text), ())
+    below = next((path for path, text in references.referencing_strings(placed.params) if word in text), ())
     message = (
         f"{word} cannot be reached from {placed.site}, because the site {target.site} has a private network"
     )
-    path = rule_input.written_at(scope, placed, "params", below)
+    path = rule_input.source_path_of(scope, placed, "params", below)
     collector.add(findings.WordFinding("S08", "error", path, message, _HINT, word=word))
 
 
-def _coordinators(scope: rule_input.Scope, collector: findings.Findings) -> None:
+def _check_coordinators_reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
     document = scope.document
     coordinators = scope.expanded.by_type.get(core_params.MIC, ())
     for placed in coordinators:

@@ -13,18 +13,18 @@ _OWN_BRACES = "if the braces are part of the file's own syntax, set `placeholder
 
 def warn_unresolved(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about every reference to a role that does not resolve (rule S08)."""
-    if not references.in_body(judged.body) or judged.doubt.has_unknown_names("roles"):
+    if not references.may_be_in_body(judged.body) or judged.doubt.has_unknown_names("roles"):
         return
-    for placed in expansion.with_unresolved_references(judged.document):
+    for placed in expansion.unresolved_programs(judged.document):
         if not placed.enabled:
             continue
-        for below, text in references.texts(placed.params):
+        for below, text in references.referencing_strings(placed.params):
             for reference in references.in_text(text):
                 if reference not in placed.references:
-                    _unresolved(judged, placed, below, reference, collector)
+                    _report_unresolved(judged, placed, below, reference, collector)
 
 
-def _unresolved(
+def _report_unresolved(
     scope: rule_input.Scope,
     placed: expansion.PlacedRole,
     below: findings.Path,
@@ -34,7 +34,7 @@ def _unresolved(
     name = references.role_of(reference)
     target = scope.expanded.roles.get(name)
     if target is None:
-        if references.is_text(reference):
+        if references.is_likely_literal(reference):
             return
         cause = f"there is no role {name!r}"
         hint = collector.suggest(name, scope.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
@@ -52,5 +52,5 @@ def _unresolved(
             hint = f"give {name} a probe with its port: `ready: {{tcp: 6379}}`"
     else:
         return  # S07 or S05 reports the cause
-    path = rule_input.written_at(scope, placed, "params", below)
+    path = rule_input.source_path_of(scope, placed, "params", below)
     collector.warn("S08", path, f"{{{reference}}} stays as text, because {cause}", hint)

@@ -61,12 +61,12 @@ def warn_unmatched_stages(scope: rule_input.Scope, collector: findings.Findings)
             )
 
 
-def unstated_keep(document: model.Document, *, is_flat: bool) -> findings.Finding | None:
+def missing_keep_warning(document: model.Document, *, is_flat: bool) -> findings.Finding | None:
     """Return a warning if the release decides whether replicas restart together, because the `rollout` section has only
     `auto_revert`. The document must be valid and in its stored form, which shows whether `keep` is written.
     """
     section = rollout_settings.of_document(document)
-    if not rollout_settings.only_watches(section) or rollout_settings.states_keep(document):
+    if not rollout_settings.has_only_auto_revert(section) or rollout_settings.has_explicit_keep(document):
         return None
     if not _has_replicas(expansion.expand(document), is_flat=is_flat):
         return None
@@ -94,20 +94,20 @@ def _has_replicas(expanded: expansion.Expanded, *, is_flat: bool) -> bool:
 
 
 def _check_stages(rollout: model.Rollout, path: findings.Path, collector: findings.Findings) -> None:
-    with _reported_at((*path, "stages"), collector):
+    with _report_usage_errors_at((*path, "stages"), collector):
         rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True)
-    with _reported_at((*path, "stage_time"), collector):
+    with _report_usage_errors_at((*path, "stage_time"), collector):
         rollout_settings.check_stage_time(units.seconds(rollout.stage_time))
 
 
 def _check_window(window: str, path: findings.Path, collector: findings.Findings) -> None:
     if window:
-        with _reported_at(path, collector):
+        with _report_usage_errors_at(path, collector):
             maintenance_windows.Window.parse(window)
 
 
 @contextlib.contextmanager
-def _reported_at(path: findings.Path, collector: findings.Findings) -> Iterator[None]:
+def _report_usage_errors_at(path: findings.Path, collector: findings.Findings) -> Iterator[None]:
     try:
         yield
     except errors.UsageError as error:

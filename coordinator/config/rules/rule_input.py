@@ -55,7 +55,7 @@ def build(
     )
 
 
-def of_changed_servers(scope: Scope, earlier: model.Document) -> Scope:
+def narrow_to_changed_servers(scope: Scope, earlier: model.Document) -> Scope:
     """Narrow the scope to the servers that differ from `earlier` in any way, with all their roles. The roles without a
     server count as one more server.
     """
@@ -87,7 +87,7 @@ def count_of_type(scope: Scope, kind: names.RoleTypeName, site: names.SiteName) 
     return sum(placed.site == site for placed in scope.expanded.by_type.get(kind, ()))
 
 
-def written_at(
+def source_path_of(
     scope: Scope, placed: expansion.PlacedRole, field: str, below: findings.Path = ()
 ) -> findings.Path:
     """Return the path at which a role's value is written: in the role if the role sets the value, and otherwise
@@ -95,9 +95,9 @@ def written_at(
     """
     definition = scope.document.roles[placed.name]
     template = scope.document.templates.get(definition.like or "")
-    own = _has(getattr(definition, field), below)
-    if not own and template is not None and _has(getattr(template, field, None), below):
-        path = findings.SharedPath(("templates", definition.like or "", field, *below))
+    own = _contains_path(getattr(definition, field), below)
+    if not own and template is not None and _contains_path(getattr(template, field, None), below):
+        path = findings.InheritedTemplatePath(("templates", definition.like or "", field, *below))
         path.role = placed.name
         return path
     return ("roles", placed.name, field, *below)
@@ -112,7 +112,7 @@ def locate(
     This function is the `findings.Locator` for the static rules. For a compiled document, `origin` maps a path back
     to the source.
     """
-    own = ("roles", path.role, *path[2:]) if isinstance(path, findings.SharedPath) else path
+    own = ("roles", path.role, *path[2:]) if isinstance(path, findings.InheritedTemplatePath) else path
     return (tuple(path) if origin is None else origin(own)), _subject(scope, own)
 
 
@@ -125,7 +125,7 @@ def _subject(scope: Scope, path: findings.Path) -> findings.Subject | None:
     return findings.Subject(name) if section in {"sites", "structure"} and name else None
 
 
-def _has(value: Any, below: findings.Path) -> bool:  # noqa: ANN401 plain data of any shape
+def _contains_path(value: Any, below: findings.Path) -> bool:  # noqa: ANN401 plain data of any shape
     for part in below:
         match (value, part):
             case (Mapping(), _) if part in value:

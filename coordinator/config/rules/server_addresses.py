@@ -53,7 +53,7 @@ def check_automatic(scope: rule_input.Scope, collector: findings.Findings) -> No
     ]
     if not interfaces:
         return
-    private, reasons = networks.private_servers(scope.document), dict(_needs(scope))
+    private, reasons = networks.private_servers(scope.document), dict(_externally_reached_interfaces(scope))
     for name, interface in interfaces:
         reason, hint = reasons.get((name, interface)), "give the server a fixed address"
         if name not in private:
@@ -63,7 +63,9 @@ def check_automatic(scope: rule_input.Scope, collector: findings.Findings) -> No
             collector.error("S14", ("servers", name, "interfaces", interface), message, hint)
 
 
-def _needs(scope: rule_input.Scope) -> Iterator[tuple[tuple[names.ServerName | None, str], str]]:
+def _externally_reached_interfaces(
+    scope: rule_input.Scope,
+) -> Iterator[tuple[tuple[names.ServerName | None, str], str]]:
     """Yield each interface to which another machine connects, with the reason."""
     document, expanded = scope.document, scope.expanded
     for placed in (*expansion.programs(expanded), *expanded.seconds):

@@ -16,7 +16,7 @@ def check(scope: rule_input.Scope, collector: findings.Findings) -> None:
         for name, site in sites.items()
         if site_heartbeat.LABEL in site.labels
     }
-    standbys = site_heartbeat.with_standbys(scope.expanded) if texts else {}
+    standbys = site_heartbeat.sites_with_standbys(scope.expanded) if texts else {}
     shortest_s, longest_s = limits.HEARTBEAT_S, site_heartbeat.LONGEST_S
     for name, text in texts.items():
         path, hint = (

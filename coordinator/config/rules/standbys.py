@@ -15,7 +15,7 @@ def check_standby_servers(judged: rule_input.Scope, collector: findings.Findings
         other = placed.params.get("standby_on")
         if placed.type != references.PROCESS or not isinstance(other, str):
             continue
-        path = rule_input.written_at(judged, placed, "params", ("standby_on",))
+        path = rule_input.source_path_of(judged, placed, "params", ("standby_on",))
         if other not in judged.places:
             if not judged.doubt.misnamed and not judged.doubt.has_unknown_names("servers"):
                 hint = collector.suggest(other, judged.places, "place the server on a site in `structure`")
@@ -33,22 +33,24 @@ def check_standby_servers(judged: rule_input.Scope, collector: findings.Findings
                 "set `standby_on` to another server",
             )
     for placed in judged.expanded.seconds:
-        _ports(judged, placed, collector)
+        _check_port_conflicts(judged, placed, collector)
 
 
-def _ports(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
+def _check_port_conflicts(
+    scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings
+) -> None:
     """Check that no other role uses a standby's port on the server that `standby_on` names (rule S15)."""
     port = references.port(placed.type, placed.params)
     assert placed.server is not None
     for other in scope.expanded.by_server.get(placed.server, ()):
         other_port = references.port(other.type, other.params)
         if other.name != placed.name and other.running and port is not None and other_port == port:
-            path = rule_input.written_at(scope, placed, "params", ("standby_on",))
+            path = rule_input.source_path_of(scope, placed, "params", ("standby_on",))
             message = f"port {port} on {placed.server} is already used by {other.name}"
             collector.error("S15", path, message, "give each role on a server its own ports")
 
 
-def takeovers(judged: rule_input.Scope, collector: findings.Findings) -> None:
+def warn_unstated_data_need(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn if a role does not say whether its standby needs data to take over, because releases differ in that case."""
     if b'"standby"' not in judged.body:
         return
@@ -59,7 +61,7 @@ def takeovers(judged: rule_input.Scope, collector: findings.Findings) -> None:
         ):
             collector.warn(
                 "S18",
-                rule_input.written_at(judged, placed, "params", ("standby",)),
+                rule_input.source_path_of(judged, placed, "params", ("standby",)),
                 "without `stateful`, a standby that has no data takes over, except in release 0.5.0 and the compatibility mode 0.5",
                 'add a line to `params`: `stateful: true` if the standby needs the data, or `synced: ["true"]` if the program keeps no data',
             )

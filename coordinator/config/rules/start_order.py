@@ -27,7 +27,7 @@ def check(judged: rule_input.Scope, collector: findings.Findings) -> None:
             if other is not None:
                 _check_dependency(judged, placed, index, other, collector)
     if cycle := _find_cycle(waiting):
-        path = rule_input.written_at(judged, judged.expanded.roles[cycle[0]], "params", ("start_after",))
+        path = rule_input.source_path_of(judged, judged.expanded.roles[cycle[0]], "params", ("start_after",))
         order = " after ".join((*cycle, cycle[0]))
         collector.error("S08", path, f"these roles wait for each other, so none of them would start: {order}")
 
@@ -46,7 +46,7 @@ def _check_dependency(
     other: str,
     collector: findings.Findings,
 ) -> None:
-    path = rule_input.written_at(scope, placed, "params", ("start_after", index))
+    path = rule_input.source_path_of(scope, placed, "params", ("start_after", index))
     dependency = scope.expanded.roles.get(names.RoleName(other))
     if dependency is None:
         if not scope.doubt.has_unknown_names("roles"):

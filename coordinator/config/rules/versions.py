@@ -32,7 +32,7 @@ class InstalledVersions(msgspec.Struct, frozen=True):
 Older = Mapping[names.ServerName, InstalledVersions]
 
 
-class Use(msgspec.Struct, frozen=True):
+class FeatureUse(msgspec.Struct, frozen=True):
     """One place at which a document uses a feature."""
 
     subject: str
@@ -42,24 +42,26 @@ class Use(msgspec.Struct, frozen=True):
     role: expansion.PlacedRole | None = None
 
 
-def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int) -> Iterator[Use]:
+def newer_feature_uses(
+    expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int
+) -> Iterator[FeatureUse]:
     """Yield everything in a document that is newer than `protocol`."""
-    for key in document_keys.unknown_keys(expanded.document, protocol):
-        yield Use(
+    for key in document_keys.keys_newer_than_protocol(expanded.document, protocol):
+        yield FeatureUse(
             key,
             f"the key {key}",
             features.Feature(protocol + 1, "key", key, features.AffectedComponents.EVERY),
         )
     for name, receiver in receivers.of_document(expanded.document).items():
         if receiver.insecure_skip_verify and protocol < features.UNVERIFIED_MAIL.since:
-            yield Use(
+            yield FeatureUse(
                 f"notify.{name}.insecure_skip_verify",
                 f"`insecure_skip_verify` of the receiver {name}",
                 features.UNVERIFIED_MAIL,
             )
         if receiver.needs_protocol_7 and protocol < features.RECEIVER_SETTINGS.since:
-            yield Use(f"notify.{name}", f"the receiver {name}", features.RECEIVER_SETTINGS)
-    owners = {references.JOB: "", references.job_type(catalogue): references.JOB}
+            yield FeatureUse(f"notify.{name}", f"the receiver {name}", features.RECEIVER_SETTINGS)
+    owners = {references.JOB: "", references.builtin_job_type_name(catalogue): references.JOB}
     for placed in (one for roles in expanded.by_server.values() for one in roles if one.enabled):
         listed = dict(
             features.newer_parameters(owners.get(placed.type, placed.type), placed.params, protocol)
@@ -69,14 +71,16 @@ def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int)
             listed.setdefault(path, *features.parameters(protocol + 1, placed.type, path))
         for path, feature in listed.items():
             what = "the value of the parameter" if feature.matching else "the parameter"
-            yield Use(
+            yield FeatureUse(
                 f"{placed.type}.{path}", f"{what} {path} of roles of type {placed.type}", feature, placed
             )
         for reference in placed.references if protocol < features.REFERENCES.since else ():
-            yield Use(f"{{{reference}}}", f"the reference {{{reference}}}", features.REFERENCES, placed)
+            yield FeatureUse(
+                f"{{{reference}}}", f"the reference {{{reference}}}", features.REFERENCES, placed
+            )
 
 
-def components(
+def outdated_components(
     expanded: expansion.Expanded, older: Older
 ) -> Iterator[tuple[names.ServerName, int, topology.Node | None]]:
     """Yield the server and the protocol version of each older agent (with None) and worker process. A worker process
@@ -113,7 +117,7 @@ class Users(msgspec.Struct, frozen=True):
             frozenset(one.site for one in roles),
         )
 
-    def depend_on(
+    def needs_support_from(
         self, readers: features.AffectedComponents, server: names.ServerName, node: topology.Node | None
     ) -> bool:
         """Return whether a worker process of `server`, or its agent if `node` is None, must support the feature."""
@@ -148,12 +152,12 @@ def outdated_servers(
     users = msgspec.structs.replace(users, servers=frozenset(servers))
     return sorted({
         server
-        for server, protocol, node in components(expanded, older)
-        if protocol < feature.since and users.depend_on(feature.readers, server, node)
+        for server, protocol, node in outdated_components(expanded, older)
+        if protocol < feature.since and users.needs_support_from(feature.readers, server, node)
     })  # fmt: skip
 
 
-def _unsupported(
+def _too_old_servers_by_feature(
     expanded: expansion.Expanded, catalogue: role.Catalogue, older: Older, restarting: Collection[str]
 ) -> dict[tuple[str, str], set[names.ServerName]]:
     """Map the subject and the description of each feature in a document to the servers that are too old for it.
@@ -162,13 +166,13 @@ def _unsupported(
     roles of the process anyway (`restarting`).
     """
     by_protocol: dict[int, list[tuple[names.ServerName, topology.Node | None]]] = {}
-    for server, protocol, node in components(expanded, older):
+    for server, protocol, node in outdated_components(expanded, older):
         if protocol < max(features.RELEASES):
             by_protocol.setdefault(protocol, []).append((server, node))
     result: dict[tuple[str, str], set[names.ServerName]] = {}
     for protocol, readers in by_protocol.items():
         grouped: dict[tuple[str, str, features.AffectedComponents], list[expansion.PlacedRole]] = {}
-        for use in uses(expanded, catalogue, protocol):
+        for use in newer_feature_uses(expanded, catalogue, protocol):
             roles = grouped.setdefault((use.subject, use.description, use.feature.readers), [])
             roles += [use.role] if use.role else []
         for (subject, description, needed), roles in grouped.items():
@@ -177,7 +181,9 @@ def _unsupported(
             if servers := {
                 server
                 for server, node in readers
-                if users.depend_on(needed if _is_restarted(node, restarting) else with_worker, server, node)
+                if users.needs_support_from(
+                    needed if _is_restarted(node, restarting) else with_worker, server, node
+                )
             }:
                 result.setdefault((subject, description), set()).update(servers)
     return result
@@ -197,14 +203,14 @@ def obstacles(
     """Check a change from the document `active` to `target` against rule D13. The change starts or restarts the
     roles in `restarting`.
     """
-    needed = _unsupported(target, catalogue, older, restarting)
-    before = _unsupported(active, catalogue, older, restarting) if needed else {}
+    needed = _too_old_servers_by_feature(target, catalogue, older, restarting)
+    before = _too_old_servers_by_feature(active, catalogue, older, restarting) if needed else {}
     for (subject, description), servers in sorted(needed.items()):
         new = servers - before.get((subject, description), set())
         blocking = {server for server in new if older[server].connected or subject in _NEEDED_OFFLINE}
         if blocking:
             message = f"{description} cannot be read by the older version of Tiercast on {format_servers(blocking, older)}"
-            steps = (upgrade_step(blocking, older), f"or remove {subject} from the document")
+            steps = (upgrade_advice(blocking, older), f"or remove {subject} from the document")
             yield change_rules.Obstacle("D13", subject, message, steps)
         if others := servers - blocking:
             message = (
@@ -225,7 +231,7 @@ def _describe_server(server: names.ServerName, installed: InstalledVersions) -> 
     return f"{server} ({where}{features.release(oldest)}{'' if installed.connected else ', offline'})"
 
 
-def upgrade_step(servers: Iterable[names.ServerName], older: Older) -> str:
+def upgrade_advice(servers: Iterable[names.ServerName], older: Older) -> str:
     """Return the advice for servers that are too old for a feature."""
     if all(older[server].agent >= max(features.RELEASES) for server in servers):
         return "run `tiercast upgrade refresh`, which restarts the programs of these servers in their windows, then apply"

@@ -222,7 +222,7 @@ async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int
     """Wait until a majority of the coordinator servers have an artifact's content, and return the number of copies."""
     others: dict[str, tuple[str, int]] = {
         parent.server: (parent.address, parent.port)
-        for parent in topology.coordinator_parents(ctx.state.expanded)
+        for parent in topology.master_site_coordinators(ctx.state.expanded)
         if parent.server != ctx.deps.server
     }
     needed = (len(others) + 1) // 2

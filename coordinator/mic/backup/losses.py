@@ -63,7 +63,9 @@ async def find(ctx: context.RequestContext) -> float:
         missing = {one for one in listed if not known.attached.store.has(one.digest)}
         missing |= {one for one in losses.referenced - listed if one.digest}
         delay_s = (
-            REPLICATION_S if missing and len(topology.coordinator_parents(ctx.state.expanded)) > 1 else 0.0
+            REPLICATION_S
+            if missing and len(topology.master_site_coordinators(ctx.state.expanded)) > 1
+            else 0.0
         )
         due = ctx.clock.monotonic() + delay_s
         losses.artifacts = {one: losses.artifacts.get(one, due) for one in sorted(missing, key=str)}

@@ -132,7 +132,7 @@ class _Copies:
         for first, one in self._revisions.items() if known else ():
             if id(one) in known and (ran := instances.intersection(await self._revision(first))):
                 later = [await self._revision(n) for n in sorted(self._revisions) if n >= first]
-                return returning_data.last_instances(ran, later)
+                return returning_data.trace_last_copies(ran, later)
         return frozenset()
 
     async def _revision(self, number: int) -> returning_data.Revision:

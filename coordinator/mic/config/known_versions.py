@@ -67,7 +67,7 @@ def require(
     if blocking := [server for server in too_old if known[server].connected]:
         raise errors.RefusedError(
             f"{_needs(feature)}, but an older version runs on {versions.format_servers(blocking, known)}",
-            hint=f"{versions.upgrade_step(blocking, known)}; or {otherwise}",
+            hint=f"{versions.upgrade_advice(blocking, known)}; or {otherwise}",
         )
 
 

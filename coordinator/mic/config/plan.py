@@ -175,7 +175,7 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
 
 async def live_documents(
     ctx: context.RequestContext, target: model.Document, restored: int = 0
-) -> tuple[transition.LiveDocument, ...]:
+) -> tuple[transition.DocumentInUse, ...]:
     """Return the active document, followed by the older documents that some server may still run.
 
     The change rules read only some parts of a document. If several documents are equal in those parts, only one of
@@ -197,7 +197,7 @@ async def live_documents(
         document = current.document if outline_digest == active else await ctx.document(revision)
         assert document is not None
         version = names.Version(current.version.generation, revision)
-        live = transition.LiveDocument(version, document, servers[outline_digest])
+        live = transition.DocumentInUse(version, document, servers[outline_digest])
         if outline_digest == active:  # entities and domain data only exist under the active document
             live = msgspec.structs.replace(
                 live,
@@ -305,7 +305,7 @@ def _derive(active: model.Document, target: document_source.Prepared, result: tr
     if artifact_references.may_be_in(target.body):
         artifact_references.first_users(target.document)
     if secret_references.may_be_in(target.body):
-        secret_references.newest(expansion.expand(target.document))
+        secret_references.newest_versions(expansion.expand(target.document))
 
 
 def larger_document(

@@ -26,7 +26,7 @@ SEARCHED_BYTES = earlier_roles.SEARCHED_BYTES
 class InferredRenames(msgspec.Struct, frozen=True):
     """The renames that an uploaded document does not state, and their ambiguities."""
 
-    roles: tuple[identities.Rename, ...] = ()
+    roles: tuple[identities.InferredRename, ...] = ()
     ambiguities: tuple[identities.Ambiguity, ...] = ()
     sites: site_renames.RenameAnalysis = site_renames.RenameAnalysis()
 
@@ -61,7 +61,7 @@ async def resolve(
         new = expansion.expand(document, earlier=active.document)
         roles = identities.resolve(active, new, outdated, history)
         sites = (
-            site_renames.find(active, new, former, earlier, secrets)
+            site_renames.analyze_added_sites(active, new, former, earlier, secrets)
             if added
             else site_renames.RenameAnalysis()
         )

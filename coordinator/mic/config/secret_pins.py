@@ -63,7 +63,7 @@ def with_pins_of(
     pins = {
         name: reference.pin
         for origin in origins
-        for name, reference in secret_references.newest(expansion.expand(origin)).items()
+        for name, reference in secret_references.newest_versions(expansion.expand(origin)).items()
     }
     pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
     document = secret_references.pin_versions(expansion.expand(ready.document), pins, ctx.catalogue)

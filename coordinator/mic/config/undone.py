@@ -146,11 +146,15 @@ def _add_revision(
     document.
     """
     before, after, active, target = bodies
-    changes = undone.find_paths(before, after, active, target)
+    changes = undone.find_undone_paths(before, after, active, target)
     replaced = [place for newer in by_revision.values() for place in newer.replaced]
-    if not changes.undone and not changes.replaced and not undone.touches(before, after, replaced):
+    if (
+        not changes.undone
+        and not changes.replaced
+        and not undone.change_touches_paths(before, after, replaced)
+    ):
         return by_revision
-    restored = undone.reset_paths(before, active, target, replaced) if replaced else frozenset()
+    restored = undone.paths_reset_to_older(before, active, target, replaced) if replaced else frozenset()
     return {newer: _mark_undone(known, restored) for newer, known in by_revision.items()} | {number: changes}
 
 

@@ -44,7 +44,7 @@ def indivisible_changes(ctx: context.RequestContext, difference: diff.Difference
     roles = (
         change
         for change in difference.roles
-        if change.action is diff.Action.MOVE
+        if change.action is diff.RoleAction.MOVE
         or (change.placed or ctx.state.expanded.roles[change.role]).type == core_params.MIC
     )
     return diff.Difference(roles=tuple(roles))

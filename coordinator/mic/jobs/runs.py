@@ -91,7 +91,7 @@ def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[s
     selected = servers.placed_jobs(ctx, roles)
     runnable = {job.role for job in selected}
     for role in roles:
-        if role.type != references.job_type(ctx.catalogue):
+        if role.type != references.builtin_job_type_name(ctx.catalogue):
             raise errors.RefusedError(
                 f"{role.name} is a role of type {role.type}, and only jobs can be run",
                 hint="run `tiercast jobs` to see the existing jobs",

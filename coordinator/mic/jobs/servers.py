@@ -31,7 +31,7 @@ def placed_jobs(
     ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | None = None
 ) -> list[Job]:
     """Return the roles that are enabled jobs and are placed on a server. By default, all roles are considered."""
-    job_type = references.job_type(ctx.catalogue)
+    job_type = references.builtin_job_type_name(ctx.catalogue)
     roles = ctx.state.expanded.by_type.get(job_type, ()) if roles is None else roles
     jobs = [role for role in roles if role.type == job_type and role.enabled]
     ids = {server.name: server_id for server_id, server in ctx.convergence.targets.items()} if jobs else {}

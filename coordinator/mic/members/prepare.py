@@ -175,7 +175,7 @@ def _check_quorum(present: _CurrentMembers, placed: Mapping[names.ServerId, str]
 
 
 def _coordinator_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
-    instances = topology.instances(expanded, core_params.MIC)
+    instances = topology.roles_of_type(expanded, core_params.MIC)
     return {placed.server: placed.address for placed in instances if placed.server is not None}
 
 
@@ -324,7 +324,7 @@ def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
     ack = unplaced.ack(ctx, server)
     if ack is None or ack.version != ctx.state.version or ack.level < messages.Level.ACCEPTED:
         return False
-    mics = {placed.name for placed in topology.instances(ctx.state.expanded, core_params.MIC)}
+    mics = {placed.name for placed in topology.roles_of_type(ctx.state.expanded, core_params.MIC)}
     return ack.level >= messages.Level.READY or (
         bool(ack.roles) and mics.isdisjoint(role.role for role in ack.roles)
     )
@@ -390,7 +390,7 @@ async def send_copy_order(ctx: context.RequestContext, server: names.ServerId, a
         return "has not reported its state yet"
     ctx.require_writable()
     known = sorted(
-        topology.coordinator_parents(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
+        topology.master_site_coordinators(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
     )
     parents = tuple((one.address, one.port) for one in known) if address else ()
     store_order = functools.partial(orders.StoreOrder, address=address, parents=parents)

@@ -47,7 +47,7 @@ async def planner_facts(ctx: context.RequestContext, _goal: model.Document) -> M
     says whether clients that follow the migration may still be unaware of that address.
     """
     result = {
-        admin_endpoints.fact_key(place): admin_endpoints.ANSWERED
+        admin_endpoints.reached_fact_key(place): admin_endpoints.ANSWERED
         for place in ctx.component(EndpointUsage).endpoints
     }
     now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)

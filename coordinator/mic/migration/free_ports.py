@@ -32,7 +32,7 @@ async def planner_facts(ctx: context.RequestContext, goal: model.Document) -> Ma
         for server in sorted(places.keys() & known.keys())[:SERVERS]
     }
     return {
-        free_ports.fact_key(server, endpoints.Endpoint(place.address, place.port)): place.why
+        free_ports.listen_error_fact_key(server, endpoints.Endpoint(place.address, place.port)): place.why
         for server, response in (await ctx.servers.call_each(operations.PORTS, targets, ASK_S)).items()
         if isinstance(response, port_messages.PortCheckResult)
         for place in response.places
@@ -41,6 +41,6 @@ async def planner_facts(ctx: context.RequestContext, goal: model.Document) -> Ma
 
 def _needed(ctx: context.RequestContext, goal: model.Document) -> free_ports.Places:
     active = ctx.state.document
-    left_out = reduction.build((active, goal))
+    left_out = reduction.find_omittable_parts((active, goal))
     before, after = (expansion.expand(left_out.reduce(one)) for one in (active, goal))
     return free_ports.needed_ports(before, after, ctx.catalogue)

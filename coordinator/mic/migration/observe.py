@@ -36,12 +36,14 @@ async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapp
         stateful.state_key(role, server): mode for (server, role), mode in failover_state.instances.items()
     }
     failures = {
-        stateful.failure_key(name): reason
+        stateful.handover_failure_key(name): reason
         for name in failover_state.sets
         if (reason := failover_state.failure(name))
     }
     return (
-        modes | failures | {stateful.reason_key(name): cause for name, cause in failover_state.waits.items()}
+        modes
+        | failures
+        | {stateful.handover_wait_reason_key(name): cause for name, cause in failover_state.waits.items()}
     )
 
 
@@ -85,8 +87,8 @@ async def observe(
 
 
 def _live_without(
-    stranded: frozenset[names.ServerName], live: Sequence[transition.LiveDocument]
-) -> Iterator[transition.LiveDocument]:
+    stranded: frozenset[names.ServerName], live: Sequence[transition.DocumentInUse]
+) -> Iterator[transition.DocumentInUse]:
     """Yield the documents that servers may still be running, leaving out the offline servers in `stranded`. A
     document that only those servers run is omitted.
     """
@@ -96,8 +98,8 @@ def _live_without(
 
 
 def _live_only_on(
-    stranded: frozenset[names.ServerName], live: Sequence[transition.LiveDocument]
-) -> Iterator[transition.LiveDocument]:
+    stranded: frozenset[names.ServerName], live: Sequence[transition.DocumentInUse]
+) -> Iterator[transition.DocumentInUse]:
     """Yield the documents that the servers in `stranded` may still run."""
     for item in live:
         if item.servers & stranded:

@@ -22,7 +22,7 @@ async def describe_clients(
     result = await _outdated_join_tokens(ctx, goal)
     if base is not None:
         result += await plan.run_in_thread_if_large(
-            ctx.state, lambda: list(outdated.context_commands(base, goal))
+            ctx.state, lambda: list(outdated.context_update_commands(base, goal))
         )
     return tuple(result)
 
@@ -49,7 +49,7 @@ async def _join_address(ctx: context.RequestContext, revision: int, goal: model.
     document = await ctx.document(revision)
     if document is None:
         return ""
-    return await plan.run_in_thread_if_large(ctx.state, outdated.join_address, document, goal)
+    return await plan.run_in_thread_if_large(ctx.state, outdated.replacement_join_address, document, goal)
 
 
 def _active_at(ctx: context.RequestContext, wall: float) -> int:

@@ -21,7 +21,7 @@ async def page(
     """
     stale = await outdated.describe_clients(ctx, ctx.state.document, way.steps[-1].document)
     rendered = await plan.run_in_thread_if_large(
-        ctx.state, migration_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES
+        ctx.state, migration_rendering.render_migration, way, full=full, room=limits.PLAN_TEXT_BYTES
     )
     heading = f"after step {len(way.steps)}, these join tokens or CLI contexts need a new address:"
     text = "\n    ".join((f"{rendered.text}\n{heading}", *stale)) if stale else rendered.text

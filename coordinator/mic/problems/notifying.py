@@ -189,10 +189,10 @@ async def _send(
 ) -> outbox.Result:
     try:
         url = receiver.url if isinstance(receiver.url, str) else await _secret_url(ctx, receiver.secret)
-        if fault := receivers.url_fault(url, is_mail=receiver.is_mail):
+        if fault := receivers.invalid_url_reason(url, is_mail=receiver.is_mail):
             return outbox.Result(f"its URL {fault}")
         result = await _transmit(url, encode(), receiver, ctx.clock.wall())
-        format_advice = receivers.format_advice(url, receiver) if result.is_rejected else ""
+        format_advice = receivers.suggest_format(url, receiver) if result.is_rejected else ""
         if result.cause and (advice := format_advice or receivers.url_advice(url, receiver)):
             return msgspec.structs.replace(result, cause=f"{result.cause}; {advice}")
     except connections.UntrustedError as error:

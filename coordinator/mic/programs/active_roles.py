@@ -362,9 +362,9 @@ class ActiveRoles:
         if record.holder is None or before is None or before.holder is None or before.fence == record.fence:
             return None
         reason = (
-            f"{record.holder} replaces {before.holder} as the active instance of {standby.title(record.name)}"
+            f"{record.holder} replaces {before.holder} as the active instance of {standby.display_name(record.name)}"
             if record.holder != before.holder
-            else f"{record.holder} is the active instance of {standby.title(record.name)} again"
+            else f"{record.holder} is the active instance of {standby.display_name(record.name)} again"
         )
         reason += f" ({record.failure or record.cause}; fencing number {record.fence})"
         state, server = self._ctx.state, record.holder.server

@@ -118,7 +118,7 @@ class Followers:
         if revision == state.version.revision:
             return active_references.by_server(state.expanded)
         body = await self._ctx.body(revision)
-        if body is None or not references.in_body(body):
+        if body is None or not references.may_be_in_body(body):
             return {}
         expanded = await plan.run_in_thread_if_large(
             state, expansion.expand, await self._ctx.decode_document(body)

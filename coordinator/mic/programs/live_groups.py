@@ -30,12 +30,12 @@ class LiveGroups:
         """
         while self.have_changed:
             active, staged = self._ctx.state.expanded, self._staged()
-            groups = dict(standby.recorded_groups(active))
+            groups = dict(standby.groups_by_identity(active))
             new = [name for name in groups if name not in formed]
             if new and (previous := await self._expanded(await self._previous_body())) is not None:
                 groups |= {name: standby.with_previous_instances(groups[name], previous) for name in new}
             if staged is not None and b'"standby"' in staged and (early := await self._expanded(staged)):
-                for name, standby_group in standby.recorded_groups(early).items():
+                for name, standby_group in standby.groups_by_identity(early).items():
                     known = groups.get(name)
                     groups[name] = (
                         standby.with_previous_instances(standby_group, active)

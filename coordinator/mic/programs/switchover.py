@@ -125,7 +125,7 @@ def _former_group(
     site_of = topology.site_by_server(ctx.state.document)
     for name, (record, view) in ctx.component(failover.FailoverState).sets.items():
         addresses = {one.instance: one.address for one in record.settings.members}
-        if standby.title(name) != group or record.holder is None or not addresses:
+        if standby.display_name(name) != group or record.holder is None or not addresses:
             continue
         has_data = record.holder not in view.seen or view.seen[record.holder].has_data
         is_visible = sites is None or all(site_of.get(one.server, "") in sites for one in addresses)
@@ -194,7 +194,7 @@ def _synced_target(
     others: list[standby.Instance],
     states: dict[standby.Instance, str],
 ) -> standby.Instance:
-    name = standby.title(standby_group.name)
+    name = standby.display_name(standby_group.name)
     if active is None:
         reason = ctx.component(failover.FailoverState).waits.get(standby_group.name, "")
         to = next((instance for instance in others if states[instance] != activity.UNKNOWN), others[0])

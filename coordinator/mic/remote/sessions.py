@@ -75,7 +75,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
 
     key: str
     """The name by which the caller knows the session: the server's name, with a number for a connection."""
-    need: exec_policy.Requirements
+    need: exec_policy.SessionNeeds
     group: Group
     caller: context.Caller
     user: str

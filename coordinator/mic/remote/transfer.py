@@ -85,7 +85,7 @@ def may_wait(session: sessions.Session) -> bool:
 
 async def _open(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> _Outcome | None:
     """Open the session on its server. Return the outcome if the session has certainly not begun."""
-    if denial := exec_policy.consent(ctx.state.document, session.site).denial(session.need):
+    if denial := exec_policy.site_permissions(ctx.state.document, session.site).denial_reason(session.need):
         return _Outcome(exec_messages.FORBIDDEN, detail=denial)
     try:
         visibility.check_may_act(ctx, session.caller.person, session.server, session.role)

@@ -35,7 +35,7 @@ class _Task(NamedTuple):
 
     summary: str
     opening: transfer.Opening
-    need: exec_policy.Requirements = exec_policy.Requirements()
+    need: exec_policy.SessionNeeds = exec_policy.SessionNeeds()
     max_bytes: float = math.inf
 
 
@@ -61,7 +61,10 @@ async def targets(
     )
     if not selected:
         raise errors.NotFoundError("no server matches all the selectors")
-    online, consents = _online(ctx), {one: exec_policy.consent(document, sites[one]) for one in selected}
+    online, consents = (
+        _online(ctx),
+        {one: exec_policy.site_permissions(document, sites[one]) for one in selected},
+    )
     ids = {expected.name: server_id for server_id, expected in ctx.convergence.targets.items()}
     return remote.Targets(
         tuple(
@@ -140,7 +143,7 @@ async def start(
     task = _Task(
         summary,
         (operations.EXEC_RUN if needs_new_server else operations.EXEC_START, order),
-        exec_policy.Requirements(role=request.role),
+        exec_policy.SessionNeeds(role=request.role),
         math.inf if request.terminal or request.unlimited else limit_bytes,
     )
     return await _begin(ctx, caller, request, request.servers, task)
@@ -172,7 +175,7 @@ async def put_file(
     )
     summary = f"upload {request.name} to {place.role}:{request.path} ({request.size} bytes, sha256:{request.digest})"
     operation = operations.EXEC_PUT_PRIVATE if exec_messages.is_private(request.mode) else operations.EXEC_PUT
-    task = _Task(summary, (operation, order), exec_policy.Requirements(upload=True), 0)
+    task = _Task(summary, (operation, order), exec_policy.SessionNeeds(upload=True), 0)
     return await _begin(ctx, caller, request, (place.server,), task)
 
 
@@ -184,7 +187,7 @@ async def connect(
     task = _Task(
         f"forward port {request.port}",
         (operations.EXEC_CONNECT, order),
-        exec_policy.Requirements(port=request.port),
+        exec_policy.SessionNeeds(port=request.port),
     )
     return await _begin(ctx, caller, request, (request.server,), task)
 

@@ -157,6 +157,6 @@ def scheduled_roles(
             {role.name: (node.name, role) for node in topology.nodes(one, name) for role in node.roles}
             for one in (running, awaited)
         )
-        is_own = applications.membership(running.document, ctx.state.document, (application,))
+        is_own = applications.membership_predicate(running.document, ctx.state.document, (application,))
         result |= {role: after.get(role) != placed for role, placed in before.items() if is_own(placed[1])}
     return result

@@ -47,7 +47,7 @@ def check_may_act(
     else:
         reached = [] if server is None else list(expanded.by_server.get(server, ()))
     for placed in reached:
-        if admin_access.serves_every_site(expanded, placed):
+        if admin_access.is_system_wide_role(expanded, placed):
             subject = placed.name if role else f"{server} runs {placed.name}, which"
             raise errors.NotAllowedError(f"{subject} serves the whole system, but {limit}", hint=hint)
 

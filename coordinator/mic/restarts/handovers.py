@@ -54,7 +54,7 @@ def follower_restarts(
 
 
 def _standbys(expanded: expansion.Expanded, active: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:
-    return (one for one in active_references.instances(expanded, active) if one != active)
+    return (one for one in active_references.standby_instances(expanded, active) if one != active)
 
 
 def _following(expanded: expansion.Expanded, leaving: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:

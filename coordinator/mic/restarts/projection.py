@@ -129,7 +129,7 @@ def programs_of(
     sides = expansion.expand(before), expansion.expand(after)
     for change in difference.roles:
         old, new = (None if location is None else location.server for location in (change.old, change.new))
-        kept[change.role] = forecast.RELOAD if change.action is diff.Action.HOT else forecast.RESTART
+        kept[change.role] = forecast.RELOAD if change.action is diff.RoleAction.HOT else forecast.RESTART
         actions = {old: kept[change.role]} if old == new else {old: forecast.STOP, new: forecast.START}
         is_certain = not _depends_on_active_instance(change, *sides)
         for server, action in actions.items():

@@ -21,7 +21,7 @@ def servers_sharing_secret(
     ctx: context.RequestContext, difference: diff.Difference, *, has_stages: bool = True
 ) -> set[names.ServerName]:
     """Return the servers on which a change rotates a secret that another server of the same site uses too. In a rollout
-    with stages, a secret counts only if it `connects_programs`.
+    with stages, a secret counts only if it `needs_matching_versions`.
     """
     users: dict[tuple[names.SiteName, str], list[expansion.PlacedRole]] = {}
     active, rotated = ctx.state.expanded, set[tuple[names.SiteName, str]]()
@@ -38,7 +38,7 @@ def servers_sharing_secret(
     bound = (
         users[key]
         for key in rotated
-        if not has_stages or shared_secrets.connects_programs(users[key], active)
+        if not has_stages or shared_secrets.needs_matching_versions(users[key], active)
     )
     servers = ({role.server for role in roles if role.server} for roles in bound)
     return {server for group in servers if len(group) > 1 for server in group}

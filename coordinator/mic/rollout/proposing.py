@@ -115,7 +115,7 @@ async def _with_warnings(
 ) -> transition.Plan:
     """Add the warnings that depend on the history and on the servers' state."""
     if change.adopted is not None:
-        change_plan = transition.of_adoption(change_plan)
+        change_plan = transition.plan_adoption(change_plan)
     warnings = change_plan.warnings
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings += (

@@ -139,7 +139,7 @@ async def with_plan(
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
         page = await planning.run_in_thread_if_large(
-            planning.larger_document(ctx, document), rendering.plan_page, proposal.plan
+            planning.larger_document(ctx, document), rendering.render_plan_with_omissions, proposal.plan
         )
     return msgspec.structs.replace(
         response,

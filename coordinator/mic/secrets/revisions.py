@@ -27,7 +27,11 @@ class _Expansions:
 
 def active_pins(ctx: context.RequestContext) -> dict[str, secret_references.Reference]:
     """Return the version of each secret that the active revision uses."""
-    return secret_references.newest(ctx.state.expanded) if secret_references.may_be_in(ctx.state.body) else {}
+    return (
+        secret_references.newest_versions(ctx.state.expanded)
+        if secret_references.may_be_in(ctx.state.body)
+        else {}
+    )
 
 
 async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expanded | None:
@@ -140,7 +144,7 @@ async def live_references(ctx: context.RequestContext) -> dict[secret_references
     """Return the secret versions that the `live_documents` documents use, each with the names of the roles that use it."""
     roles: dict[secret_references.Reference, set[str]] = {}
     for document in await live_documents(ctx):
-        for reference, placed in secret_references.users(document):
+        for reference, placed in secret_references.references_with_roles(document):
             roles.setdefault(reference, set()).add(placed.name)
     return roles
 

@@ -29,7 +29,7 @@ async def on_activation(ctx: context.RequestContext, after: state.State) -> list
     use.
     """
     before = {} if after.expanded is ctx.state.expanded else revisions.active_pins(ctx)
-    unused = before.keys() - secret_references.newest(after.expanded).keys() if before else ()
+    unused = before.keys() - secret_references.newest_versions(after.expanded).keys() if before else ()
     stored = await records.load(ctx) if unused else {}
     return [
         records.put(msgspec.structs.replace(stored[name], current=before[name].version))

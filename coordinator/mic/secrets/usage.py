@@ -31,7 +31,7 @@ async def list_secrets(
         revisions.active_pins(ctx),
     )
     uses = collections.Counter(
-        reference.name for reference, _placed in secret_references.users(ctx.state.expanded)
+        reference.name for reference, _placed in secret_references.references_with_roles(ctx.state.expanded)
     )
     rows = []
     for name in sorted({*stored, *pins}):

@@ -91,7 +91,7 @@ def _find_admission(ctx: context.RequestContext, wanted: str) -> objects.Admissi
 
 def _check_not_coordinator(ctx: context.RequestContext, admission: objects.Admission) -> None:
     """Raise `RefusedError` if the coordinator runs on this server."""
-    coordinators = {parent.server for parent in topology.coordinator_parents(ctx.state.expanded)}
+    coordinators = {parent.server for parent in topology.master_site_coordinators(ctx.state.expanded)}
     if admission.server_id == ctx.deps.server_id or admission.name in coordinators:
         raise errors.RefusedError(
             f"cannot remove {admission.name}, because the coordinator runs on it",

@@ -70,7 +70,7 @@ async def create(
 
 def _coordinator_addresses(ctx: context.RequestContext, server: str) -> tuple[str, ...]:
     """Return the addresses at which a joining server reaches the coordinator's instances."""
-    result = topology.coordinators_of(ctx.state.expanded, names.ServerName(server))
+    result = topology.coordinators_for_server(ctx.state.expanded, names.ServerName(server))
     return tuple(format_address(parent.address, parent.port) for parent in result)
 
 

@@ -93,7 +93,7 @@ def coordinator_addresses(
     expanded: expansion.Expanded, site: names.SiteName | None = None
 ) -> tuple[objects.ParentAddress, ...]:
     """Return the addresses of the document's coordinators, for the membership record of a server at `site`."""
-    result = topology.coordinators_from(expanded, site)
+    result = topology.coordinators_for_site(expanded, site)
     return tuple(
         objects.ParentAddress(parent.server, parent.address, parent.port or limits.PORT_MIC)
         for parent in result

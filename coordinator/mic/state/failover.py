@@ -55,7 +55,7 @@ class FailoverState(msgspec.Struct):
         If `sites` is not None, only the groups at those sites are included.
         """
         return {
-            standby.title(name): reason
+            standby.display_name(name): reason
             for name, (site, reason) in sorted(self.limitations.items())
             if sites is None or (site is not None and site in sites)
         }

@@ -118,7 +118,7 @@ def _unreadable(
     ctx: context.RequestContext, expanded: expansion.Expanded, protocol: int
 ) -> dict[str, list[names.RoleName]]:
     result: dict[str, list[names.RoleName]] = {}
-    for use in versions.uses(expanded, ctx.catalogue, protocol):
+    for use in versions.newer_feature_uses(expanded, ctx.catalogue, protocol):
         result.setdefault(use.description, []).extend([use.role.name] if use.role else [])
     return result
 

@@ -34,7 +34,7 @@ async def create_token(
     converts = _is_unmanaged(ctx, name)
     installer = hashlib.sha256(await _script(ctx, reference, converts=converts)).hexdigest()
     made = await join.create(ctx, caller, request, str(reference), converts)
-    relays = [one for one in topology.ics(ctx.state.expanded, name) if converts or one.server != name]
+    relays = [one for one in topology.site_relays(ctx.state.expanded, name) if converts or one.server != name]
     places = (*(join.format_address(one.address, one.port) for one in relays), *made.at)
     return msgspec.structs.replace(made, at=places, installer=installer)
 

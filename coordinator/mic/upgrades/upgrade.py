@@ -53,7 +53,7 @@ async def upgrade(
         await _check(ctx, wanted.current)
         if arguments.refresh:
             wanted = wanted._replace(
-                refresh=release_labels.Refresh(
+                refresh=release_labels.WorkerRefreshRequest(
                     arguments.version, base_revision, stages.options_of(arguments).window
                 )
             )
@@ -81,7 +81,9 @@ async def _refresh(
     change: request.ChangeRequest,
     version: str,
 ) -> base.Applied:
-    refresh = release_labels.Refresh(version, ctx.state.version.revision, stages.options_of(arguments).window)
+    refresh = release_labels.WorkerRefreshRequest(
+        version, ctx.state.version.revision, stages.options_of(arguments).window
+    )
     servers = worker_refresh.due_roles(ctx, refresh)
     change = msgspec.structs.replace(change, options=stages.options_of(arguments), message=arguments.message)
     applied = await submit.submit(

@@ -1,6 +1,6 @@
 """Replaces the worker processes that an upgrade has left on the old version, by means of ordinary changes.
 
-A request is stored in the document (`release_labels.Refresh`). A change then labels the servers that have outdated worker
+A request is stored in the document (`release_labels.WorkerRefreshRequest`). A change then labels the servers that have outdated worker
 processes, which counts as a restart of their programs. An older agent would pass that change without a restart, so a
 server is labelled only after it has been upgraded. The coordinator therefore submits a further change when a server
 upgrades later, for example because its site was offline. Each request labels a server at most once.
@@ -38,7 +38,7 @@ class _Progress:
         """The request and the server of each automatic change, which is not repeated if an operator aborts it."""
 
 
-def due_roles(ctx: context.RequestContext, refresh: release_labels.Refresh) -> Due:
+def due_roles(ctx: context.RequestContext, refresh: release_labels.WorkerRefreshRequest) -> Due:
     """Return the programs and jobs in outdated worker processes, for each upgraded server that the request has not
     labelled. A server that waits to start another change is left out, because that change must keep its own window.
     """
@@ -63,7 +63,7 @@ def due_roles(ctx: context.RequestContext, refresh: release_labels.Refresh) -> D
 async def build_change(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
-    refresh: release_labels.Refresh,
+    refresh: release_labels.WorkerRefreshRequest,
     servers: Due,
 ) -> request.ChangeRequest:
     """Complete a change so that it stores a request and labels `servers`. The highest `keep` of any application applies."""

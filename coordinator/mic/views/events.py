@@ -122,7 +122,7 @@ async def diff_documents(
                 "source", kept_source.concatenate(old.texts), kept_source.concatenate(new.texts)
             )
             difference = msgspec.structs.replace(difference, settings=(change, *difference.settings))
-        return excerpt.difference(difference, full=request.full)
+        return excerpt.render_difference(difference, full=request.full)
 
     result = await plan.run_in_thread_if_large(max(old, new, key=lambda prepared: len(prepared.body)), render)
     return views.Differs(

@@ -31,7 +31,7 @@ def pending(
     """Return what must happen in a set before the server may go from the revision `current` to `wanted`, or None if
     the server may do so now.
     """
-    holder, standby_group = record.holder, standby.recorded_groups(wanted).get(record.name)
+    holder, standby_group = record.holder, standby.groups_by_identity(wanted).get(record.name)
     staying = (one for one in record.instances if standby.role_of(wanted, one) is not None)
     successors = tuple(staying) if standby_group is None else standby_group.instances
     if holder is None or not successors:

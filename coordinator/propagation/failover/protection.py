@@ -15,7 +15,7 @@ def describe(record: records.Record, view: succession.View, site: str) -> group_
     state, reason = _state(record, view)
     voters = record.settings.voters
     group = group_states.Group(
-        standby.title(record.name), state, reason, site,
+        standby.display_name(record.name), state, reason, site,
         voters=tuple(voter for voter in voters if voter != records.COORDINATOR),
         coordinator_votes=records.COORDINATOR in voters,
     )  # fmt: skip

@@ -45,7 +45,7 @@ class Reader:
         expanded = _expanded.get(digest)
         if expanded is None:
             read = model.decode if len(body) < LARGE_BYTES else model.decode_by_parts
-            expanded = expansion.expand(read(body), referring=references.in_body(body))
+            expanded = expansion.expand(read(body), referring=references.may_be_in_body(body))
         _expanded.pop(digest, None)
         _expanded[digest] = expanded
         while len(_expanded) > _KEPT:

@@ -50,7 +50,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     awaits_offline: bool = False
     """Whether the server also waits for replicas that are offline."""
     rearranged: tuple[names.ServerName, ...] = ()
-    """The servers whose replicas count only once they run the revision; see `replica_sets.is_rearranged`."""
+    """The servers whose replicas count only once they run the revision; see `replica_sets.is_placement_changing`."""
     counts_fallbacks: bool = False
     """Whether a replica that has failed with the change counts as ready if it serves with earlier parameters."""
     application: str = ""
@@ -130,7 +130,10 @@ class Permits:
         granted, rows = self._granted.setdefault(server, {}), _of_application(rows, request.application)
         for application in _concerned(granted, request):
             del granted[application]
-        own, is_unsure = rows(server), not request.has_waited and len(topology.ics(expanded, server)) > 1
+        own, is_unsure = (
+            rows(server),
+            not request.has_waited and len(topology.site_relays(expanded, server)) > 1,
+        )
         own_down = (
             None if own is None or own.ack is None else role_states.unready_roles(own.ack, is_untouched=True)
         )

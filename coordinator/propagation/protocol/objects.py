@@ -176,7 +176,7 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     time of day, but they still take turns.
     """
     keep: int = 0
-    """The number of replicas that must stay up while servers restart. `config.replica_sets.turns` derives the order
+    """The number of replicas that must stay up while servers restart. `config.replica_sets.restart_order` derives the order
     of the restarts from this number.
     """
     keep_per: str = ""

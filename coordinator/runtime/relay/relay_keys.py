@@ -82,13 +82,13 @@ class RelayKeys:
             return
         expanded = site_reader.read(body, own.content.name)
         self._site = own.content.site
-        if not published_keys.of_site(expanded.document, self._site):
+        if not published_keys.prefixes_for_site(expanded.document, self._site):
             self.follower.follow(None)
             return
         self._coordinators = server_state.coordinators(self._local_state, body)
         self._other_relays = tuple(
             events.Parent(relay.server, relay.address, relay.port)
-            for relay in topology.ics(expanded, own.content.name)
+            for relay in topology.site_relays(expanded, own.content.name)
             if relay.server != own.content.name
         )
         self.follower.follow(follower.Route(own, lambda: self._content().trust.content, self._parents))

@@ -100,7 +100,7 @@ class CoordinatorArtifacts:
 
     def _coordinators(self) -> tuple[topology.Parent, ...]:
         document = self._document()
-        return () if document is None else topology.coordinator_parents(document)
+        return () if document is None else topology.master_site_coordinators(document)
 
     def _route(self) -> download.Route:
         ctx = self._leader()

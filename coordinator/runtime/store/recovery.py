@@ -331,7 +331,7 @@ class _Search:
         """Return this server's coordinator role according to the newest configuration that has one."""
         for source in sorted(self.sources, key=lambda source: source.sort_key, reverse=True):
             expanded = authorization.Reader().read(source.content.digest, source.body)
-            for parent in () if expanded is None else topology.coordinator_parents(expanded):
+            for parent in () if expanded is None else topology.master_site_coordinators(expanded):
                 if parent.server == self.server:
                     return parent
         raise errors.NotFoundError(
@@ -467,7 +467,7 @@ def _query_targets(
     return [
         fleet_query.QueryTarget(agent.server, agent.address, agent.port)
         for site in sorted(document.structure)
-        for agent in topology.agents(document, site, own_site)
+        for agent in topology.reachable_agents(document, site, own_site)
         if agent.server != own_name
     ]
 

@@ -33,12 +33,14 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
     if result.is_moved:
         yield f"address   {result.server} moves to {result.address}; change the address in your document too"
-        if sites := networks.shadowing_sites(expanded.document, result.server):
+        if sites := networks.sites_with_address_overlap(expanded.document, result.server):
             yield (
                 f"warning   {result.address} seems to be in the private network of {wording.listing(sites)}, whose "
                 f"servers then cannot reach {result.server}; choose another address with --address"
             )
-    if result.server and all(one.server != result.server for one in topology.coordinator_parents(expanded)):
+    if result.server and all(
+        one.server != result.server for one in topology.master_site_coordinators(expanded)
+    ):
         yield f"warning   this revision does not run the coordinator on {result.server}"
     yield from _restart_lines(result, expanded)
     yield from _loss_lines(result)

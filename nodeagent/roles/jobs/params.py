@@ -94,7 +94,9 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
         if units.seconds(self.retry_delay) > SPREAD_MAX_S:
             raise ValueError(f"retry_delay is too long: {self.retry_delay} (limit 24h)")
         variables = {*self.environment, *(secret.environment or "" for secret in self.secrets.values())}
-        job_parameters.check(self.parameters, variables, is_scheduled=self.schedule is not None)
+        job_parameters.validate_declarations(
+            self.parameters, variables, is_scheduled=self.schedule is not None
+        )
 
 
 def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:

@@ -174,7 +174,9 @@ class LocalKeys:
         if any(placed.params.get("keys") for placed in expanded.by_server.get(own.content.name, ())):
             self.listed.set()
         place = topology.placement_of(expanded.document, own.content.name)
-        self._published = () if place is None else published_keys.of_site(expanded.document, place.site)
+        self._published = (
+            () if place is None else published_keys.prefixes_for_site(expanded.document, place.site)
+        )
         if not self._published:
             self._follower.follow(None)
             return
@@ -189,8 +191,8 @@ class LocalKeys:
         if uid not in self._granted:
             own, expanded = self._shell.admission, self._shell.expanded
             roles = () if own is None or expanded is None else expanded.by_server.get(own.name, ())
-            self._granted[uid] = published_keys.outermost(
-                published_keys.absolute(prefix)
+            self._granted[uid] = published_keys.drop_nested_prefixes(
+                published_keys.absolute_key(prefix)
                 for placed in roles
                 if placed.type in references.PROGRAMS
                 and placed.enabled

@@ -83,7 +83,7 @@ class LocalWrites:
         `TooLargeError`, and the errors of `Spool`.
         """
         _check_sizes(value, origin.id)
-        key, stored = published_keys.absolute(name), self._spool
+        key, stored = published_keys.absolute_key(name), self._spool
         if origin.id and kind != "send":
             raise errors.UsageError("only an outbox entry can have an ID")
         if kind == "send":
@@ -111,7 +111,9 @@ class LocalWrites:
                 raise errors.UsageError("every entry of a batch must have an ID")
             _check_sizes(value, sender_id)
         writes = [(value, log.Origin(sender_id)) for sender_id, value in entries]
-        return [result for result, _ in await self._append(published_keys.absolute(name), writes, allowed)]
+        return [
+            result for result, _ in await self._append(published_keys.absolute_key(name), writes, allowed)
+        ]
 
     async def _append(
         self, key: bytes, entries: Sequence[tuple[bytes, log.Origin]], allowed: tuple[bytes, ...]
@@ -140,7 +142,7 @@ class LocalWrites:
         """Serve `request` and the following requests of a connection, as long as `parse` finds an entry for the outbox
         `name` in them and the disk thread has no other work. Raises the errors of `write`.
         """
-        prefix = self._outbox_for(published_keys.absolute(name))
+        prefix = self._outbox_for(published_keys.absolute_key(name))
         listed = self._outboxes[prefix]
         _check_permission(prefix, allowed)
 
@@ -158,7 +160,7 @@ class LocalWrites:
 
     async def find(self, name: str, allowed: tuple[bytes, ...]) -> tuple[kv.LocalWrite, Callable[[], bool]]:
         """Like `write`, for the key of an entry that is already stored. Raises `UsageError` if there is no such entry."""
-        _check_permission(key := published_keys.absolute(name), allowed)
+        _check_permission(key := published_keys.absolute_key(name), allowed)
         await self._spool.load()
         position = log.parse_position(name.rpartition("/")[2])
         for one in self._spool.logs.values():

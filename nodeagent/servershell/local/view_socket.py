@@ -249,7 +249,7 @@ class LocalViewServer:
         if keys is None:
             raise errors.UsageError("this socket does not serve published keys")
         selection = local_keys.Selection(
-            published_keys.absolute(request.key),
+            published_keys.absolute_key(request.key),
             request.prefix,
             lambda: (b"",) if uid is None else keys.granted_prefixes(uid),
         )

@@ -51,7 +51,7 @@ class ExecPolicy(NamedTuple):
 
     server: str
     site: str
-    consent: exec_policy.Consent
+    consent: exec_policy.SiteExecPermissions
     roles: Mapping[str, str]
     """The roles whose files may be copied, each with its identity. Tiercast's own roles keep keys in
     their directories.
@@ -74,7 +74,11 @@ class ExecPolicyReader:
         if self._read_for != (digest, own):
             expanded = site_reader.read(body, own.name, own.site)
             site = topology.site_by_server(expanded.document).get(own.name)
-            consent = exec_policy.Consent() if site is None else exec_policy.consent(expanded.document, site)
+            consent = (
+                exec_policy.SiteExecPermissions()
+                if site is None
+                else exec_policy.site_permissions(expanded.document, site)
+            )
             placed = expanded.by_server.get(own.name, ())
             roles: dict[str, str] = {
                 one.name: one.identity for one in placed if one.type not in model.CORE_TYPES
@@ -141,7 +145,7 @@ class ExecRequests:
 
     async def issue_ticket(self, _request: None) -> str:
         """Issue the ticket for one session."""
-        self._check_permitted(exec_policy.Requirements())
+        self._check_permitted(exec_policy.SessionNeeds())
         ticket = self._random.token(16)
         self._tickets[ticket] = anyio.current_time()
         if len(self._tickets) > TICKETS:
@@ -150,7 +154,7 @@ class ExecRequests:
 
     async def start(self, order: exec_orders.Start) -> None:
         """Start a command."""
-        need = exec_policy.Requirements(role=order.role)
+        need = exec_policy.SessionNeeds(role=order.role)
         terms = self._admit(order.ticket, need)
         try:
             setting = self._command_template(terms, order.role)
@@ -174,7 +178,7 @@ class ExecRequests:
 
     async def open(self, order: exec_orders.Open) -> None:
         """Open a file."""
-        need = exec_policy.Requirements()
+        need = exec_policy.SessionNeeds()
         terms = self._admit(order.ticket, need)
         directory = self._state_directory(terms, order.role)
         file = exec_file.File(await anyio.to_thread.run_sync(exec_file.open_within, directory, order.path))
@@ -183,7 +187,7 @@ class ExecRequests:
 
     async def put(self, order: exec_orders.Put) -> None:
         """Begin or resume an upload. An earlier session for the same upload is stopped."""
-        need, folder = exec_policy.Requirements(upload=True), self._layout.root / UPLOADS
+        need, folder = exec_policy.SessionNeeds(upload=True), self._layout.root / UPLOADS
         terms = self._admit(order.ticket, need)
         upload = exec_upload.Upload(order, self._state_directory(terms, order.role), folder)
         async with self._opening_upload:
@@ -203,7 +207,7 @@ class ExecRequests:
 
     async def connect(self, order: exec_orders.Connect) -> None:
         """Connect to a port of this server."""
-        need = exec_policy.Requirements(port=order.port)
+        need = exec_policy.SessionNeeds(port=order.port)
         terms = self._admit(order.ticket, need)
         addresses = machine_addresses.ipv4() if model.AUTO in terms.addresses else ()
         connected = await exec_port.connect((*terms.addresses, *addresses), order.port)
@@ -231,7 +235,7 @@ class ExecRequests:
         session = self._session(order.ticket)
         return session.send_keystrokes(order) if isinstance(session, exec_command.Command) else 0
 
-    def _check_permitted(self, need: exec_policy.Requirements) -> ExecPolicy:
+    def _check_permitted(self, need: exec_policy.SessionNeeds) -> ExecPolicy:
         terms = self._terms()
         if os.path.lexists(self._layout.root / FORBIDDING_FILE):
             reason = f"the server's owner has created the file {FORBIDDING_FILE} in its data directory"
@@ -240,11 +244,11 @@ class ExecRequests:
             raise operations.RejectedError(
                 exec_messages.FORBIDDEN, "the server's revision has no `exec` for its site"
             )
-        if denial := terms.consent.denial(need):
+        if denial := terms.consent.denial_reason(need):
             raise operations.RejectedError(exec_messages.FORBIDDEN, f"in the server's revision, {denial}")
         return terms
 
-    def _admit(self, ticket: str, need: exec_policy.Requirements) -> ExecPolicy:
+    def _admit(self, ticket: str, need: exec_policy.SessionNeeds) -> ExecPolicy:
         issued = self._tickets.pop(ticket, None)
         if issued is None or anyio.current_time() - issued > limits.EXEC_ORDER_S or self._tasks is None:
             raise operations.RejectedError(exec_messages.NOT_STARTED)
@@ -272,7 +276,7 @@ class ExecRequests:
         ticket: str,
         session: _Session,
         terms: ExecPolicy,
-        need: exec_policy.Requirements,
+        need: exec_policy.SessionNeeds,
         run: Callable[[], Coroutine[None, None, None]],
     ) -> None:
         assert self._tasks is not None
@@ -280,7 +284,7 @@ class ExecRequests:
         self._tasks.start_soon(run)
         self._tasks.start_soon(self._watch, ticket, session, terms.consent.user, need)
 
-    async def _watch(self, ticket: str, session: _Session, user: str, need: exec_policy.Requirements) -> None:
+    async def _watch(self, ticket: str, session: _Session, user: str, need: exec_policy.SessionNeeds) -> None:
         """Stop a session when its permission is withdrawn, and forget it when the coordinator has fallen silent."""
         while ticket in self._sessions:
             if anyio.current_time() - self._last_contact[ticket] > limits.EXEC_SILENT_S:

@@ -81,7 +81,7 @@ class Guard:
                 self.reason = _describe(record, departure, naming.Names.from_revision(old))
         # A restored coordinator has not compared its revision with the one that runs here.
         is_restored = wanted.version.generation != current.version.generation
-        if is_restored and not self.reason and (risk := data_sets.risk_on(own.name, old, new)):
+        if is_restored and not self.reason and (risk := data_sets.describe_data_risk_on(own.name, old, new)):
             self.reason = f"{risk}; apply a document that keeps this data, or override the rule"
         if self.reason:
             self.revision, self.deadline = wanted.version.revision, now + CHECK_S
@@ -94,7 +94,7 @@ class Guard:
 
 def _describe(record: records.Record, departure: departures.Departure, current: naming.Names) -> str:
     record = current.record(record)
-    title, successors = standby.title(record.name), [current.instance(one) for one in departure.heirs]
+    title, successors = standby.display_name(record.name), [current.instance(one) for one in departure.heirs]
     if departure.is_last:
         return f"the voters of {title} must first agree that {record.holder} keeps the data"
     if record.holder in successors:

@@ -161,19 +161,19 @@ def _in_turn(
     if not owed.period and not others:
         return planned  # without a window, the coordinator queues the servers of different sites in advance
     whole = switch.document_for_counting(owed.keep_per)
-    turns = replica_sets.turns(whole, owed.keep, owed.keep_per, restart_policy.promoted)
+    turns = replica_sets.restart_order(whole, owed.keep, owed.keep_per, restart_policy.promoted)
     turn = turns.get(server, 0)
     earlier = tuple(sorted((one for one in others if turns[one] < turn), key=lambda one: (turns[one], one)))
     rearranged, is_rearranged = _role_move_order(switch, others, sets)
     if is_rearranged:  # these servers go before all turns
         earlier = rearranged
-    needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(
+    needs_clearance = bool(owed.period and turn) and not replica_sets.ReplicaDistribution(
         whole, restart_policy.promoted
     ).is_local(server, sets, owed.keep, owed.keep_per)
     local_turn = (
         len(earlier) if is_rearranged else len({turns[other] for other in earlier}) + bool(rearranged)
     )
-    relays = tuple((relay.address, relay.port) for relay in topology.ics(switch.current, server))
+    relays = tuple((relay.address, relay.port) for relay in topology.site_relays(switch.current, server))
     planned = msgspec.structs.replace(
         planned,
         turn=turn if needs_clearance else local_turn,
@@ -211,7 +211,7 @@ def _role_move_order(
     """Return the servers that precede this one because roles move, and whether roles move to or from this one."""
     own, current, wanted = switch.own.name, switch.current, switch.wanted
     found = sorted(
-        (one for one in (own, *others) if replica_sets.is_rearranged(current, wanted, one, sets)),
+        (one for one in (own, *others) if replica_sets.is_placement_changing(current, wanted, one, sets)),
         key=lambda one: (replica_sets.move_rank(current, wanted, one), one),
     )
     return (tuple(found[: found.index(own)]), True) if own in found else (tuple(found), False)
@@ -266,6 +266,6 @@ def _permit_request(
     keep = replica_sets.min_available(("", own.site), owed.keep, owed.keep_per)
     if owed.keep_per == replica_sets.SYSTEM:  # the site must supply the replicas that the other sites lack
         whole = switch.document_for_counting(owed.keep_per)
-        keep -= min(replica_sets.at_other_sites(whole, own.site, name) for _, name in shared)
+        keep -= min(replica_sets.count_at_other_sites(whole, own.site, name) for _, name in shared)
     pointer = switch.pointer
     return restart_permits.Request(pointer.revision, pointer.digest, keep, shared) if keep > 0 else None

@@ -20,7 +20,7 @@ Checks = tuple[tuple[names.RoleName, float], ...]
 
 def checks(current: expansion.Expanded, roles: Iterable[names.RoleName]) -> Checks:
     """Return the checks of those `roles` that have `restart_when` in the running document."""
-    limits_s = ((role, replica_sets.postpones_s(current.roles[role])) for role in roles)
+    limits_s = ((role, replica_sets.max_postponement_s(current.roles[role])) for role in roles)
     return tuple((role, seconds) for role, seconds in limits_s if seconds)
 
 

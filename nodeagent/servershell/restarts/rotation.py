@@ -66,9 +66,9 @@ def for_switch(
     """
     secrets, partners, is_provider = list[Secret](), dict[names.ServerName, str](), False
     for shared in shared_secrets.rotated_secrets(current, wanted, server):
-        if not (binds_replicas or shared_secrets.connects_programs(shared.users, wanted)):
+        if not (binds_replicas or shared_secrets.needs_matching_versions(shared.users, wanted)):
             continue
-        providers = shared_secrets.providers(shared, current, wanted, promoted)
+        providers = shared_secrets.serving_users(shared, current, wanted, promoted)
         is_provider = is_provider or any(role.server == server for role in providers)
         first = {role.server for role in providers if role.server} - {server}
         targets = first.union(sorted(shared.servers - first - {server})[:PARTNERS])

@@ -306,7 +306,7 @@ class Failover:
         on_site = expanded.document.structure.get(roles[0].site, {}) if roles and roles[0].site else {}
         servers = {
             name: [one.server for one in standby_group.instances]
-            for name, standby_group in standby.recorded_groups(expanded).items()
+            for name, standby_group in standby.groups_by_identity(expanded).items()
             if name in subjects and standby_group.lease_s and standby_group.site == roles[0].site
         }
         # The servers of a set may run another revision, and a program may have fallen back to other references.
@@ -398,7 +398,7 @@ def _site(expanded: expansion.Expanded, server: names.ServerName) -> site.Site:
         if server in servers and any(one.lease for other in servers for one in expanded.by_server[other]):
             addresses = {other: expansion.control_address(document.servers[other]) for other in servers}
             standby_groups = {
-                title: one for title, one in standby.recorded_groups(expanded).items() if one.site == name
+                title: one for title, one in standby.groups_by_identity(expanded).items() if one.site == name
             }
             return site.Site(name, addresses, standby_groups)
     return site.Site()

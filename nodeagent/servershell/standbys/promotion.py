@@ -62,7 +62,7 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
         return Response(fence=record.fence, is_active=is_active, is_chosen=True)
     if refusal := _refusal(participant, instance, view):
         return Response(
-            refusal, f"run `tiercast switchover {standby.title(record.name)}` through the coordinator"
+            refusal, f"run `tiercast switchover {standby.display_name(record.name)}` through the coordinator"
         )
     if request.fence is not None:
         own.intents[participant.record.name] = succession.Intent(

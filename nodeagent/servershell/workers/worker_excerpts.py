@@ -31,7 +31,7 @@ class Excerpts:
         core_types = () if node is None else {placed.type for placed in node.roles} & set(model.CORE_TYPES)
         if site is None or node is None or core_params.MIC in core_types or core_params.WS in core_types:
             return None
-        encoded = model.canonical(site.document if core_types else excerpts.of_worker(site, node))
+        encoded = model.canonical(site.document if core_types else excerpts.excerpt_for_worker(site, node))
         return encoded if len(encoded) <= limits.CHUNK_BYTES else None
 
     def unknown_keys(self, digest: names.Digest, protocol: int) -> tuple[str, ...]:
@@ -45,5 +45,7 @@ class Excerpts:
             self._unknown_keys = {
                 key: keys for key, keys in self._unknown_keys.items() if key[0] in self._bodies
             }
-            self._unknown_keys[digest, protocol] = document_keys.unknown_keys(model.decode(body), protocol)
+            self._unknown_keys[digest, protocol] = document_keys.keys_newer_than_protocol(
+                model.decode(body), protocol
+            )
         return self._unknown_keys[digest, protocol]

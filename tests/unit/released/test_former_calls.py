@@ -78,7 +78,7 @@ async def test_the_policies_of_an_undo_and_of_site_windows_are_policies():
     other = branches.document(
         "v3", change=lambda plain: plain["sites"]["a"]["labels"].update({"tiercast.window": WINDOW})
     )
-    difference = diff.between(ctx.state.expanded, expansion.expand(other), ctx.catalogue)
+    difference = diff.compare_expanded(ctx.state.expanded, expansion.expand(other), ctx.catalogue)
     with_site_windows = released("mic.rollout.conditions:with_site_windows")
     assert with_site_windows(ctx, Policy(), other, difference).from_document
     assert with_site_windows(ctx, Policy(), document, difference) == Policy()

@@ -35,7 +35,7 @@ def explain(role: str, files: tuple[str, ...], form: str) -> int:
     traced = defaults.compile_traced(console, sources.read(files) if files else _active_files(console), None)
     if traced.reading.document is None:
         raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
-    result = explanation.of_role(traced, role)
+    result = explanation.explain_role(traced, role)
     structured = printing.format_structured(form, msgspec.json.encode(result))
     console.say("\n".join(_lines(result)) if structured is None else structured)
     return exits.Exit.OK

@@ -43,16 +43,18 @@ def show(
         _with_application_section(origin, source, application) if application else sources.read(tuple(source))
     )
     target = reading.check(files, catalogue, defaults.compile_target_system(shown, model.canonical(old)))
-    new = identities.carry_over(expansion.expand(old), expansion.expand(_require_valid_document(target)))
+    new = identities.carry_over_identities(
+        expansion.expand(old), expansion.expand(_require_valid_document(target))
+    )
     new = equivalence.preserve_notation(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
-    change_plan = transition.plan([transition.LiveDocument(None, old)], new, catalogue, today=today)
+    change_plan = transition.plan([transition.DocumentInUse(None, old)], new, catalogue, today=today)
     migration = (
         offline.plan_migration(old, new, catalogue, today) if change_plan.verdict == "refused" else None
     )
     if migration is not None and migration.refusals:
         change_plan, migration = offline.update_refusals(change_plan, migration), None
-    data = excerpt.of_plan(change_plan, rendering.UNBOUNDED)
+    data = excerpt.encode_plan_json(change_plan, rendering.UNBOUNDED)
     if migration is not None:
         listed = listed_steps.to_api_steps(migration, full=True)
         data = msgspec.Raw(msgspec.json.encode({**msgspec.json.decode(data), "steps": listed}))
@@ -61,9 +63,9 @@ def show(
         shown.say(structured)
         return change_plan.verdict if migration is None else STEPS
     page = (
-        rendering.plan_page(change_plan, full=not again)
+        rendering.render_plan_with_omissions(change_plan, full=not again)
         if migration is None
-        else migration_rendering.page(migration, full=not again)
+        else migration_rendering.render_migration(migration, full=not again)
     )
     plan_text.print_plan(shown, page.text, page.left_out, again)
     if migration is not None:

@@ -84,7 +84,7 @@ class _PlanRemovals(msgspec.Struct, frozen=True):
     """The parts of a plan that list what the change removes and renames. An older coordinator does not report them."""
 
     removals: removal_guard.Removals = removal_guard.Removals()
-    renames: tuple[identities.Rename, ...] = ()
+    renames: tuple[identities.InferredRename, ...] = ()
 
 
 def confirm_plan(

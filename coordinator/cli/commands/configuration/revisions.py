@@ -145,7 +145,7 @@ def show(revision: str, form: str, *, document: bool) -> int:
             view.draft.draft if view.draft else str(view.revision.version.revision) if view.revision else ""
         )
     elif document:
-        console.raw(notation.stream([(file.name, file.text) for file in view.files]))
+        console.raw(notation.join_yaml_files([(file.name, file.text) for file in view.files]))
     elif view.draft is not None:
         console.say_coloured(_format_draft(view.draft))
     elif view.revision is None:

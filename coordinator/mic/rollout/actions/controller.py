@@ -268,7 +268,7 @@ async def _as_author(ctx: context.RequestContext, record: Record) -> context.Cal
     return context.Caller(record.author, "staged rollout", base.Verb.APPLY, record.request, trace=cause)
 
 
-async def _run_action(ctx: context.RequestContext, migration: str, action: kinds.Action) -> float:
+async def _run_action(ctx: context.RequestContext, migration: str, action: kinds.NonDocumentStep) -> float:
     """Run an action of a migration. The write lock is not held during the action, so that other requests can
     continue.
     """
@@ -292,7 +292,7 @@ async def _count_action(ctx: context.RequestContext, record: Record) -> None:
     ctx.component(_Action).migration = ""
 
 
-def _show_action(ctx: context.RequestContext, action: kinds.Action, status: str) -> None:
+def _show_action(ctx: context.RequestContext, action: kinds.NonDocumentStep, status: str) -> None:
     gates = (kinds.Precondition(action.text, closed=status),)
     _publish_wait_reason(
         ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates)

@@ -240,7 +240,7 @@ def _coupled_servers(
 ) -> tuple[set[names.ServerName], set[names.ServerName]]:
     """Return the servers that must start a change at the same moment, and those that must start it in the same window."""
     simultaneous = changed_servers(freezes.indivisible_changes(ctx, difference))
-    moves = [one for one in difference.roles if one.action is diff.Action.MOVE and not policy.kind]
+    moves = [one for one in difference.roles if one.action is diff.RoleAction.MOVE and not policy.kind]
     return simultaneous, simultaneous | _following_moves(ctx, difference, moves)
 
 
@@ -267,7 +267,7 @@ def _with_changed_coordinator(
     return servers - {
         one.old.server
         for one in difference.roles
-        if one.old and one.action is diff.Action.RESTART and roles[one.role].type not in model.CORE_TYPES
+        if one.old and one.action is diff.RoleAction.RESTART and roles[one.role].type not in model.CORE_TYPES
     }
 
 
@@ -329,7 +329,7 @@ def postponing_servers(ctx: context.RequestContext, difference: diff.Difference)
     return {
         change.old.server
         for change in (difference.roles if postponing else ())
-        if change.role in postponing and change.old and change.action is not diff.Action.HOT
+        if change.role in postponing and change.old and change.action is not diff.RoleAction.HOT
     }
 
 

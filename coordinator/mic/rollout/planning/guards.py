@@ -163,7 +163,7 @@ def _no_application_in_progress(ctx: context.RequestContext, proposal: request.P
             is_allowed = record.is_replaceable or change.is_rollback
         else:
             own = application_changes.restrict_difference(proposal.plan.difference, (name,), *documents)
-            only_adds = all(one.action is diff.Action.START for one in own.roles)
+            only_adds = all(one.action is diff.RoleAction.START for one in own.roles)
             is_allowed = record.is_replaceable or only_adds or change.options.urgent or change.is_rollback
         if not is_allowed:
             error = conflict(record, ", and this change needs a joint release with that application")

@@ -207,7 +207,7 @@ class Observer:
         if migration is None or documents is None:
             return steps.Done()
         access, index = ctx.component(admin_access.EndpointUsage), view.index
-        is_followed = admin_endpoints.is_waited_for(ctx.rollout_progress.waiting.gates)
+        is_followed = admin_endpoints.waits_for_clients(ctx.rollout_progress.waiting.gates)
         situation = (
             migration,
             ctx.state.version,

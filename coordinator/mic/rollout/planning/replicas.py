@@ -35,7 +35,7 @@ def restarts(
     sharing = rotations.servers_sharing_secret(ctx, difference)
     for change in difference.roles:
         if (
-            change.action in {diff.Action.RESTART, diff.Action.STOP}
+            change.action in {diff.RoleAction.RESTART, diff.RoleAction.STOP}
             and change.old is not None
             and change.old.server in admissions
             and change.old.server not in sharing

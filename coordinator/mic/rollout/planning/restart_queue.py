@@ -243,7 +243,7 @@ class _Round:
         }
         for server in opening:  # their reports may still be on the way
             self._spend(server)
-        layout = replica_sets.Layout(self._state.expanded, self._restart_policy.promoted)
+        layout = replica_sets.ReplicaDistribution(self._state.expanded, self._restart_policy.promoted)
         unfinished = {
             self._view.targets[server].name
             for server in self._due | opening
@@ -262,7 +262,9 @@ class _Round:
             and isinstance(self._verdict(server), restart_gate.Go)
         }
 
-    def _needs_clearance(self, restart: restart_gate.Restart, layout: replica_sets.Layout) -> bool:
+    def _needs_clearance(
+        self, restart: restart_gate.Restart, layout: replica_sets.ReplicaDistribution
+    ) -> bool:
         owed, sets = restart.conditions, {name for _, name in restart.stops}
         return restart.site in self._unseen or bool(
             owed.period and not layout.is_local(restart.server, sets, owed.keep, owed.keep_per)
@@ -281,7 +283,7 @@ def _unseen_sites(view: convergence.Convergence, expanded: expansion.Expanded) -
     for server, entry in view.targets.items():
         facts = view.facts[server]
         is_older = facts.ack is not None and facts.ack.speaks < QUEUED_SINCE
-        if is_older or (entry.site not in links and not topology.ics(expanded, entry.name)):
+        if is_older or (entry.site not in links and not topology.site_relays(expanded, entry.name)):
             unseen.add(entry.site)
         links.setdefault(entry.site, set()).update(facts.links)
     return unseen | {site for site, used in links.items() if len(used) > 1}
@@ -296,7 +298,7 @@ async def _changing(
     wanted = await expanded_revision(ctx, state, restart.revision)
     stops = replica_sets.changing_roles(current, wanted, name)
     if ctx.applications:
-        is_own = applications.membership(current.document, state.document, ctx.applications)
+        is_own = applications.membership_predicate(current.document, state.document, ctx.applications)
         stops = tuple(stop for stop in stops if is_own(current.roles[stop[0]]))
     vacated = {replica_set for role, replica_set in stops if role not in wanted.roles}
     added = (role for role in wanted.by_server.get(name, ()) if vacated and role.name not in current.roles)

@@ -219,7 +219,7 @@ def migration_warnings(
     before, lenient = ctx.state.document, msgspec.structs.replace(policy, lenient=True)
     for number, step in enumerate(way if policy.stages else (), 1):
         roles = () if step.plan is None else step.plan.difference.roles
-        if step.plan and any(one.action in {diff.Action.RESTART, diff.Action.HOT} for one in roles):
+        if step.plan and any(one.action in {diff.RoleAction.RESTART, diff.RoleAction.HOT} for one in roles):
             if obstacle := _obstacle_to_stages(
                 before, step.document, step.plan.difference, is_migration=True
             ):
@@ -255,13 +255,13 @@ def _obstacle_to_stages(
     running_sites = {*before.values(), *(site for server, site in after.items() if server in before)}
     for change in difference.roles:
         role_type = "" if change.placed is None else change.placed.type
-        if change.action is diff.Action.MOVE:
+        if change.action is diff.RoleAction.MOVE:
             return f"{change.role} moves to another server, so it would run twice or not at all between two stages"
         if role_type == core_params.MIC:
             return f"{change.role} is a coordinator, and all coordinators must run the same revision"
         needs_admission = role_type == core_params.IC or (is_migration and role_type in model.CORE_TYPES)
         is_at_running_site = change.new is not None and change.new.site in running_sites
-        if change.action is diff.Action.START and needs_admission and is_at_running_site:
+        if change.action is diff.RoleAction.START and needs_admission and is_at_running_site:
             return f"{change.role} is a new {role_type}, which cannot connect before the revision is active"
     if is_migration and any(after.get(server) != site for server, site in before.items()):
         return "a server is removed from its site or moves to another site"

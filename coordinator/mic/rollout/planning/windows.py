@@ -178,7 +178,7 @@ def check_system_wide(ctx: context.RequestContext, proposal: request.Proposal) -
         return
     for name, own in proposal.document.document.applications.items():
         roles = application_changes.restrict_difference(proposal.plan.difference, (name,), *documents).roles
-        if own.window and any(one.action is not diff.Action.START for one in roles):
+        if own.window and any(one.action is not diff.RoleAction.START for one in roles):
             raise errors.RefusedError(
                 f"the change concerns the whole system, so it cannot wait for the window of the application {name}",
                 hint=f"pass --window '{own.window}' to let the whole change wait, or --now at a suitable time",
@@ -228,22 +228,22 @@ def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Itera
     difference, active = proposal.plan.difference, ctx.state.expanded
     wanted = proposal.document.document
     own = (wanted.applications.get(name) for name in proposal.applications)
-    has_moves = bool(difference.count(diff.Action.MOVE))
+    has_moves = bool(difference.count(diff.RoleAction.MOVE))
     if has_moves and proposal.policy.from_document and len({one.window if one else "" for one in own}) > 1:
         yield "a role moves, and the applications that the change concerns have different windows"
     for change in difference.roles:
         if (
             change.placed or active.roles[change.role]
-        ).type == core_params.MIC and change.action is not diff.Action.HOT:
+        ).type == core_params.MIC and change.action is not diff.RoleAction.HOT:
             yield f"{change.role} is a coordinator"
         if change.old is None or change.new is None or change.old.server == change.new.server:
             continue
         old_zone = rollout_settings.zone_name(active.document, change.old.site)
         if old_zone != rollout_settings.zone_name(proposal.document.document, change.new.site):
-            if change.action is diff.Action.MOVE:
+            if change.action is diff.RoleAction.MOVE:
                 yield f"{change.role} moves to another time zone, so it would run twice or not at all for hours"
         elif (
-            change.action is diff.Action.MOVE
+            change.action is diff.RoleAction.MOVE
             and proposal.policy.from_document
             and (
                 maintenance_windows.of_site(

@@ -53,7 +53,7 @@ async def undone_conditions(
 def _own_nodes(
     ctx: context.RequestContext, expanded: expansion.Expanded, server: names.ServerName
 ) -> list[topology.Node]:
-    is_own = applications.membership(expanded.document, ctx.state.document, ctx.applications)
+    is_own = applications.membership_predicate(expanded.document, ctx.state.document, ctx.applications)
     nodes = topology.nodes(expanded, server)
     return [node for node in nodes if not ctx.applications or any(map(is_own, node.roles))]
 

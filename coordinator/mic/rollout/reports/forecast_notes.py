@@ -119,7 +119,9 @@ def _busy(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> I
     postponing, facts = replica_sets.postponing_roles(ctx.state.document), ctx.convergence.facts
     asking = [one for one in found if one.asks_programs and not postponing.isdisjoint(one.stopped)]
     roles: set[names.RoleName] = {role for one in asking for role in one.stopped if role in postponing}
-    longest_s = max((replica_sets.postpones_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0)
+    longest_s = max(
+        (replica_sets.max_postponement_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0
+    )
     message = f"programs on these servers can postpone their restart for up to {durations.format_duration(longest_s)}"
     yield from _note(BUSY, f"{message} (restart_when)", asking)
     busy = (

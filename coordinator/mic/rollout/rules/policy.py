@@ -232,7 +232,9 @@ def keep_of(document: model.Document, *, implied: bool = True) -> objects.Keep:
     section = rollout_settings.of_document(document)
     if section == _DEFAULTS and document.rollout is None:
         return objects.Keep()
-    if rollout_settings.only_watches(section) and not (implied or rollout_settings.states_keep(document)):
+    if rollout_settings.has_only_auto_revert(section) and not (
+        implied or rollout_settings.has_explicit_keep(document)
+    ):
         return objects.Keep()
     return objects.Keep(section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else ""))
 

@@ -137,7 +137,12 @@ async def transplant_change(
     common, origin = change
     sections = {*moved, SHARED} if with_shared else set(moved) - {SHARED}
     flat = await plan.run_in_thread_if_large(
-        onto, application_parts.compose, onto.document, origin.document, moved, with_shared=with_shared
+        onto,
+        application_parts.merge_applications,
+        onto.document,
+        origin.document,
+        moved,
+        with_shared=with_shared,
     )
     is_upgrade = with_shared and release_labels.of_document(origin.document) != release_labels.of_document(
         common.document
@@ -236,8 +241,8 @@ async def without_release(
 
 def _with_other_secrets(old: model.Document, new: model.Document) -> frozenset[str]:
     """Return the applications that use a secret whose version differs between two documents."""
-    before = secret_references.newest(expansion.expand(old))
-    users = secret_references.users(expansion.expand(new))
+    before = secret_references.newest_versions(expansion.expand(old))
+    users = secret_references.references_with_roles(expansion.expand(new))
     return frozenset(
         applications.of_role(new, role.name) for used, role in users if before.get(used.name, used) != used
     )

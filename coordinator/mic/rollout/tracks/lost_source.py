@@ -72,7 +72,7 @@ async def _with_roles_of(
     ctx: context.RequestContext, active: _Prepared, origin: _Prepared, application: str
 ) -> _Prepared:
     flat = await plan.run_in_thread_if_large(
-        active, application_parts.compose, active.document, origin.document, (application,)
+        active, application_parts.merge_applications, active.document, origin.document, (application,)
     )
     return await composition.validate_combination(ctx, flat, ())
 

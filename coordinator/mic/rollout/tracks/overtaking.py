@@ -103,7 +103,7 @@ def _only_adds(
     New roles on servers that are in service get their own rollout if the one in progress can make way for it. They
     must get one if their stages would let one site try them before another.
     """
-    if any(change.action is not diff.Action.START for change in difference.roles):
+    if any(change.action is not diff.RoleAction.START for change in difference.roles):
         return False
     in_service = ctx.state.expanded.by_server
     sites = {one.new.site for one in difference.roles if one.new and in_service.get(one.new.server)}
@@ -305,7 +305,7 @@ async def _check_secrets(ctx: context.RequestContext, record: Record, document: 
         return
     stored, active = await secret_records.load(ctx), revisions.active_pins(ctx)
     wanted = await plan.run_in_thread_if_large(
-        document, secret_references.newest, expansion.expand(document.document)
+        document, secret_references.newest_versions, expansion.expand(document.document)
     )
     earlier = {name: one.pin for name, one in wanted.items() if active.get(name) != one}
     if lost := sorted(

@@ -46,7 +46,7 @@ class _Group(msgspec.Struct, frozen=True):
     @property
     def only_adds(self) -> bool:
         roles = self.difference.roles
-        return bool(self.difference.servers) and all(one.action is diff.Action.START for one in roles)
+        return bool(self.difference.servers) and all(one.action is diff.RoleAction.START for one in roles)
 
 
 async def parts(
@@ -116,7 +116,7 @@ def joint_warnings(
 ) -> Iterable[transition.RuleWarning]:
     """Yield a warning if a change alters running roles, and ties several applications together until it has ended."""
     names = change.applications or tracks.application_names(ctx.root.state)
-    if len(names) > 1 and any(one.action is not diff.Action.START for one in planned.difference.roles):
+    if len(names) > 1 and any(one.action is not diff.RoleAction.START for one in planned.difference.roles):
         cause = "they share a value, a port or a placement that changes"
         if not change.applications:
             cause = "a migration, --confirm, --prepare and an adoption concern the whole system"
@@ -305,7 +305,7 @@ async def _follows_joint(
     if record.is_replaceable or (change.options.urgent and not change.options.replace):
         return False
     scope = await scopes.of_revision(tracks.view(ctx, application), record.own_revision)
-    return scope is None or any(one.action is not diff.Action.START for one in scope.difference.roles)
+    return scope is None or any(one.action is not diff.RoleAction.START for one in scope.difference.roles)
 
 
 # --- a request for one application ------------------------------------------------------------------------------------

@@ -48,7 +48,7 @@ class Scope:
         return tuple(sorted({change.template or change.role for change in self.difference.roles}))
 
     @functools.cached_property
-    def _changed_servers(self) -> Mapping[str, diff.ItemChange]:
+    def _changed_servers(self) -> Mapping[str, diff.SiteOrServerChange]:
         return {item.name: item for item in self.difference.servers}
 
     def causes(
@@ -127,7 +127,7 @@ def _value_at(value: object, path: str) -> object:
     return next((found for found in inner if found is not None), None)
 
 
-def _keeps_server(active: expansion.Expanded, item: diff.ItemChange) -> bool:
+def _keeps_server(active: expansion.Expanded, item: diff.SiteOrServerChange) -> bool:
     version = release_labels.version(release_labels.current(active.document)) or None
     if any(change.path == "tiercast" and change.new != version for change in item.changes):
         return False
@@ -146,7 +146,7 @@ def _requirements(expanded: expansion.Expanded, role: names.RoleName) -> set[nam
                 *map(references.role_of, placed.references),
                 *map(names.RoleName, earlier if isinstance(earlier, list | tuple) else ()),
                 *([names.RoleName(placed.followed)] if placed.followed else ()),
-                *(instance.name for instance in active_references.instances(expanded, placed)),
+                *(instance.name for instance in active_references.standby_instances(expanded, placed)),
             }
             unread += needed - found
             found |= needed

@@ -79,7 +79,7 @@ def test_a_new_endpoint_of_an_instance_affects_a_program_that_names_another_inst
     plain = builders.written(document())
     plain[section][name] |= edit
     old, new = map(expansion.expand, (document(), builders.document(**plain)))
-    difference = diff.between(old, new, {})
+    difference = diff.compare_expanded(old, new, {})
     found = [change for one in difference.roles if one.role == "app1" for change in one.changes]
     assert found == [diff.Change(*one) for one in changes]
     assert [role for role, _ in replica_sets.changing_roles(old, new, "c1")] == ["app1"] * len(changes)

@@ -22,23 +22,23 @@ BASE, OTHER = documents.compiled(), documents.compiled(*CHANGES.values())
 )
 def test_a_combination_equals_the_compilation_of_the_combined_sources(chosen):
     wanted = set(chosen) - {"shared"}
-    result = application_parts.compose(BASE, OTHER, wanted, with_shared="shared" in chosen)
+    result = application_parts.merge_applications(BASE, OTHER, wanted, with_shared="shared" in chosen)
     assert model.canonical(result) == model.canonical(documents.compiled(*map(CHANGES.get, chosen)))
     assert application_parts.changed_applications(BASE, result) == wanted
     assert application_parts.shared_parts_differ(BASE, result) == ("shared" in chosen)
 
 
 def test_unchanged_parts_are_shared():
-    assert application_parts.compose(BASE, OTHER, ()) is BASE
-    assert application_parts.compose(BASE, OTHER, CHANGES, with_shared=True) is OTHER
-    result = application_parts.compose(BASE, OTHER, ["signs"])
+    assert application_parts.merge_applications(BASE, OTHER, ()) is BASE
+    assert application_parts.merge_applications(BASE, OTHER, CHANGES, with_shared=True) is OTHER
+    result = application_parts.merge_applications(BASE, OTHER, ["signs"])
     assert result.roles["b001-shop1"] is BASE.roles["b001-shop1"]
     assert result.structure["b002"] is BASE.structure["b002"]
 
 
 def test_an_older_version_leaves_out_its_roles_on_servers_that_are_gone():
     smaller = documents.compiled("sites: {b001: null}")
-    result = application_parts.compose(smaller, BASE, ["signs"])
+    result = application_parts.merge_applications(smaller, BASE, ["signs"])
     assert result.roles.keys() == smaller.roles.keys()
     assert validation.validate(result, source_documents.CATALOGUE) == ()
     assert application_parts.shared_parts_differ(smaller, BASE)
@@ -48,7 +48,7 @@ def test_a_template_that_changes_its_application_counts_for_both():
     before = source_documents.check_data(documents.undeclared()).document
     assert application_parts.changed_applications(before, BASE) == {"default", "shop", "signs"}
     assert not application_parts.shared_parts_differ(before, BASE)
-    assert application_parts.compose(BASE, before, ["default", "shop", "signs"]) == before
+    assert application_parts.merge_applications(BASE, before, ["default", "shop", "signs"]) == before
 
 
 def test_another_order_of_the_roles_on_a_server_is_a_difference():

@@ -86,7 +86,7 @@ def both(*changes: Change) -> Change:
 
 
 def plan(old: model.Document, new: model.Document, **world: Any) -> transition.Plan:
-    live = [transition.LiveDocument(names.Version(1, 1), old, frozenset({C1, C2, N1}))]
+    live = [transition.DocumentInUse(names.Version(1, 1), old, frozenset({C1, C2, N1}))]
     return transition.plan(live, new, builders.CATALOGUE, **{"today": TODAY, **world})
 
 
@@ -189,8 +189,8 @@ def test_an_override_and_a_local_caller_get_a_warning() -> None:
 
 def test_an_admin_endpoint_of_an_older_live_document_does_not_count() -> None:
     live = [
-        transition.LiveDocument(names.Version(1, 2), document(second, removed), frozenset({C1})),
-        transition.LiveDocument(names.Version(1, 1), document(), frozenset({N1})),
+        transition.DocumentInUse(names.Version(1, 2), document(second, removed), frozenset({C1})),
+        transition.DocumentInUse(names.Version(1, 1), document(), frozenset({N1})),
     ]
     assert not refusals(
         transition.plan(live, document(second, removed, north(admin=True)), builders.CATALOGUE)

@@ -46,7 +46,7 @@ def base(change: Change = nothing) -> model.Document:
 def plan(change: Change, **world: Any) -> transition.Plan:
     """From the base to the base after a change."""
     live = [
-        transition.LiveDocument(
+        transition.DocumentInUse(
             names.Version(1, 1), base(), frozenset({C1, C2, N1, N2}), world.pop("attached", {})
         )
     ]
@@ -203,7 +203,7 @@ def test_the_same_document_is_unchanged_and_nothing_differs() -> None:
 def test_without_any_live_document_everything_starts() -> None:
     made = transition.plan([], base(), builders.CATALOGUE)
     assert made.verdict == "direct"
-    assert made.difference.count(diff.Action.START) == len(base().roles)
+    assert made.difference.count(diff.RoleAction.START) == len(base().roles)
 
 
 def test_a_stateless_role_that_leaves_an_absent_server_is_warned_of() -> None:
@@ -216,9 +216,9 @@ def test_a_stateless_role_that_leaves_an_absent_server_is_warned_of() -> None:
 def test_the_verdict_is_the_worst_over_all_documents_still_held() -> None:
     active = base(lambda plain: plain["structure"]["north"]["n1"].remove("store1"))
     target = base(move("store1", "north.n1", "north.n2"))
-    newest = transition.LiveDocument(names.Version(1, 2), active, frozenset({C1, C2, N2}))
+    newest = transition.DocumentInUse(names.Version(1, 2), active, frozenset({C1, C2, N2}))
     assert transition.plan([newest], target, builders.CATALOGUE).verdict == "direct"
-    older = transition.LiveDocument(names.Version(1, 1), base(), frozenset({N1}))
+    older = transition.DocumentInUse(names.Version(1, 1), base(), frozenset({N1}))
     made = transition.plan([newest, older], target, builders.CATALOGUE, absent=frozenset({N1}))
     assert rules(made) == ["D4", "D10"]
     assert "compared with r1, which is still held by n1" in made.refusals[0].message
@@ -228,8 +228,8 @@ def test_a_server_removed_while_away_may_still_run_what_moved_from_it() -> None:
     active = base(
         both(move("g1", "north.n2", "north.n1"), lambda plain: plain["structure"]["north"].pop("n2"))
     )
-    newest = transition.LiveDocument(names.Version(1, 2), active, frozenset({C1, C2, N1}))
-    older = transition.LiveDocument(names.Version(1, 1), base(), frozenset({N2}))
+    newest = transition.DocumentInUse(names.Version(1, 2), active, frozenset({C1, C2, N1}))
+    older = transition.DocumentInUse(names.Version(1, 1), base(), frozenset({N2}))
     target = base(
         both(
             move("g1", "north.n2", "north.n1"),
@@ -347,14 +347,14 @@ def test_from_the_basic_document_to_two_sites_is_direct_and_restarts_no_mic() ->
     read = reading.check(files, builders.CATALOGUE, running.RunningSystem(model.canonical(started)))
     assert read.document is not None
     made = transition.plan(
-        [transition.LiveDocument(names.Version(1, 1), started, frozenset({C1}))],
+        [transition.DocumentInUse(names.Version(1, 1), started, frozenset({C1}))],
         read.document,
         builders.CATALOGUE,
         members=frozenset({C1}),
     )
     assert (made.verdict, made.refusals, made.warnings) == ("direct", (), ())
     assert "mic1" not in {change.role for change in made.difference.roles}
-    assert [change.role for change in made.difference.roles if change.action is diff.Action.RESTART] == [
+    assert [change.role for change in made.difference.roles if change.action is diff.RoleAction.RESTART] == [
         "dc1",
         "ws1",
     ]
@@ -431,7 +431,7 @@ def test_a_large_plan_is_shortened_unless_all_is_requested() -> None:
     short, full = rendering.render_plan(made), rendering.render_plan(made, full=True)
     assert len(short.splitlines()) < 150
     assert "start   r-0: 100 roles on 2 sites" in short
-    assert full.count("\nstart") == made.difference.count(diff.Action.START)
+    assert full.count("\nstart") == made.difference.count(diff.RoleAction.START)
 
 
 def test_every_document_of_these_stories_is_valid() -> None:

@@ -22,21 +22,21 @@ def touched() -> model.Document:
     return builders.modify(change, OLD)
 
 
-PLAN = transition.plan([transition.LiveDocument(None, OLD)], touched(), builders.CATALOGUE)
+PLAN = transition.plan([transition.DocumentInUse(None, OLD)], touched(), builders.CATALOGUE)
 CHANGED = 240
 
 
 def test_what_fits_is_answered_as_it_is() -> None:
-    whole = excerpt.of_plan(PLAN, limits.PLAN_BYTES)
+    whole = excerpt.encode_plan_json(PLAN, limits.PLAN_BYTES)
     assert "left_out" not in msgspec.json.decode(whole)
     assert msgspec.json.decode(whole)["difference"] == msgspec.json.decode(
-        excerpt.of_difference(PLAN.difference, limits.PLAN_BYTES)
+        excerpt.encode_difference_json(PLAN.difference, limits.PLAN_BYTES)
     )
 
 
 @pytest.mark.parametrize("room", [0, 1000, 20_000])
 def test_what_does_not_fit_is_counted(room: int) -> None:
-    for body in (excerpt.of_plan(PLAN, room), excerpt.of_difference(PLAN.difference, room)):
+    for body in (excerpt.encode_plan_json(PLAN, room), excerpt.encode_difference_json(PLAN.difference, room)):
         response = msgspec.json.decode(body)
         roles = response.get("difference", response)["roles"]
         assert len(bytes(body)) < room + 500
@@ -46,7 +46,7 @@ def test_what_does_not_fit_is_counted(room: int) -> None:
 def test_rules_that_refuse_have_room_before_what_changes() -> None:
     refusals = tuple(transition.Refusal("D4", f"number {number}", ("do this",)) for number in range(9))
     plan = transition.Plan("refused", PLAN.difference, refusals)
-    response = msgspec.json.decode(excerpt.of_plan(plan, 1000))
+    response = msgspec.json.decode(excerpt.encode_plan_json(plan, 1000))
     assert len(response["refusals"]) == len(refusals)
     text = rendering.render_plan(plan, full=True, room=1000)
     assert text.count("refused D4: ") == len(refusals)
@@ -59,7 +59,7 @@ def test_every_role_is_named_or_counted_in_the_text(room: int) -> None:
         rendering.render_plan(PLAN, full=True, room=room),
         rendering.render_difference(PLAN.difference, full=True, room=room),
     ):
-        named = sum(line.startswith(diff.Action.RESTART.value) for line in text.splitlines())
+        named = sum(line.startswith(diff.RoleAction.RESTART.value) for line in text.splitlines())
         assert named == CHANGED or f"and {CHANGED - named} more roles" in text
         assert len(text) < room + 200
 

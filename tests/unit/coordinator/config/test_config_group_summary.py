@@ -21,7 +21,7 @@ def test_identical_changes_form_one_row_without_secret_values():
     assert sum(row.count for row in rows) == len(difference.roles) == 12
     assert {row.changes for row in rows} == {
         (
-            group_summary.Value("params.environment.DB_PASSWORD"),
-            group_summary.Value("params.environment.TAX", '"19"', '"7"'),
+            group_summary.DisplayedValueChange("params.environment.DB_PASSWORD"),
+            group_summary.DisplayedValueChange("params.environment.TAX", '"19"', '"7"'),
         )
     }

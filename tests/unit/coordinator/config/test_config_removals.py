@@ -12,7 +12,7 @@ from tests.support import builders
 
 def gone(old: model.Document, change: Any) -> removal_guard.Removals:
     new = builders.modify(change, old)
-    return removal_guard.removals(old, new, diff.difference(old, new, builders.CATALOGUE))
+    return removal_guard.count_removals(old, new, diff.difference(old, new, builders.CATALOGUE))
 
 
 def without(*sites: str) -> Any:
@@ -114,14 +114,17 @@ def test_a_text_from_an_older_base_takes_back_what_came_since(
     base = builders.modify(web(TEXT))
     active, new = builders.modify(changed, base), builders.modify(target, base)
     bodies = [model.canonical(one) for one in (base, active, active, new)]
-    assert tuple(map(undone.format_path, undone.find_paths(*bodies).undone)) == places
+    assert tuple(map(undone.format_path, undone.find_undone_paths(*bodies).undone)) == places
 
 
 def test_what_was_overwritten_since_is_not_taken_back() -> None:
     first, second, third = (model.canonical(builders.modify(web(text))) for text in ("a", "b", "c"))
     place = ("roles", "web1", "params", "files", "web.conf")
-    assert undone.find_paths(first, second, third, first) == undone.UndonePaths((), ())
-    assert undone.find_paths(second, third, third, first) == undone.UndonePaths((), (place,))
-    assert undone.find_paths(second, third, third, second) == undone.UndonePaths((place,), ())
-    assert undone.reset_paths(first, third, first, [place, ("servers", "n9")]) == {place, ("servers", "n9")}
-    assert undone.reset_paths(second, third, first, [place]) == frozenset()
+    assert undone.find_undone_paths(first, second, third, first) == undone.UndonePaths((), ())
+    assert undone.find_undone_paths(second, third, third, first) == undone.UndonePaths((), (place,))
+    assert undone.find_undone_paths(second, third, third, second) == undone.UndonePaths((place,), ())
+    assert undone.paths_reset_to_older(first, third, first, [place, ("servers", "n9")]) == {
+        place,
+        ("servers", "n9"),
+    }
+    assert undone.paths_reset_to_older(second, third, first, [place]) == frozenset()

@@ -95,27 +95,27 @@ def test_lines_that_appear_identical_are_distinguished(old: str, new: str) -> No
     ("old", "new"), [(["ab\nc"], ["ab", "c"]), ([1], ["1"]), ({"a": "b\nc"}, "a:\n  b\n  c")]
 )
 def test_values_that_read_alike_are_compared_as_json(old: Any, new: Any) -> None:
-    assert text_changes.difference(old, new)
+    assert text_changes.differing_lines(old, new)
 
 
 def test_a_file_that_gets_a_mode_shows_the_mode_alone() -> None:
-    found = text_changes.difference("a\nb\n", {"text": "a\nb\n", "mode": "0644"})
+    found = text_changes.differing_lines("a\nb\n", {"text": "a\nb\n", "mode": "0644"})
     assert [line for line in found if line[0] in "+-"] == ["+mode: 0644"]
 
 
 def test_a_long_difference_is_bounded_and_says_how_much_is_left_out() -> None:
     new = CONF.replace("root", "alias")
     made = difference({"files": {"web.conf": CONF}}, {"files": {"web.conf": new}})
-    page = rendering.difference_page(made)
+    page = rendering.render_diff_with_omissions(made)
     assert page.left_out == 401 - text_rendering.LINES
     assert f"    and {page.left_out} more lines" in page.text.splitlines()
-    whole = rendering.difference_page(made, full=True)
+    whole = rendering.render_diff_with_omissions(made, full=True)
     assert (whole.left_out, whole.text.count("\n    +"), whole.text.count("\n    -")) == (0, 200, 200)
 
 
 def test_the_json_form_has_the_texts_in_addition_to_the_earlier_fields() -> None:
     made = difference({"files": {"web.conf": CONF}}, {"files": {"web.conf": CONF.replace("/srv/9;", "/9;")}})
-    data = excerpt.of_difference(made, 10_000_000)
+    data = excerpt.encode_difference_json(made, 10_000_000)
     response = msgspec.json.decode(data)
     assert response["roles"][0]["changes"][0]["old"] == CONF
     (text,) = response["texts"]

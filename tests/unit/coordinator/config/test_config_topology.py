@@ -87,7 +87,7 @@ def test_places_to_try_are_bounded() -> None:
 
 def test_an_ic_finds_mic_and_serves_its_site() -> None:
     made = expanded()
-    assert [(one.kind, one.server, one.role) for one in topology.coordinator_parents(made)] == [
+    assert [(one.kind, one.server, one.role) for one in topology.master_site_coordinators(made)] == [
         ("mic", "c1", "mic1")
     ]
     assert topology.site_of_ic(made, N1) == "north"
@@ -105,7 +105,7 @@ def test_a_place_names_site_and_control_address() -> None:
     place = topology.placement_of(document, N1)
     assert place is not None
     assert (place.site, place.control_address) == ("north", "10.2.0.2")
-    assert topology.shell_name(place) == "n1@10.2.0.2"
+    assert topology.agent_name(place) == "n1@10.2.0.2"
     assert topology.placement_of(document, names.ServerName("x9")) is None
     assert topology.servers_of(document, NORTH) == ("n1",)
     assert topology.servers_of(document, names.SiteName("nowhere")) == ()

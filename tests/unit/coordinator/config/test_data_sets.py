@@ -43,12 +43,14 @@ def after(active, *changes, older=()):
     assert result.valid, result.findings
     if active is None:
         return result.document
-    return identities.carry_over(expansion.expand(active), expansion.expand(result.document), older)
+    return identities.carry_over_identities(
+        expansion.expand(active), expansion.expand(result.document), older
+    )
 
 
 def plan(active, target, *held, instances=None, older=()):
-    live = [transition.LiveDocument(None, active, instances=instances or {})]
-    live += [transition.LiveDocument(None, one, frozenset({"b001-a", "b001-b"})) for one in held]
+    live = [transition.DocumentInUse(None, active, instances=instances or {})]
+    live += [transition.DocumentInUse(None, one, frozenset({"b001-a", "b001-b"})) for one in held]
     installed = {server: versions.InstalledVersions(5) for server in older}
     return transition.plan(live, target, source_documents.CATALOGUE, older=installed)
 
@@ -67,8 +69,8 @@ def test_a_renamed_site_keeps_its_servers_its_data_and_its_votes_through_further
         previous, document = document, after(document, GROUP, site("b001", name))
         assert set(document.structure[name]) == {"b001-a", "b001-b"}
         assert identity(document, f"{name}-pg") == "b001-pg"
-        assert standby.recorded_groups(expansion.expand(document))["group:b001-db"].instances == (
-            standby.recorded_groups(expansion.expand(first))["group:b001-db"].instances
+        assert standby.groups_by_identity(expansion.expand(document))["group:b001-db"].instances == (
+            standby.groups_by_identity(expansion.expand(first))["group:b001-db"].instances
         )
         assert set(rules(previous, document)) <= {"D5"}
         assert after(document, GROUP, site("b001", name)) == document
@@ -90,7 +92,7 @@ def test_sites_that_share_their_addresses_must_state_their_former_names():
 def test_the_plan_of_a_rename_neither_removes_nor_stops_anything():
     active = after(None, GROUP)
     result = plan(active, after(active, GROUP, site("b001", "harbour")))
-    lines = rendering.plan_page(result).text.splitlines()
+    lines = rendering.render_plan_with_omissions(result).text.splitlines()
     assert lines[0].startswith("site renamed: b001 to harbour; the data and the generated secrets")
     assert {line.split()[0] for line in lines[1:-1]} == {"restart"}
     assert lines[-1].startswith("0 to start, 0 to stop")
@@ -124,7 +126,7 @@ def test_a_role_that_only_changes_its_name_keeps_its_data_and_its_old_name_is_fr
     renamed = after(active, SHOP_ALONE, role())
     assert (identity(renamed, "b001-sales"), rules(active, renamed)) == ("b001-pg", [])
     assert rules(renamed, active) == []
-    text = rendering.plan_page(plan(active, renamed), full=True).text
+    text = rendering.render_plan_with_omissions(plan(active, renamed), full=True).text
     assert "renamed from b001-pg; it keeps its data in state/b001-pg/" in text
     both = {"site_templates": {"branch": {"roles": {"sales": {"like": "pg"}}, "structure": {"a": ["ic", "shop1", "pg"], "b": ["shop2", "sales"]}}}}  # fmt: skip
     target = after(renamed, SHOP_ALONE, both)
@@ -229,7 +231,9 @@ def test_the_undoing_of_a_standby_needs_servers_that_hand_over_unless_the_remain
 def test_both_servers_see_the_risk_in_a_restored_revision_that_has_the_database_elsewhere(change):
     now, restored = (expansion.expand(after(None, ONE_SITE, SHOP_ALONE, *one)) for one in ([change], []))
     at_risk = [
-        server for server in now.by_server if data_sets.risk_on(names.ServerName(server), now, restored)
+        server
+        for server in now.by_server
+        if data_sets.describe_data_risk_on(names.ServerName(server), now, restored)
     ]
     assert sorted(at_risk) == ["b001-a", "b001-b"]
 
@@ -296,10 +300,10 @@ def test_a_rename_that_changes_a_path_without_declared_data_gets_a_warning(param
 
 def test_skipping_a_server_does_not_lift_the_wait_for_its_standby():
     alone, group = after(None, SHOP_ALONE), after(None, SHOP_ALONE, GROUP)
-    skipped = (transition.LiveDocument(None, alone, frozenset({"b001-b"})),)
+    skipped = (transition.DocumentInUse(None, alone, frozenset({"b001-b"})),)
     observed = kinds.ObservedState(
         source_documents.CATALOGUE,
-        (transition.LiveDocument(None, group),),
+        (transition.DocumentInUse(None, group),),
         stranded=frozenset({"b001-b"}),
         skipped=skipped,
     )

@@ -64,7 +64,7 @@ FORMS: Mapping[str, Callable[[Any], bytes]] = {
     "JSON with a comma too many": lambda plain: (
         json.dumps(plain, indent=2, ensure_ascii=False).removesuffix("\n}") + ",\n}"
     ).encode(),
-    "several files as one": lambda plain: notation.stream(
+    "several files as one": lambda plain: notation.join_yaml_files(
         [(f"{key}.json", json.dumps({key: value})) for key, value in plain.items()]
     ).encode(),
 }

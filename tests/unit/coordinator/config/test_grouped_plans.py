@@ -20,7 +20,7 @@ OLD = compiled(BRANCHES)
 
 def plan(*changes, **state):
     return transition.plan(
-        [transition.LiveDocument(None, OLD)], compiled(BRANCHES, *changes), CATALOGUE, **state
+        [transition.DocumentInUse(None, OLD)], compiled(BRANCHES, *changes), CATALOGUE, **state
     )
 
 
@@ -29,7 +29,7 @@ def test_stops_and_rare_changes_come_before_one_line_for_the_rest():
         {"variables": {"tax": "20"}},
         "sites: {b017: {roles: {shop2: {enabled: false}}}, b009: {roles: {shop1: {variables: {tax: '0'}}}}}",
     )
-    page = rendering.plan_page(result)
+    page = rendering.render_plan_with_omissions(result)
     assert [line.partition(": params")[0] for line in page.text.splitlines()[:3]] == [
         "stop    b017-shop2 on b017-b (b017); its data stays in state/b017-shop2/ on b017-b",
         "restart b009-shop1 on b009-a (b009)",
@@ -42,7 +42,7 @@ def test_stops_and_rare_changes_come_before_one_line_for_the_rest():
 @pytest.mark.parametrize("value", ["7fb003c1b017", "for b003 and b017", "{site}@7fb003c1b017"])
 def test_a_value_that_happens_to_contain_the_name_of_a_site_does_not_single_the_site_out(value):
     old, new = (compiled(BRANCHES, shop(environment={"RELEASE": one})) for one in ("none", value))
-    text = rendering.render_plan(transition.plan([transition.LiveDocument(None, old)], new, CATALOGUE))
+    text = rendering.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
     assert [line.partition(": params")[0] for line in text.splitlines()[:-1]] == [
         "restart shop: 40 roles on 20 sites"
     ]
@@ -52,7 +52,7 @@ def test_a_change_of_a_file_is_shown_once_although_the_file_differs_by_site():
     old, new = (
         compiled(BRANCHES, shop(files={"a.conf": f"db {{address:pg}}\nsize {size}\n"})) for size in (1, 2)
     )
-    text = rendering.render_plan(transition.plan([transition.LiveDocument(None, old)], new, CATALOGUE))
+    text = rendering.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
     assert text.count("+size 2") == 1
     assert "shop: 40 roles on 20 sites: params.files.a.conf +1 -1" in text
 
@@ -70,9 +70,9 @@ def test_no_server_connects_to_another_private_site():
 
 def test_the_same_address_on_another_private_site_does_not_hold_up_a_change():
     new = compiled(BRANCHES, "sites: {b001: {servers: {b: 192.168.1.13}}}")
-    assert taken_addresses.waits(OLD, new) == {}
+    assert taken_addresses.takeover_dependencies(OLD, new) == {}
     migration_plan = steps.plan_migration(
-        OLD, new, kinds.ObservedState(CATALOGUE, (transition.LiveDocument(None, OLD),))
+        OLD, new, kinds.ObservedState(CATALOGUE, (transition.DocumentInUse(None, OLD),))
     )
     assert [step.document.servers["b001-b"].former for step in migration_plan.steps] == [
         {"lan": ("192.168.1.12",)},
@@ -107,7 +107,7 @@ def test_the_number_of_steps_for_new_addresses_does_not_grow_with_the_servers():
             for site, places in document.structure.items()
         }
         bare = msgspec.structs.replace(document, roles=roles, structure=structure)
-        observed = kinds.ObservedState(CATALOGUE, (transition.LiveDocument(None, bare),))
+        observed = kinds.ObservedState(CATALOGUE, (transition.DocumentInUse(None, bare),))
         return len(steps.plan_migration(bare, chain_document.renumbered(bare), observed).steps)
 
     assert count(60) == count(210) == 11

@@ -22,5 +22,5 @@ def with_worker(**params):
 def test_the_plan_warns_if_a_change_stops_a_program_that_runs_with_a_long_timeout(timeout, change, warns):
     params = {"stop": {"timeout": timeout}}
     old, new = with_worker(**params), with_worker(**params | change)
-    found = list(stop_warnings.warnings(old, diff.between(old, new, role_types.load())))
+    found = list(stop_warnings.long_timeout_warnings(old, diff.compare_expanded(old, new, role_types.load())))
     assert [("26m" in text, "worker" in text) for text in found] == [(True, True)] * warns

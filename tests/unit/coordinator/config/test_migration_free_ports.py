@@ -21,7 +21,7 @@ TO_N2 = world.move("icn1", "north.n1", "north.n2")
 
 def test_an_ic_waits_for_its_port_on_the_new_server_and_goes_on_when_that_is_free() -> None:
     before, goal = world.base(), world.base(TO_N2)
-    held = {free_ports.fact_key(N2, PLACE): "nginx (pid 812) listens there"}
+    held = {free_ports.listen_error_fact_key(N2, PLACE): "nginx (pid 812) listens there"}
     waiting = steps.next_step(before, goal, common.seen(before, facts=held))
     assert isinstance(waiting, steps.Wait)
     reported = [(gate.text, gate.closed) for gate in waiting.gates]

@@ -30,7 +30,7 @@ def test_a_change_reaches_both_wherever_it_was_written(written_on: model.Documen
 
 
 def test_a_change_of_what_the_migration_changes_is_named() -> None:
-    with pytest.raises(merge.DisagreementError, match=r"servers\.n1\.interfaces\.lan"):
+    with pytest.raises(merge.MergeConflictError, match=r"servers\.n1\.interfaces\.lan"):
         merge.merge(ACTIVE, GOAL, system(), system(n1="10.2.0.77"))
 
 

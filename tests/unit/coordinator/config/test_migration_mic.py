@@ -76,7 +76,7 @@ def test_no_step_only_sorts_the_roles_of_a_server(first: str) -> None:
 def common_places(document: model.Document) -> list[Any]:
     from coordinator.config import core_params, expansion, topology  # noqa: PLC0415 for this question alone
 
-    return list(topology.instances(expansion.expand(document), core_params.MIC))
+    return list(topology.roles_of_type(expansion.expand(document), core_params.MIC))
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)

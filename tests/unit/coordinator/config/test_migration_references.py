@@ -119,7 +119,7 @@ def renamed(address: str) -> Change:
 def test_a_new_server_with_the_address_of_a_removed_one_gets_a_migration_plan() -> None:
     before, goal = system(), system(renamed("10.2.0.12"))
     found = offline.plan_migration(before, goal, CATALOGUE, world.TODAY)
-    made = transition.plan((transition.LiveDocument(None, before),), goal, CATALOGUE)
+    made = transition.plan((transition.DocumentInUse(None, before),), goal, CATALOGUE)
     (refusal,) = steps.permanent_obstacles(found, made.refusals)
     assert refusal.steps == ("give n8 an address that no server has, and apply", "then apply this document")
     between = system(renamed("10.2.0.88"))
@@ -135,7 +135,7 @@ def test_removing_the_only_reachable_admin_endpoint_suggests_an_alternative_to_s
         plain["structure"]["north"]["n2"].append("ws2")
 
     before, goal = system(add_admin_endpoint), system(world.both(add_admin_endpoint, to_central("n2")))
-    live = (transition.LiveDocument(names.Version(1, 9), before),)
+    live = (transition.DocumentInUse(names.Version(1, 9), before),)
     away = frozenset({names.ServerName("c2")})
     (refusal,) = steps.plan_migration(
         before, goal, kinds.ObservedState(CATALOGUE, live, absent=away)

@@ -40,7 +40,7 @@ def document(on: str, *, servers: tuple[str, ...] = ("n1", "n2"), **params: Any)
 
 def seen(*documents: model.Document, facts: dict[str, str] | None = None) -> kinds.ObservedState:
     live = [
-        transition.LiveDocument(names.Version(1, 9 - n), one, frozenset()) for n, one in enumerate(documents)
+        transition.DocumentInUse(names.Version(1, 9 - n), one, frozenset()) for n, one in enumerate(documents)
     ]
     return kinds.ObservedState(role_types.load(), tuple(live), today=world.TODAY, facts=facts or {})
 
@@ -214,7 +214,7 @@ def test_the_old_server_may_leave_with_the_role() -> None:
 
 def test_without_a_standby_the_refusal_names_the_parameters_that_it_lacks() -> None:
     live = [
-        transition.LiveDocument(
+        transition.DocumentInUse(
             names.Version(1, 1),
             document("n1", standby=None, synced=None, promote=None, stateful=True),
             frozenset(),
@@ -256,7 +256,7 @@ def test_a_standby_that_cannot_be_is_refused(params: dict[str, Any], rule: str, 
 def test_an_abandoned_handover_halts_the_move() -> None:
     old, goal = document("n1"), document("n2")
     second = steps.plan_migration(old, goal, seen(old)).steps[1].document
-    facts = {"stateful.redis1@n2": "synced", stateful.failure_key("redis1"): "it is behind"}
+    facts = {"stateful.redis1@n2": "synced", stateful.handover_failure_key("redis1"): "it is behind"}
     waits = steps.next_step(second, goal, seen(second, facts=facts))
     assert isinstance(waits, steps.Wait)
     assert [(gate.halts, gate.closed) for gate in waits.gates] == [(True, "it is behind")]

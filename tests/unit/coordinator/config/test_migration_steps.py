@@ -22,8 +22,8 @@ def seen(
 ) -> kinds.ObservedState:
     """The first document is active; the others are still held."""
     active, *older = documents
-    live = [transition.LiveDocument(names.Version(1, 9), active, frozenset())]
-    live += [transition.LiveDocument(names.Version(1, 8), document, holders) for document in older]
+    live = [transition.DocumentInUse(names.Version(1, 9), active, frozenset())]
+    live += [transition.DocumentInUse(names.Version(1, 8), document, holders) for document in older]
     return kinds.ObservedState(builders.CATALOGUE, tuple(live), today=world.TODAY, **rest)
 
 
@@ -156,7 +156,7 @@ def test_the_old_admin_endpoint_stays_until_an_administrator_has_used_the_new_on
     assert isinstance(waiting, steps.Wait)
     assert [gate.asks for gate in waiting.gates] == [(f"https://{place}",)]
     address, port = place.split(":")
-    answered = {admin_endpoints.fact_key((address, int(port))): admin_endpoints.ANSWERED}
+    answered = {admin_endpoints.reached_fact_key((address, int(port))): admin_endpoints.ANSWERED}
     last = steps.next_step(first, goal, msgspec.structs.replace(older, facts=answered))
     assert isinstance(last, steps.Step)
     assert last.document == goal

@@ -32,12 +32,12 @@ def site(**settings):
 )
 def test_a_plan_shows_no_internal_label(old, new, line):
     before, after = compiled(old), compiled(new)
-    plan = transition.plan([transition.LiveDocument(None, before)], after, CATALOGUE)
+    plan = transition.plan([transition.DocumentInUse(None, before)], after, CATALOGUE)
     shown = excerpt.plan(plan, full=False)
     assert shown.text.splitlines()[:-1] == [line]
     data = json.loads(bytes(shown.data))["difference"]
     bodies = [model.canonical(document) for document in (before, after, after, before)]
-    reverted = [undone.format_path(place) for place in undone.find_paths(*bodies).undone]
+    reverted = [undone.format_path(place) for place in undone.find_undone_paths(*bodies).undone]
     assert "tiercast." not in str(
         (data["groups"], data["texts"], change_summary.summary(plan.difference), reverted)
     )

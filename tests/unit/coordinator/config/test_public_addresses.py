@@ -118,10 +118,10 @@ sites: {b003: {like: small}}
 def test_an_address_change_waits_only_for_servers_that_dial_the_address(change, waits_for):
     old, new, offline = compiled(NAT), compiled(NAT, change), frozenset({"b001-b", "b002-a", "b002-b", "hq2"})
     first = (
-        steps.plan_migration(old, new, kinds.ObservedState(CATALOGUE, (transition.LiveDocument(None, old),)))
+        steps.plan_migration(old, new, kinds.ObservedState(CATALOGUE, (transition.DocumentInUse(None, old),)))
         .steps[0]
         .document
     )
-    lives = [transition.LiveDocument(None, first), transition.LiveDocument(None, old, servers=offline)]
+    lives = [transition.DocumentInUse(None, first), transition.DocumentInUse(None, old, servers=offline)]
     plan = transition.plan(lives, new, CATALOGUE, absent=offline)
     assert {server for obstacle in plan.refusals for server in obstacle.held_by} == waits_for

@@ -30,7 +30,7 @@ def test_a_refusal_prints_what_is_performed(case: refusals.Case) -> None:
     world = dict(case.world)
     kept = {name: world.pop(name) for name in ("attached", "inhabited") if name in world}
     before = document(lambda plain: None)
-    live = transition.LiveDocument(names.Version(1, 1), before, frozenset(), **kept)
+    live = transition.DocumentInUse(names.Version(1, 1), before, frozenset(), **kept)
     observed = kinds.ObservedState(role_types.load(), (live,), **world)
     refused = {
         one.rule: one for one in steps.plan_migration(before, document(case.change), observed).refusals

@@ -102,10 +102,10 @@ def test_a_program_runs_with_the_address_and_port_that_the_document_gives_the_ot
 
 
 def test_the_plan_names_the_roles_that_a_changed_address_reaches() -> None:
-    live = transition.LiveDocument(names.Version(1, 1), document(), frozenset({N1, N2}))
+    live = transition.DocumentInUse(names.Version(1, 1), document(), frozenset({N1, N2}))
     plan = transition.plan([live], document(address="10.2.0.99", port=6380), role_types.load())
     (reached,) = (change for change in plan.difference.roles if change.role == "app1")
-    assert reached.action is diff.Action.RESTART
+    assert reached.action is diff.RoleAction.RESTART
     text = rendering.render_plan(plan)
     assert (
         'restart app1 on n2 (north): {address:redis1} "10.2.0.11" -> "10.2.0.99", {port:redis1} "6379" -> "6380"'
@@ -117,7 +117,7 @@ def test_a_changed_address_in_files_alone_is_a_reload() -> None:
     given: dict[str, Any] = {"command": ["x"], "files": {"a": "{address:redis1}"}, "reload": "SIGHUP"}
     made = diff.difference(document(**given), document("10.2.0.99", **given), role_types.load())
     (reached,) = (change for change in made.roles if change.role == "app1")
-    assert reached.action is diff.Action.HOT
+    assert reached.action is diff.RoleAction.HOT
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,7 @@ def test_what_programs_write_in_such_braces_themselves_is_no_reference(text: str
 
 
 def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_role() -> None:
-    live = transition.LiveDocument(names.Version(1, 1), document(command=["x"]), frozenset({N1, N2}))
+    live = transition.DocumentInUse(names.Version(1, 1), document(command=["x"]), frozenset({N1, N2}))
     (refusal, other) = transition.plan(
         [live],
         document(),
@@ -208,7 +208,7 @@ def test_an_adopted_node_of_an_older_program_is_replaced_before_it_gets_a_refere
 
 
 def warnings(old: model.Document, new: model.Document) -> list[str]:
-    live = transition.LiveDocument(names.Version(1, 1), old, frozenset({N1, N2}))
+    live = transition.DocumentInUse(names.Version(1, 1), old, frozenset({N1, N2}))
     return [one.message for one in transition.plan([live], new, role_types.load()).warnings]
 
 

@@ -28,7 +28,7 @@ def relay(**params):
 
 
 def warnings(old, new):
-    live = [transition.LiveDocument(None, source_documents.compiled(*old))]
+    live = [transition.DocumentInUse(None, source_documents.compiled(*old))]
     read = source_documents.check(*new)
     assert {finding.rule for finding in read.findings} <= {
         "S18"

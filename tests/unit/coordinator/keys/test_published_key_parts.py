@@ -302,7 +302,11 @@ def test_a_write_is_rejected_only_if_it_grows_a_site_beyond_its_limits():
 def test_prefixes_are_filled_in_for_each_site_and_never_overlap():
     keys = msgspec.convert({"publish": ["a/b/", "a/", "s/{site}/", "/kv//skydns/"]}, model.Keys)
     document = model.Document("tiercast/2", model.General("acme"), keys=keys)
-    assert published_keys.of_site(document, "north") == (b"/kv//skydns/", b"/kv/a/", b"/kv/s/north/")
+    assert published_keys.prefixes_for_site(document, "north") == (
+        b"/kv//skydns/",
+        b"/kv/a/",
+        b"/kv/s/north/",
+    )
 
 
 @pytest.mark.parametrize("prefix", ["", "/kv/", "/private/", "s/{site}", "s/{server}/"])

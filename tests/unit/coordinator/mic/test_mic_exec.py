@@ -90,8 +90,8 @@ def test_the_plan_warns_when_exec_begins_to_reach_a_coordinator(site, warns):
     plain = msgspec.to_builtins(builders.document())
     plain["sites"][site]["labels"] = {exec_policy.LABEL: "support"}
     old, new = map(expansion.expand, (builders.document(), msgspec.convert(plain, model.Document)))
-    assert bool(list(exec_warnings.warnings(old, new))) == warns
-    assert not list(exec_warnings.warnings(new, new))
+    assert bool(list(exec_warnings.coordinator_exec_warnings(old, new))) == warns
+    assert not list(exec_warnings.coordinator_exec_warnings(new, new))
 
 
 async def test_added_rights_are_neither_inherited_nor_extended_by_a_token_that_lacks_them():

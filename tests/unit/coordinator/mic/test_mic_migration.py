@@ -378,7 +378,9 @@ async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(cluster: Cl
     def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
         if len(waits) < 2 and not waits[0]:  # the system shows that it is done before it is called again
             return kinds.Proposal(draft)
-        return kinds.Proposal(turn.active.document, actions=(kinds.Action("copy", "the store is copied"),))
+        return kinds.Proposal(
+            turn.active.document, actions=(kinds.NonDocumentStep("copy", "the store is copied"),)
+        )
 
     with pytest.MonkeyPatch.context() as patched:
         patched.setitem(actions.ACTIONS, "copy", act)

@@ -247,7 +247,7 @@ async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(
 ):
     # The role types of the test world accept no standby commands, so the group bypasses the validation.
     # The applied document therefore lacks the group, which the rules for data would reject.
-    monkeypatch.setattr(data_sets, "obstacles", lambda *_: ())
+    monkeypatch.setattr(data_sets, "data_loss_obstacles", lambda *_: ())
     expanded = expansion.expand(document(change=branches.with_standby))
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
     chain.ctx.component(failover.FailoverState).instances = {(active, f"shop{active}"): "active"}
@@ -306,7 +306,7 @@ async def test_released_servers_can_read_a_document_with_the_new_settings(chain)
         "auto_revert": True,
     }
     await chain.change(document("v2", rollout=settings), 60, at_once=True)
-    assert document_keys.unknown_keys(chain.ctx.state.document, 1) == ()
+    assert document_keys.keys_newer_than_protocol(chain.ctx.state.document, 1) == ()
     await chain.change(document("v3", rollout=settings))
     policy = chain.record.policy
     assert (policy.stages[0], policy.window, policy.by_site, policy.auto_revert) == (

@@ -24,7 +24,7 @@ NAME = "group:b001-db"
 
 
 def record(holder, lease_s=30.0, **fields):
-    members = electorate.members(standby.recorded_groups(WITH_STANDBY)[NAME])
+    members = electorate.members(standby.groups_by_identity(WITH_STANDBY)[NAME])
     settled = records.Record(NAME, settings=records.Settings(members, lease_s=lease_s), holder=holder)
     return replace(settled, **{"started": True, "alone": True, **fields})
 
@@ -81,7 +81,7 @@ def test_a_move_switches_over_only_once_the_server_of_the_holder_runs_its_revisi
         )
 
     before, after = moved("b", "a"), moved("a", "b")
-    members = electorate.members(standby.recorded_groups(after)["b001-pg"])
+    members = electorate.members(standby.groups_by_identity(after)["b001-pg"])
     state = records.Record("b001-pg", settings=records.Settings(members), holder=FIRST)
     for running, successor in ((before, None), (after, standby.Instance("b001-a", "b001-pg"))):
         report = placements.with_revision(

@@ -48,5 +48,5 @@ def test_new_spellings_are_reported_for_released_servers_only():
         general=model.General(master_domain="a"),
         rollout=model.Rollout(stage_time="1h30m"),
     )
-    assert document_keys.unknown_keys(document, 3) == ("rollout.stage_time=1h30m",)
-    assert document_keys.unknown_keys(document, units.PROTOCOL) == ()
+    assert document_keys.keys_newer_than_protocol(document, 3) == ("rollout.stage_time=1h30m",)
+    assert document_keys.keys_newer_than_protocol(document, units.PROTOCOL) == ()

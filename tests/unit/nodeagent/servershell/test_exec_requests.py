@@ -22,7 +22,7 @@ from nodeagent.supervision import launcher
 
 pytestmark = pytest.mark.anyio
 HEAD = ("id", 1, orders.Number())
-CONSENT = exec_policy.Consent(str(os.geteuid()), upload=True)
+CONSENT = exec_policy.SiteExecPermissions(str(os.geteuid()), upload=True)
 
 
 class Server:
@@ -135,7 +135,7 @@ async def test_a_withdrawn_permission_ends_every_process_and_rejects_earlier_tic
     if who == "owner":
         (server.root / "no-exec").touch()
     else:
-        server.terms = server.terms._replace(consent=exec_policy.Consent())
+        server.terms = server.terms._replace(consent=exec_policy.SiteExecPermissions())
     assert (await server.finish(ticket, daemon))[1].state == "stopped"
     assert not is_running(daemon)
     assert await rejection(server.start("true", ticket=earlier)) == "forbidden"
@@ -238,7 +238,7 @@ async def test_the_outcome_counts_the_processes_that_were_left_running(server, s
 
 
 async def test_a_user_alone_allows_no_role_upload_or_port(server):
-    server.terms = server.terms._replace(consent=exec_policy.Consent(CONSENT.user))
+    server.terms = server.terms._replace(consent=exec_policy.SiteExecPermissions(CONSENT.user))
     assert await rejection(server.start("id", role="backup")) == "forbidden"
     assert await rejection(server.put("x", b"")) == "forbidden"
     assert await rejection(server.connect(8080)) == "forbidden"

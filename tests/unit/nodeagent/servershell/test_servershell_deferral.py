@@ -96,7 +96,9 @@ def test_the_turns_keep_replicas_up(keep, keep_per, turns):
         for site in branches.ZONES:
             plain["roles"][f"ic{site}"]["enabled"] = False
 
-    found = replica_sets.turns(expansion.expand(branches.document(change=without_relays)), keep, keep_per)
+    found = replica_sets.restart_order(
+        expansion.expand(branches.document(change=without_relays)), keep, keep_per
+    )
     assert "".join(str(found[name]) for name in branches.SERVERS) == turns
 
 
@@ -106,7 +108,7 @@ def test_the_turns_keep_replicas_up(keep, keep_per, turns):
 )
 def test_a_standby_takes_its_turn_before_the_active_instance(keep, keep_per, promoted, turns):
     expanded = expansion.expand(branches.document(change=branches.with_standby))
-    found = replica_sets.turns(expanded, keep, keep_per, promoted)
+    found = replica_sets.restart_order(expanded, keep, keep_per, promoted)
     assert (found["a1"], found["a2"]) == turns
 
 

@@ -69,14 +69,14 @@ def _explain(error: Exception) -> tuple[str, str]:
 
 @functools.lru_cache(1)
 def _compile(text: str) -> tuple[jinja2.Template, tuple[int, ...]]:
-    return sandbox.compile_template(text), sandbox.doubtful_comments(text)
+    return sandbox.compile_template(text), sandbox.suspicious_comment_lines(text)
 
 
 def _render(name: str, text: str, reader: Reader) -> Rendered:
     rendering = template_warnings.Rendering(False, lambda: None)
     template_warnings.CURRENT.set(rendering)
-    late_values.FILE.set(late_values.File({}, has_placeholders=False, has_references=False))
-    meter = sandbox.Meter(SIZE_CHARACTERS)
+    late_values.FILE.set(late_values.RenderedFileInfo({}, has_placeholders=False, has_references=False))
+    meter = sandbox.StepCounter(SIZE_CHARACTERS)
     sandbox.METER.set(meter)
     template, comments = _compile(text)
     functions = {

@@ -243,7 +243,8 @@ def test_a_plug_in_keeps_a_type_name():
 
 def test_explain_tells_defaults_from_written_values():
     values = {
-        value.name: (value.value, value.line) for value in explanation.of_role(traced(), "north-relay").values
+        value.name: (value.value, value.line)
+        for value in explanation.explain_role(traced(), "north-relay").values
     }
     assert values == {
         "site": ("north", 3), "server": ("n1", 0), "address": ("10.2.0.21", 5), "type": ("ic", 0), "order": (1, 0)

@@ -37,14 +37,19 @@ def test_a_user_alone_compiles_as_in_0_4_0_and_allows_nothing_more():
     assert [key for key in document.sites["b001"].labels if key.startswith(exec_policy.LABEL)] == [
         exec_policy.LABEL
     ]
-    assert exec_policy.consent(document, "b001") == exec_policy.Consent("top")
+    assert exec_policy.site_permissions(document, "b001") == exec_policy.SiteExecPermissions("top")
 
 
 def test_further_consents_are_labels_that_name_the_roles_of_each_site():
     document = source_documents.compiled(
         "exec: {user: top, roles: [pg, b001-shop1, b002-shop2], upload: true, ports: [8080, 22]}"
     )
-    assert exec_policy.consent(document, "b001") == ("top", {"b001-pg", "b001-shop1"}, True, {22, 8080})
+    assert exec_policy.site_permissions(document, "b001") == (
+        "top",
+        {"b001-pg", "b001-shop1"},
+        True,
+        {22, 8080},
+    )
 
 
 @pytest.mark.parametrize(("key", "value"), [("roles", ["shpo"]), ("ports", [0]), ("ports", ["http"])])

@@ -27,14 +27,14 @@ def test_the_receivers_reach_the_coordinator_in_a_form_that_every_release_accept
         "ops": receivers.Receiver("https://hooks.acme.example/tiercast", after="5m"),
         "chat": receivers.Receiver(receivers.SecretUrl("chat-hook"), "slack", "1m", ("b0*",), "critical"),
     }
-    assert (document.schema, document_keys.unknown_keys(document, 1)) == (plain.schema, ())
+    assert (document.schema, document_keys.keys_newer_than_protocol(document, 1)) == (plain.schema, ())
 
 
 @pytest.mark.parametrize("change", ["heartbeat: 1m", "format: teams"])
 def test_a_setting_that_an_older_coordinator_cannot_read_needs_only_the_coordinators_to_be_upgraded(change):
     def needs(*layers):
         expanded = expansion.expand(source_documents.compiled(NOTIFY, *layers))
-        uses = versions.uses(expanded, source_documents.CATALOGUE, 6)
+        uses = versions.newer_feature_uses(expanded, source_documents.CATALOGUE, 6)
         return [(use.subject, use.feature.readers) for use in uses]
 
     assert needs() == []
@@ -45,7 +45,7 @@ def test_a_setting_that_an_older_coordinator_cannot_read_needs_only_the_coordina
 
 def test_an_unverified_mail_server_needs_coordinators_that_know_the_setting():
     document = source_documents.compiled({"notify": {"ops": {**MAIL, "insecure_skip_verify": True}}})
-    uses = versions.uses(expansion.expand(document), source_documents.CATALOGUE, 7)
+    uses = versions.newer_feature_uses(expansion.expand(document), source_documents.CATALOGUE, 7)
     assert [use.feature for use in uses] == [features.UNVERIFIED_MAIL]
 
 
@@ -59,7 +59,7 @@ def test_a_plan_shows_a_changed_receiver_as_it_is_written():
         source_documents.compiled(NOTIFY),
         source_documents.compiled(NOTIFY, "notify: {ops: {after: 2m}}"),
     )
-    shown = as_written.difference(diff.difference(old, new, source_documents.CATALOGUE))
+    shown = as_written.without_internal_labels(diff.difference(old, new, source_documents.CATALOGUE))
     assert (shown.sites, shown.settings) == ((), (diff.Change("notify.ops.after", "5m", "2m"),))
     assert not shown.affected_servers
 

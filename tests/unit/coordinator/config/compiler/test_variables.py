@@ -158,7 +158,9 @@ def test_a_file_with_only_comments_adds_nothing():
 
 
 def test_explain_gives_the_line_of_every_value():
-    result = explanation.of_role(reading.read_traced([reading.Source("a.yaml", TEXT.encode())]), "b002-shop1")
+    result = explanation.explain_role(
+        reading.read_traced([reading.Source("a.yaml", TEXT.encode())]), "b002-shop1"
+    )
     lines = {
         item.name: (item.value, item.line) for item in (*result.values, *result.variables, *result.references)
     }
