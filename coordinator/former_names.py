@@ -466,8 +466,8 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.upward_keys": "Matcher.of=matching_prefix of=of_document shown=format_key",
     "coordinator.domains.accounts": (
         "Person.called=qualified_name Rank.word=label Sites.joined=union TokenRecord.expired=is_expired "
-        "TokenRecord.of=with_rights called=qualified_name entities_of=entities_prefix known=list_accounts "
-        "people_of=people_prefix"
+        "TokenRecord.of=with_rights called=qualified_name entities_of=entities_prefix "
+        "first_administrator=initial_admin_token known=list_accounts people_of=people_prefix"
     ),
     "coordinator.domains.login_limits": (
         "Kept=SavedLimits LoginLimiter.entered=record_success LoginLimiter.kept=snapshot "
@@ -476,9 +476,10 @@ BY_MODULE: dict[str, str] = {
     "coordinator.domains.password_workers": "CrowdedError=TooManyAttemptsError PasswordWorkers.hashed=hash",
     "coordinator.domains.requesters": "remember=from_person",
     "coordinator.domains.scopes": (
-        "added=additive_scopes highest=highest_rank reach=can_access reach_key=can_access_key "
-        "within=is_subset"
+        "added=additive_scopes highest=highest_rank is_whole_role=has_all_role_rights reach=can_access "
+        "reach_key=can_access_key within=is_subset"
     ),
+    "coordinator.domains.sso": "Settings.identity_source=identity_settings",
     "coordinator.features": "Reader=AffectedComponents newer=newer_features",
     "coordinator.hop.ack_batch": "AckBatch.pending=has_pending",
     "coordinator.hop.artifacts.artifact_cache": "ArtifactCache.tidy=remove_unused Depot=ArtifactCache",

@@ -245,7 +245,7 @@ TOKEN = msgspec.msgpack.Decoder(TokenRecord)
 ENTITY = msgspec.msgpack.Decoder(EntityRecord)
 
 
-def first_administrator(token: tokens.Token, wall: float, master: str) -> TokenRecord:
+def initial_admin_token(token: tokens.Token, wall: float, master: str) -> TokenRecord:
     """Return the record of the token that `server init` creates for the master domain."""
     return TokenRecord(token.id, tokens.digest(token.text), FIRST_NAME, Rank.ADMINISTRATOR, wall, master)
 
@@ -264,17 +264,19 @@ async def authenticate(
         )
     if (item := await store.get(token_key(identifier))) is not None:
         record, person = _verify(text, item.value)
-        return _person(record, wall) if record.is_expired(wall) else person
-    return _person(_matching(text, await find_token(store, identifier, fallback)), wall)
+        return _account_if_unexpired(record, wall) if record.is_expired(wall) else person
+    return _account_if_unexpired(
+        _require_matching_token(text, await find_token(store, identifier, fallback)), wall
+    )
 
 
 @functools.lru_cache(maxsize=256)  # a client sends the same token with thousands of requests per second
 def _verify(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
-    record = _matching(text, TOKEN.decode(stored))
+    record = _require_matching_token(text, TOKEN.decode(stored))
     return record, record.person
 
 
-def _matching(text: str, record: TokenRecord | None) -> TokenRecord:
+def _require_matching_token(text: str, record: TokenRecord | None) -> TokenRecord:
     if record is None or record.id != tokens.identifier(text) or not tokens.matches(text, record.digest):
         raise _unknown_token_error()
     return record
@@ -287,7 +289,7 @@ async def of_certificate(store: port.Store, identifier: str, wall: float) -> Per
     record = await find_token(store, identifier)
     if record is None:
         raise _unknown_token_error()
-    return _person(record, wall)
+    return _account_if_unexpired(record, wall)
 
 
 def _unknown_token_error() -> errors.UnauthenticatedError:
@@ -297,7 +299,7 @@ def _unknown_token_error() -> errors.UnauthenticatedError:
     )
 
 
-def _person(record: TokenRecord, wall: float) -> Person:
+def _account_if_unexpired(record: TokenRecord, wall: float) -> Person:
     """Return the account of a token. Raises `UnauthenticatedError` if the token has expired."""
     if record.is_expired(wall) and record.kind is Kind.SSO:
         raise errors.UnauthenticatedError("this session has expired", hint="run `tiercast login --sso`")

@@ -77,9 +77,9 @@ class LoginLimiter:
         for key, pace in self._buckets(account, source_key):
             self._tries.spend(key, pace, -1.0, now)
         self._tries.forget(("here", account, source_key))
-        self._remember(account, source_key)
+        self._remember_known_source(account, source_key)
 
-    def _remember(self, account: str, source_key: str) -> None:
+    def _remember_known_source(self, account: str, source_key: str) -> None:
         self._entered[account, source_key] = None
         self._entered.move_to_end((account, source_key))
         if len(self._entered) > self._kept:

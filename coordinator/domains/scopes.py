@@ -56,7 +56,7 @@ WHOLE_ROLE = Scope("*")
 """Stands for all rights of the access role, in a list that also has scopes that add rights. Only `union` creates it."""
 
 
-def is_whole_role(scopes: tuple[Scope, ...]) -> bool:
+def has_all_role_rights(scopes: tuple[Scope, ...]) -> bool:
     """Return whether a token with these scopes has all rights of its access role."""
     return not scopes or WHOLE_ROLE in scopes
 
@@ -69,7 +69,7 @@ def additive_scopes(scopes: tuple[Scope, ...]) -> tuple[Scope, ...]:
 def union(first: tuple[Scope, ...], second: tuple[Scope, ...]) -> tuple[Scope, ...]:
     """Return scopes that grant the rights of both lists, for one access role."""
     both = tuple(dict.fromkeys((*first, *second)))
-    if is_whole_role(first) or is_whole_role(second):
+    if has_all_role_rights(first) or has_all_role_rights(second):
         return (WHOLE_ROLE, *additive_scopes(both)) if additive_scopes(both) else ()
     return both
 
@@ -101,14 +101,14 @@ def can_access(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
     """Return whether a token with these scopes may read from an area of the API or, if `writes` is set, write to
     it. Operations on keys must also check each key with `can_access_key`.
     """
-    return is_whole_role(scopes) or any(
+    return has_all_role_rights(scopes) or any(
         scope.area == area and (scope.writes or not writes) for scope in scopes
     )
 
 
 def can_access_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool) -> bool:
     """Return whether the scopes allow access to this key, or to every key with this prefix."""
-    return is_whole_role(scopes) or any(
+    return has_all_role_rights(scopes) or any(
         scope.area == area and (scope.writes or not writes) and key.startswith(scope.prefix.encode())
         for scope in scopes
     )
@@ -118,9 +118,9 @@ def is_subset(new: tuple[Scope, ...], own: tuple[Scope, ...], *, is_administrato
     """Return whether the scopes `new` grant no rights beyond those of the scopes `own`. `is_administrator` says
     whether the holder of `own` is an administrator, whose role includes the rights that scopes can add.
     """
-    if is_whole_role(own):
+    if has_all_role_rights(own):
         new = () if is_administrator else additive_scopes(new)
-    elif is_whole_role(new):
+    elif has_all_role_rights(new):
         return False
     return all(any(_includes(own_scope, scope) for own_scope in own) for scope in new)
 
@@ -137,7 +137,7 @@ def highest_rank(scopes: tuple[Scope, ...], area: str) -> int:
     """Return the highest access role that a token with these scopes may manage, as a number from 1 (viewer) to 3
     (administrator). Return 0 if the token may not manage any account.
     """
-    if is_whole_role(scopes):
+    if has_all_role_rights(scopes):
         return len(RANKED[area])
     return max((_rank(scope) for scope in scopes if scope.area == area and scope.writes), default=0)
 

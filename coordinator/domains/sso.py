@@ -42,7 +42,7 @@ class Settings(msgspec.Struct, frozen=True):
     groups: dict[str, Grant] = {}
 
     @property
-    def identity_source(self) -> tuple[str, ...]:
+    def identity_settings(self) -> tuple[str, ...]:
         """The settings that determine a user's identity. If one of these settings changes, all single sign-on
         sessions end, and so do the logins that are in progress.
         """
@@ -77,7 +77,7 @@ def _combine(first: Grant, second: Grant) -> Grant:
         return Grant(first.rank, first.sites, scopes.union(first.scopes, second.scopes))
     if set(first.scopes) == set(second.scopes) and first.sites is not None and second.sites is not None:
         return Grant(first.rank, first.sites.union(second.sites), first.scopes)
-    return second if second.sites is None and scopes.is_whole_role(second.scopes) else first
+    return second if second.sites is None and scopes.has_all_role_rights(second.scopes) else first
 
 
 def _covers(wide: Grant, narrow: Grant) -> bool:

@@ -48,7 +48,7 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: ap
         nonce=random.token(16),
         verifier=random.token(32),
         redirect_uri=origin + api.CALLBACK,
-        identity_source=current.identity_source,
+        identity_source=current.identity_settings,
         expires=ctx.clock.wall() + limits.SSO_LOGIN_S,
     )
     async with access.provider(ctx, caller, current) as provider:
@@ -82,7 +82,7 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: a
 
 async def _unchanged_settings(ctx: context.RequestContext, pending: tickets.Pending) -> sso.Settings:
     current = await settings.require_settings(ctx)
-    if current.identity_source != pending.identity_source:
+    if current.identity_settings != pending.identity_source:
         raise errors.UnauthenticatedError(
             "the settings of single sign-on were changed during this login", hint="log in again"
         )

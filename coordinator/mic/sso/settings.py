@@ -84,7 +84,7 @@ async def configure(
             )
         if after == before:
             return people.Done(detail, unchanged=True)
-        same_users = before is None or before.identity_source == after.identity_source
+        same_users = before is None or before.identity_settings == after.identity_settings
         ended = () if same_users else await accounts.sso_sessions(ctx.store)
         return await _commit(ctx, caller, [_put(after)], ended, detail)
 

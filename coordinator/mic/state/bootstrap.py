@@ -85,7 +85,7 @@ def first_objects(
         authority.first_trust(),
         signer.sign(objects.Kind.ADMISSION, objects.encode(admission)),
         body,
-        accounts.first_administrator(token, wall, document.general.master_domain),
+        accounts.initial_admin_token(token, wall, document.general.master_domain),
     )
 
 
