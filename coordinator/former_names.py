@@ -482,31 +482,53 @@ BY_MODULE: dict[str, str] = {
     "coordinator.domains.sso": "Settings.identity_source=identity_settings",
     "coordinator.features": "Reader=AffectedComponents newer=newer_features",
     "coordinator.hop.ack_batch": "AckBatch.pending=has_pending",
-    "coordinator.hop.artifacts.artifact_cache": "ArtifactCache.tidy=remove_unused Depot=ArtifactCache",
-    "coordinator.hop.artifacts.install_blocks": "Blocks.starting_at=iter_from",
+    "coordinator.hop.artifacts.artifact_cache": (
+        "ArtifactCache.adopt_own_release=import_installed_release ArtifactCache.has_pack=wait_for_pack "
+        "ArtifactCache.tidy=remove_unused Depot=ArtifactCache"
+    ),
+    "coordinator.hop.artifacts.download": "Route=ArtifactSources Uplink=DownloadEnv",
+    "coordinator.hop.artifacts.install_blocks": "Blocks=ReleaseBlockStream ReleaseBlockStream.starting_at=iter_from",
+    "coordinator.hop.artifacts.replication": "pull=fetch_missing push=replicate_to_peers",
     "coordinator.hop.artifacts.service": "Service.cut=close_connections Terms=DownloadTerms",
     "coordinator.hop.artifacts.turns": (
         "TransferQueue.count=record_sent TransferQueue.place=slot TransferQueue.rank=enqueue "
-        "Turn=TransferSlot Turns=TransferQueue"
+        "TransferSlot.is_served=may_send Turn=TransferSlot Turns=TransferQueue"
     ),
     "coordinator.hop.bundle_forwarder": "Courier=BundleForwarder",
     "coordinator.hop.claims": "of=from_record",
-    "coordinator.hop.credentials": "Credentials.expired=is_expired Credentials.server=server_context",
-    "coordinator.hop.driver": "Side=EventForwarder",
+    "coordinator.hop.credentials": (
+        "Credentials.expired=is_expired Credentials.server=server_context "
+        "Credentials.unwatch=unwatch_ca_retirement"
+    ),
+    "coordinator.hop.dial": "response_s=handshake_timeout_s",
+    "coordinator.hop.driver": "AckTable=BatchAckHandler Side=EventForwarder",
     "coordinator.hop.enrollment": "Door=JoinEndpoint Shown=PresentedIdentity",
+    "coordinator.hop.handshake_queue": "Verdict=HandshakeAction",
     "coordinator.hop.keys.connection": "framed=add_length_prefix",
-    "coordinator.hop.keys.replica": "Replica.between=changes_between Replica.changed=change_event Replica.keep_stored=run_writer",
+    "coordinator.hop.keys.follower": "Route=KeySources",
+    "coordinator.hop.keys.replica": (
+        "Replica.between=changes_between Replica.changed=change_event Replica.keep_stored=run_writer "
+        "Replica.span=index_range"
+    ),
     "coordinator.hop.keys.service": "Service.ask=request_acks",
     "coordinator.hop.ledger": (
-        "Ledger.begin_trial=record_unconfirmed Ledger.keep=record_running Ledger.kept=running_revision "
-        "Ledger.trial=unconfirmed_start TRIAL=UNCONFIRMED"
+        "ConfigCache.begin_trial=record_unconfirmed ConfigCache.keep=record_running "
+        "ConfigCache.kept=running_revision ConfigCache.next_boot=increment_boot_counter "
+        "ConfigCache.raise_boot=raise_boot_counter ConfigCache.trial=unconfirmed_accepted_at "
+        "Ledger=ConfigCache TRIAL=UNCONFIRMED"
     ),
-    "coordinator.hop.link": "LocalCredentials.server=server_context Own=LocalCredentials",
-    "coordinator.hop.mic_client": "Asker=ClientMachine Upstream.linked=is_connected",
-    "coordinator.hop.outbox.pipe": "Line=SharedWindow",
-    "coordinator.hop.parent_requests": "PendingRequests.answered=on_response Upward=PendingRequests",
+    "coordinator.hop.link": (
+        "Acks=AckBatcher LocalCredentials.server=server_context "
+        "LocalCredentials.unwatch=unwatch_ca_retirement Own=LocalCredentials"
+    ),
+    "coordinator.hop.mic_client": (
+        "Asker=ClientMachine ClientMachine.learn=accept_signed_objects "
+        "Upstream.learn=accept_signed_objects Upstream.linked=is_connected"
+    ),
+    "coordinator.hop.outbox.pipe": "Line=SharedWindow tasks=background_task_group",
+    "coordinator.hop.parent_requests": "PendingRequests.abandon=fail_all PendingRequests.answered=on_response Upward=PendingRequests",
     "coordinator.hop.probe": "knock=check_reachable",
-    "coordinator.hop.resolver": "keep_answers=persist_addresses",
+    "coordinator.hop.resolver": "handshake=track_handshake keep_answers=use_server_directory",
     "coordinator.hop.serve": "Server.unknown=unauthenticated_count Strangers=UnauthenticatedHandler",
     "coordinator.hop.streams": "admitted=authorize connecting=open_socket",
     "coordinator.host.compatibility": (

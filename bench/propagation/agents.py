@@ -99,7 +99,7 @@ async def work(line: program.Line) -> None:
     for number in range(first, last):
         agent = Agent(participants, number, received, mode)
         disk_cache = (
-            ledger.Ledger(disk.DirectoryDisk(directory / f"agent{number}", ledger.OFTEN))
+            ledger.ConfigCache(disk.DirectoryDisk(directory / f"agent{number}", ledger.OFTEN))
             if mode == roster.FULL
             else None
         )

@@ -19,7 +19,7 @@ def create_driver(
     participants: roster.Roster,
     server: names.ServerId,
     perform: Callable[[object], None],
-    cache: ledger.Ledger | None = None,
+    cache: ledger.ConfigCache | None = None,
 ) -> driver.Driver:
     """Return the driver that performs the network I/O for one process's state machine, with or without TLS as the
     run requires.

@@ -31,7 +31,7 @@ async def work(line: program.Line) -> None:
         participants.cluster, messages.ChildKind.IC, roster.relay_role(number), participants.relay(number)
     )
     keyring = signing.Keyring.from_trusted_bundle(participants.seed.trust, participants.cluster)
-    disk_cache = ledger.Ledger(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
+    disk_cache = ledger.ConfigCache(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
     content = mirror.from_ledger(
         {mirror.TRUST_KEY: participants.seed.trust, **disk_cache.load().objects}, keyring
     )

@@ -84,7 +84,7 @@ class AckBatch:
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
         """Add `data` to the batch if it is exactly one ack or one plain heartbeat, and return whether it was added.
-        See `link.Acks.add` for the details.
+        See `link.AckBatcher.add` for the details.
         """
         if link_id in self._beats:
             self.end()

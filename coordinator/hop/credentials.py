@@ -70,10 +70,10 @@ class Credentials:
         return peer.issuer not in self._dropped
 
     def watch(self, on_change: Callable[[], None]) -> None:
-        """Register `on_change` to be called whenever a CA is retired. `unwatch` removes the callback."""
+        """Register `on_change` to be called whenever a CA is retired. `unwatch_ca_retirement` removes the callback."""
         self._watching.append(on_change)
 
-    def unwatch(self, on_change: Callable[[], None]) -> None:
+    def unwatch_ca_retirement(self, on_change: Callable[[], None]) -> None:
         if on_change in self._watching:
             self._watching.remove(on_change)
 

@@ -22,7 +22,7 @@ class BusyError(errors.UnreachableError):
     """The parent is running, but rejected the connection because it is overloaded with TLS handshakes."""
 
 
-def response_s(connected: socket.socket) -> float:
+def handshake_timeout_s(connected: socket.socket) -> float:
     """Return how long the peer may take to respond to the TLS handshake on this connection."""
     longest_s = max(limits.DIAL_TIMEOUT_S, limits.HANDSHAKE_S)
     return min(longest_s, limits.DIAL_TIMEOUT_S + ROUND_TRIPS * tcp.round_trip_s(connected))
@@ -46,9 +46,9 @@ async def dial(
     try:
         async with asyncio.timeout(timeout_s):
             connected = await resolver.connect(address, port, local_address)
-        timeout_s = response_s(connected)
+        timeout_s = handshake_timeout_s(connected)
         async with asyncio.timeout(max(timeout_s, limits.HANDSHAKE_S)):
-            with resolver.handshake(connected):
+            with resolver.track_handshake(connected):
                 await tls_transport.start(
                     connected, client, connection, server_side=False, response_s=timeout_s
                 )

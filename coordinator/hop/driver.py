@@ -48,7 +48,7 @@ class Machine(Protocol):
 
 
 @typing.runtime_checkable
-class AckTable(Protocol):
+class BatchAckHandler(Protocol):
     """The interface of a state machine that can handle the acks and heartbeats of many children in batches."""
 
     @property
@@ -119,14 +119,19 @@ class Driver:
         machine: Machine,
         ground: DriverEnv,
         perform: Callable[[object], None],
-        book: ledger.Ledger | None = None,
+        book: ledger.ConfigCache | None = None,
     ) -> None:
         self._machine = machine
-        self._table = machine if isinstance(machine, AckTable) else None
+        self._table = machine if isinstance(machine, BatchAckHandler) else None
         self._env = ground
         self._now = ground.clock.monotonic
         self._acks = ack_batch.AckBatch(
-            self._awaited, self._take_acks, self._take_group, self._take_beats, self._refuse, self._now
+            self._expected_ack_count,
+            self._take_acks,
+            self._take_group,
+            self._take_beats,
+            self._reject_malformed_data,
+            self._now,
         )
         self._perform = perform
         self._cache = book
@@ -207,12 +212,12 @@ class Driver:
         if self._timer is None or not self._due <= due < self._due + POSTPONED_S:
             self._wake_at(due)
 
-    def _refuse(self, link_id: names.LinkId, data: bytes) -> None:
+    def _reject_malformed_data(self, link_id: names.LinkId, data: bytes) -> None:
         connection = self._links.get(link_id)
         if connection is not None:
             connection.take(data)  # says what is wrong with it, and ends the link
 
-    def _awaited(self) -> int:
+    def _expected_ack_count(self) -> int:
         return 0 if self._table is None else self._table.awaited
 
     def _take_acks(self, acks: ack_batch.Acks) -> None:
@@ -285,10 +290,10 @@ class Driver:
         if due > self._now():
             self._wake_at(due)  # the timer was set for work that has since been done
         else:
-            self._report_slow_frames()
+            self._report_partial_frames()
             self.feed(events.Tick())
 
-    def _report_slow_frames(self) -> None:
+    def _report_partial_frames(self) -> None:
         """Tell the state machine on which connections a frame is still arriving, so that it does not close those
         connections as silent.
         """
@@ -334,7 +339,7 @@ class Driver:
         self._links.pop(made.id, None)
         self._dialled.discard(made.id)
         self._older.pop(made.id, None)
-        _add(self.counters, made.counters)
+        _add_counters(self.counters, made.counters)
         self.feed(events.Disconnected(made.id, reason))
 
     # --- output ---------------------------------------------------------------------------------------------------
@@ -345,9 +350,9 @@ class Driver:
         elif type(output) is events.Store:
             self._store(output)
         else:
-            self._do_other(output)
+            self._execute_rare_output(output)
 
-    def _do_other(self, output: object) -> None:
+    def _execute_rare_output(self, output: object) -> None:
         match output:
             case events.Validate():
                 self._spawn(self._validate_in_thread(output))
@@ -375,7 +380,7 @@ class Driver:
                 self._older[link_id] = protocol
 
     def _send(self, output: events.Send) -> None:
-        if output.shares_packet and self._share_packet(output):
+        if output.shares_packet and self._try_send_batched(output):
             return
         if output.encoded:
             self._write(output.links, output.frame, output.encoded)
@@ -389,7 +394,7 @@ class Driver:
         for links, frame in versions.frames_by_protocol(output.links, output.frame, self._older):
             self._write(links, frame, wire.encode(frame))
 
-    def _share_packet(self, output: events.Send) -> bool:
+    def _try_send_batched(self, output: events.Send) -> bool:
         """Send a frame compressed and together with others. Return False if the connection is unsuitable."""
         (link_id,) = output.links
         connection = self._links.get(link_id)
@@ -489,17 +494,17 @@ class Driver:
     def traffic(self) -> link.Counters:
         """Return the frame and byte counts of all connections, open and closed."""
         total = link.Counters()
-        _add(total, self.counters)
-        _add(total, self._acks.counters)
+        _add_counters(total, self.counters)
+        _add_counters(total, self._acks.counters)
         for connection in self._links.values():
-            _add(total, connection.counters)
+            _add_counters(total, connection.counters)
         return total
 
     async def close(self, reason: str) -> None:
         """Close all listeners and connections, and cancel pending connection attempts and timers."""
         self._closed = True
         if self._env.own is not None:
-            self._env.own.unwatch(self._close_untrusted)
+            self._env.own.unwatch_ca_retirement(self._close_untrusted)
         if self._timer is not None:
             self._timer.cancel()
         for task in list(self._tasks):
@@ -519,7 +524,7 @@ def _peer_identity(connection: link.Link) -> tuple[names.ServerId, events.Proof]
     return names.ServerId(str(peer)), events.Proof(local=connection.local)
 
 
-def _add(total: link.Counters, more: link.Counters) -> None:
+def _add_counters(total: link.Counters, more: link.Counters) -> None:
     total.frames_in += more.frames_in
     total.frames_out += more.frames_out
     total.frames_skipped += more.frames_skipped

@@ -28,7 +28,7 @@ OVERLOAD = 16
 Handshake = TypeVar("Handshake", bound=Hashable)
 
 
-class Verdict(enum.Enum):
+class HandshakeAction(enum.Enum):
     """What to do with the handshake at the front of the queue."""
 
     COMPUTE = "compute"
@@ -79,12 +79,12 @@ class HandshakeQueue(Generic[Handshake]):
             if not self._new[source]:
                 del self._new[source]
 
-    def take(self, now: float) -> tuple[Handshake, Verdict]:
+    def take(self, now: float) -> tuple[Handshake, HandshakeAction]:
         """Remove the next handshake from the queue, and return it with the decision to compute or reject it. The
         queue must not be empty.
         """
         if self._started:
-            return self._started.popitem(last=False)[0], Verdict.COMPUTE
+            return self._started.popitem(last=False)[0], HandshakeAction.COMPUTE
         longest_wait_s = limits.DIAL_TIMEOUT_S / 2
         if len(self._sources) >= OVERLOAD:
             self._overloaded_until = now + longest_wait_s
@@ -95,4 +95,4 @@ class HandshakeQueue(Generic[Handshake]):
             self._new.move_to_end(source)
         self.remove(handshake)
         self._is_rejecting = is_late and bool(self._sources)
-        return handshake, Verdict.REJECT if is_late else Verdict.COMPUTE
+        return handshake, HandshakeAction.REJECT if is_late else HandshakeAction.COMPUTE

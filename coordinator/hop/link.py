@@ -87,9 +87,9 @@ class LocalCredentials(Protocol):
         ...
 
     def watch(self, on_change: Callable[[], None]) -> None:
-        """Register `on_change` to be called whenever a CA is retired. `unwatch` removes the callback."""
+        """Register `on_change` to be called whenever a CA is retired. `unwatch_ca_retirement` removes the callback."""
 
-    def unwatch(self, on_change: Callable[[], None]) -> None: ...
+    def unwatch_ca_retirement(self, on_change: Callable[[], None]) -> None: ...
 
 
 def unix_peer(connected: socket.socket) -> UnixPeer:
@@ -119,7 +119,7 @@ class LinkEvents(Protocol):
         """
 
 
-class Acks(Protocol):
+class AckBatcher(Protocol):
     """A batch that collects the acks and heartbeats of many connections."""
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
@@ -231,7 +231,7 @@ class Link(asyncio.Protocol):
         """`_taken` is the number of frames received since the last rate-limit check. `_free` is how many frames
         may arrive before the next check.
         """
-        self.acks: Acks | None = None
+        self.acks: AckBatcher | None = None
         """The batch in which this connection's acks are collected, if any."""
         self._transport: asyncio.Transport
         self.write: Callable[[bytes], None]
@@ -315,10 +315,10 @@ class Link(asyncio.Protocol):
     def send_shared(self, data: bytes) -> None:
         """Like `send_packed`, but send all such frames of one iteration of the event loop in one write."""
         if not self._shared:
-            self._loop.call_soon(self._write_shared)
+            self._loop.call_soon(self._flush_batched)
         self._shared.append(data)
 
-    def _write_shared(self) -> None:
+    def _flush_batched(self) -> None:
         frames, self._shared = self._shared, []
         packer = self._packer = self._packer or packing.Packer()
         self.counters.frames_out += len(frames) - 1
@@ -444,7 +444,7 @@ class Link(asyncio.Protocol):
 
     def _take_frames(self) -> None:
         offset = 0
-        while self.open and not self._resting and (size := self._next_size(offset)) is not None:
+        while self.open and not self._resting and (size := self._next_frame_size(offset)) is not None:
             start = offset + wire.HEADER_BYTES
             offset = start + size
             with memoryview(self._buffer)[start:offset] as payload:
@@ -511,7 +511,7 @@ class Link(asyncio.Protocol):
         if self.open and not self._resting:
             self._transport.resume_reading()
 
-    def _next_size(self, start: int) -> int | None:
+    def _next_frame_size(self, start: int) -> int | None:
         """Return the size of the frame at offset `start` of the receive buffer, or None if the frame is incomplete.
         If the header announces an oversized frame, raise `ProtocolError` without waiting for the rest.
         """

@@ -90,7 +90,7 @@ class ClientMachine:
         """Reconnect after a certificate renewal; see `Subscriber.redial`."""
         return self._filter_outputs(self.subscriber.redial(now))
 
-    def learn(self, objects: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
+    def accept_signed_objects(self, objects: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
         """Accept newer signed objects, such as a trust bundle, from the local server. The objects are not written
         to disk, so they take effect immediately.
         """
@@ -172,9 +172,9 @@ class Upstream:
         now = self._clock.monotonic()
         self.driver.act(self._machine.redial(now))
 
-    def learn(self, objects: tuple[bytes, ...]) -> None:
+    def accept_signed_objects(self, objects: tuple[bytes, ...]) -> None:
         """Accept the current trust bundle and membership record of this role's server."""
-        self.driver.act(self._machine.learn(objects, self._clock.monotonic()))
+        self.driver.act(self._machine.accept_signed_objects(objects, self._clock.monotonic()))
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         """Send a request to the coordinator and return its (code, data). The code is empty on success. Raises

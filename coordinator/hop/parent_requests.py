@@ -58,7 +58,7 @@ class PendingRequests:
             if not answer.done():
                 answer.set_result((code, data))
 
-    def abandon(self) -> None:
+    def fail_all(self) -> None:
         """Fail all pending requests, because their state machine has been discarded."""
         for number in tuple(self._waiting):
             self.on_response(number, requests.LOST, b"")

@@ -106,7 +106,7 @@ class Resolver:
             if others and len(self._suspects) < NAMES:
                 self._suspects[host] = others[-NAMES:]
         if route not in {host, _PROXY}:
-            self._remember(host, route)
+            self._remember_verified_address(host, route)
 
     async def addresses(self, name: str) -> tuple[str, ...]:
         """Return the addresses of a name in the order in which to try them. Raises `OSError` if the lookup fails and
@@ -146,7 +146,7 @@ class Resolver:
             self._answers[name] = addresses
         return addresses
 
-    def _remember(self, name: str, address: str) -> None:
+    def _remember_verified_address(self, name: str, address: str) -> None:
         """Add a verified address. If DNS has given that address, drop the addresses that DNS no longer gives."""
         old, answer = self._last_good(name), self._answers.get(name, ())
         new = (address, *(one for one in old if one != address and (one in answer or address not in answer)))
@@ -174,7 +174,7 @@ def _save(directory: pathlib.Path, name: str, addresses: tuple[str, ...]) -> Non
 _OF_PROCESS = contextvars.ContextVar[Resolver]("resolver")
 
 
-def persist_addresses(server_directory: pathlib.Path) -> None:
+def use_server_directory(server_directory: pathlib.Path) -> None:
     """Make this process keep its addresses in a server's directory, and use that server's proxy. Call this before
     the event loop starts.
     """
@@ -188,7 +188,7 @@ async def connect(host: str, port: int, local_address: str | None = None) -> soc
     return await (_OF_PROCESS.get(None) or Resolver()).connect(host, port, local_address)
 
 
-def handshake(connected: socket.socket) -> contextlib.AbstractContextManager[None]:
+def track_handshake(connected: socket.socket) -> contextlib.AbstractContextManager[None]:
     """Return the context for the TLS handshake on a socket from `connect`. The block must fail unless it has verified
     the peer.
     """

@@ -166,11 +166,11 @@ class Server:
             except OSError as error:  # out of file descriptors or memory; retry when some may be free
                 _LOG.warning("cannot accept connections", reason=redaction.reason(error))
                 self._loop.remove_reader(self._listener.fileno())
-                self._loop.call_later(ACCEPT_RETRY_S, self._accept_again)
+                self._loop.call_later(ACCEPT_RETRY_S, self._resume_accepting)
                 return
             self._register(connected, str(address[0]) if isinstance(address, tuple) else "")
 
-    def _accept_again(self) -> None:
+    def _resume_accepting(self) -> None:
         if self._closing is None:
             self._loop.add_reader(self._listener.fileno(), self._accept)
 
@@ -184,7 +184,7 @@ class Server:
         incoming = _Incoming(connected)
         before = self._unknown.pushed_out
         incoming.ticket = self._unknown.register(connection_limit.client_key(source), incoming.evict)
-        self._log_crowded(source, crowded=self._unknown.pushed_out > before)
+        self._log_evictions(source, crowded=self._unknown.pushed_out > before)
         task = self._loop.create_task(self._attend(connected, incoming))
         self._handlers.add(task)
         task.add_done_callback(functools.partial(self._on_done, incoming.ticket))
@@ -198,7 +198,7 @@ class Server:
             _LOG.warning("reached the connection limit", links=len(self._handlers))
         self._full = True
 
-    def _log_crowded(self, source: str, *, crowded: bool) -> None:
+    def _log_evictions(self, source: str, *, crowded: bool) -> None:
         """Log that connections are being evicted. The message is not repeated until the number of unauthenticated
         connections falls below half the limit.
         """

@@ -30,7 +30,7 @@ class Direction(enum.IntEnum):
     FROM_SITE = 1
 
 
-class _Line:
+class _DirectionBudget:
     """One direction of one site's line."""
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class SiteBudgets:
 
     def __init__(self) -> None:
         self.connections: Connections = lambda _site: ()
-        self._lines: dict[tuple[str, Direction], _Line] = collections.defaultdict(_Line)
+        self._lines: dict[tuple[str, Direction], _DirectionBudget] = collections.defaultdict(_DirectionBudget)
 
     async def wait(
         self,

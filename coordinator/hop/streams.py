@@ -194,12 +194,14 @@ async def open_socket(
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S) as timeout:
             connected = await resolver.connect(*address, local_address)
             try:
-                timeout.reschedule(asyncio.get_running_loop().time() + dial_link.response_s(connected))
+                timeout.reschedule(
+                    asyncio.get_running_loop().time() + dial_link.handshake_timeout_s(connected)
+                )
                 await asyncio.get_running_loop().sock_sendall(connected, service.preface)
             except BaseException:
                 connected.close()
                 raise
-            with resolver.handshake(connected):
+            with resolver.track_handshake(connected):
                 yield connected  # the TLS transport owns the socket from here on
     except OSError as error:
         raise errors.UnreachableError(

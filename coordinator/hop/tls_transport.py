@@ -177,7 +177,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
 
     def eof_received(self) -> None:
         if self._queued is not None and self._has_sent:  # the peer's last messages may follow its handshake
-            self.take_turn(handshake_queue.Verdict.COMPUTE)
+            self.take_turn(handshake_queue.HandshakeAction.COMPUTE)
         self.abort()  # as above
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -233,12 +233,12 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         else:
             queue.add_new(self, "")
 
-    def take_turn(self, verdict: handshake_queue.Verdict) -> None:
+    def take_turn(self, verdict: handshake_queue.HandshakeAction) -> None:
         """Compute the next step of the handshake, or reject the handshake."""
         data, self._queued = self._queued or b"", None
         if self.is_closing():
             return
-        if verdict is handshake_queue.Verdict.REJECT:
+        if verdict is handshake_queue.HandshakeAction.REJECT:
             self._below.write(BUSY_ALERT)
             self._fail(BusyError("too many clients are connecting at the same time"))
             return
@@ -251,9 +251,9 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             raise
         self._has_sent = self._has_sent or bool(self._session.unsent)
         if self._response_s is not None and not (self._is_connected or self._closing):
-            self._timer = asyncio.get_running_loop().call_later(self._response_s, self._expire)
+            self._timer = asyncio.get_running_loop().call_later(self._response_s, self._time_out_handshake)
 
-    def _expire(self) -> None:
+    def _time_out_handshake(self) -> None:
         """Time out the TLS handshake, but only after the event loop has polled the socket once more. The extra poll
         matters if this process was starved of CPU time, because the peer's response may already be waiting in the
         socket.

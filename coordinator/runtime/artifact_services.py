@@ -28,9 +28,9 @@ def create(
     context: role.Context,
     local_state: server_state.ServerState,
     folder: pathlib.Path,
-    route: Callable[[], download.Route],
+    route: Callable[[], download.ArtifactSources],
 ) -> artifact_cache.ArtifactCache:
-    uplink = download.Uplink(
+    uplink = download.DownloadEnv(
         local_state.own, local_state.driver_env(context).local_address, route, context.clock
     )
     return artifact_cache.ArtifactCache(store.Store(folder), uplink, context.background)

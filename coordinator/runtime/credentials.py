@@ -96,7 +96,7 @@ def read(layout: settings.Layout) -> Credentials:
     if first is None:
         raise errors.DamagedError(f"{authority.TRUST_FILE} is missing", hint="enroll this server again")
     ring = signing.Keyring.from_trusted_bundle(first, identity.cluster)
-    stored = ledger.Ledger(server_state.ReadOnlyDisk(disk.DirectoryDisk(layout.ledger))).load().objects
+    stored = ledger.ConfigCache(server_state.ReadOnlyDisk(disk.DirectoryDisk(layout.ledger))).load().objects
     trust = mirror.stored_trust({mirror.TRUST_KEY: first, **stored}, ring)
     return Credentials(identity, trust, stored.get(mirror.ADMISSION_PREFIX + identity.server_id, b""))
 
@@ -109,6 +109,6 @@ def update_upstream(link: mic_client.Upstream, held: Credentials) -> None:
     Some roles receive no trust bundle over their own connection. Without this call, such a role could not verify
     the coordinator after a key rotation.
     """
-    link.learn(tuple(raw for raw in (held.trust.raw, held.admission) if raw))
+    link.accept_signed_objects(tuple(raw for raw in (held.trust.raw, held.admission) if raw))
     if held.returned:
         link.redial()

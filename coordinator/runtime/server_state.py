@@ -117,7 +117,7 @@ def _load_accepted(
     admission = root.read(authority.ADMISSION_FILE)
     if admission is not None:
         stored[mirror.ADMISSION_PREFIX + identity.server_id] = admission
-    cache = ledger.Ledger(ReadOnlyDisk(disk.DirectoryDisk(layout.ledger)))
+    cache = ledger.ConfigCache(ReadOnlyDisk(disk.DirectoryDisk(layout.ledger)))
     try:
         content = mirror.from_ledger({**stored, **cache.load().objects}, keyring)
     except errors.SignatureError as problem:

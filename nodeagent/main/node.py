@@ -243,7 +243,7 @@ def main(path: str) -> int:
     reaping.become_subreaper(pathlib.Path(worker_spec.node_directory))
     logs.configure(form="json", facts={"server": worker_spec.server, "node": worker_spec.node})
     pathlib.Path(worker_spec.server_directory, "logs").mkdir(mode=0o700, exist_ok=True)
-    resolver.persist_addresses(pathlib.Path(worker_spec.server_directory))
+    resolver.use_server_directory(pathlib.Path(worker_spec.server_directory))
 
     async def run() -> None:
         await Node(worker_spec).run()

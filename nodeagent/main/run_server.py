@@ -194,7 +194,7 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
-    resolver.persist_addresses(layout.root)
+    resolver.use_server_directory(layout.root)
     begun, is_waiting, pause = threading.Event(), False, threading.Event()
     switching = threading.Event()
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)

@@ -100,14 +100,16 @@ class AgentEnv(msgspec.Struct, frozen=True):
     """The installed versions, or None if the server cannot upgrade itself."""
 
 
-def open_cache(layout: settings.Layout) -> ledger.Ledger:
+def open_cache(layout: settings.Layout) -> ledger.ConfigCache:
     """Open the server's local configuration cache (the ledger). Raises `DamagedError` if the cache is corrupt,
     and `OSError` if it cannot be read.
     """
-    return ledger.Ledger(disk.DirectoryDisk(layout.ledger, ledger.OFTEN))
+    return ledger.ConfigCache(disk.DirectoryDisk(layout.ledger, ledger.OFTEN))
 
 
-def load(place: AgentEnv, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
+def load(
+    place: AgentEnv, book: ledger.ConfigCache
+) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """Load and verify the configuration in the server's local cache. A part that cannot be verified or read is
     ignored, and is fetched again later.
 
@@ -151,14 +153,14 @@ class ServerShell:
     is_switching = False
     """Whether `run` has returned because the launcher must start another version."""
 
-    def __init__(self, place: AgentEnv, book: ledger.Ledger) -> None:
+    def __init__(self, place: AgentEnv, book: ledger.ConfigCache) -> None:
         """Set up the agent inside the running event loop."""
         self._env, env = place, place.ground
         self._layout, self._cache = place.layout, book
         self._clock = server_time.PersistentClock(place.layout.root, env.clock)
         content, bodies, floor = load(place, self._cache)
         self._probation = probation.Probation(place.layout.root, place.identity.server_id)
-        boot = self._cache.next_boot()
+        boot = self._cache.increment_boot_counter()
         self.machine = core.Shell(self._me(), content, bodies, boot, place.joined, floor)
         self._restore_running_revision()
         self._mode = compatibility_mode.CompatibilityMode(place.layout, content)
@@ -235,7 +237,7 @@ class ServerShell:
 
     def _restore_running_revision(self) -> None:
         """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
-        if (began := self._cache.unconfirmed_start()) is not None:
+        if (began := self._cache.unconfirmed_accepted_at()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
         if (running_record := self._cache.running_revision()) is not None:
             self.machine.revisions.restore(running_record, self._cache.body)
@@ -622,7 +624,7 @@ class ServerShell:
         If the start time cannot be written, the unconfirmed revision is reverted when the server agent restarts.
         """
         if isinstance(output, events.RaiseBoot):
-            self.driver.act(self.machine.set_boot(self._cache.raise_boot(output.known + 1)))
+            self.driver.act(self.machine.set_boot(self._cache.raise_boot_counter(output.known + 1)))
             return
         began = effective.ConfirmationStart(
             output.version, procfs.boot_id(), self._env.ground.clock.monotonic()

@@ -64,7 +64,7 @@ def test_a_rejected_child_learns_that_the_parent_is_busy(monkeypatch):
     def reject_incoming(queue, now):
         transport, verdict = take(queue, now)
         is_incoming = transport.get_extra_info("ssl_object").server_side
-        return transport, handshake_queue.Verdict.REJECT if is_incoming else verdict
+        return transport, handshake_queue.HandshakeAction.REJECT if is_incoming else verdict
 
     async def main():
         own = new_credentials()

@@ -122,7 +122,7 @@ def test_outdated_store_is_recovered_from_the_servers_and_nothing_restarts(pair:
     assert "adopt     r3 of server n1, as g2.r3" in shown.out
     assert "none: every queried server responded" in shown.out
     pair.run("store", "check", "--dir", pair.dir("c1"))
-    held = ledger.Ledger(disk.DirectoryDisk(root / "ledger")).load().objects
+    held = ledger.ConfigCache(disk.DirectoryDisk(root / "ledger")).load().objects
     target = objects.decode_target(signing.decode_envelope(held[mirror.TARGET_KEY]).payload)
     assert target.record == hashlib.sha256(held[mirror.RECORD_KEY]).digest()
     pair.world.start("c1")

@@ -227,7 +227,7 @@ _MSGPACK: dict[str, Any] = {
     "artifact task": worker.Task,
     "artifact task result": worker._Result,
     "call of ws": base.Call,
-    "ledger head": ledger._Head,
+    "ledger head": ledger._StateFile,
     "ledger boot counter": int,
     "ledger trial": effective.ConfirmationStart,
     "ledger kept revision": effective.KeptRevision,

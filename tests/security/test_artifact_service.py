@@ -30,8 +30,8 @@ class Tree:
             self.signed.identity(name, clock.SystemClock().wall()), clock.SystemClock()
         )
         admission = self.signed.admissions.get(cluster.sid(shows or name))
-        route = download.Route(admission.raw if admission else b"", sources, is_relay=is_relay)
-        uplink = download.Uplink(own, None, lambda: route, clock.SystemClock())
+        route = download.ArtifactSources(admission.raw if admission else b"", sources, is_relay=is_relay)
+        uplink = download.DownloadEnv(own, None, lambda: route, clock.SystemClock())
         return artifact_cache.ArtifactCache(
             store.Store(self.folder / name), uplink, self.tasks.start_soon, artifact_trees.in_this_process
         )
@@ -115,7 +115,7 @@ async def test_only_a_coordinator_gets_an_artifact_that_its_site_does_not_need(
     tree, name, is_relay, response
 ):
     tree.sites.clear()
-    await tree.coordinator.has_pack(tree.digest, 30)
+    await tree.coordinator.wait_for_pack(tree.digest, 30)
     client = tree.artifact_cache(name, is_relay=is_relay)
     assert isinstance(
         await tree.first_response(client, messages.ArtifactRequest(tree.digest, "shop/1")), response
@@ -127,7 +127,7 @@ async def test_only_a_coordinator_may_ask_for_replication(tree):
     assert isinstance(await tree.first_response(tree.artifact_cache("n2"), keep), messages.Refused)
     standby = tree.artifact_cache("c2", tree.address)
     peers = {"c2": await tree.listen(standby)}
-    assert await replication.push(tree.coordinator.uplink, peers, keep, 1) == (1, {})
+    assert await replication.replicate_to_peers(tree.coordinator.uplink, peers, keep, 1) == (1, {})
     assert standby.store.has(tree.digest)
 
 
@@ -147,7 +147,7 @@ async def test_an_urgent_transfer_pauses_another_one_which_resumes_on_the_same_c
     monkeypatch.setattr(admission, "MIN_SLOTS", 1)
     monkeypatch.setattr(admission, "ROUND_S", 3600.0)
     monkeypatch.setattr(service, "QUEUED_S", 0.01)
-    await tree.coordinator.has_pack(tree.digest, 30)
+    await tree.coordinator.wait_for_pack(tree.digest, 30)
     tree.ranks = {"n1": admission.Rank(stage=1)}
     later, canary = [
         await download.connect(tree.artifact_cache(name).uplink, tree.address) for name in ("n1", "n2")

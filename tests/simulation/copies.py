@@ -9,7 +9,7 @@ from coordinator.trust import signing
 from tests.simulation import coordinator_model
 
 
-def load(trust: bytes, cache: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
+def load(trust: bytes, cache: ledger.ConfigCache) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """The own copy of a tier, as every production tier loads it: what has lost its body counts as not there."""
     stored = cache.load()
     keyring = signing.Keyring.from_trusted_bundle(trust, coordinator_model.CLUSTER)

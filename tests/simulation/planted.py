@@ -87,12 +87,12 @@ def heartbeats_heal_nothing(patch: pytest.MonkeyPatch) -> None:
 def ledger_only_in_memory(patch: pytest.MonkeyPatch) -> None:
     """A revision is reported as stored before anything is on the disk."""
     patch.setattr(ledger, "HEAD", "lost")
-    honest = ledger.Ledger._read
+    honest = ledger.ConfigCache._read
 
-    def read(self: ledger.Ledger, name: str, kind: Any) -> Any:
+    def read(self: ledger.ConfigCache, name: str, kind: Any) -> Any:
         return None if name == "lost" else honest(self, name, kind)
 
-    patch.setattr(ledger.Ledger, "_read", read)
+    patch.setattr(ledger.ConfigCache, "_read", read)
 
 
 def start_before_stop(patch: pytest.MonkeyPatch) -> None:

@@ -59,7 +59,12 @@ class Process:
     """See the module. Tiers override `perform`."""
 
     def __init__(
-        self, env: ProcessEnv, host: str, peer: names.ServerId, machine: Machine, cache: ledger.Ledger | None
+        self,
+        env: ProcessEnv,
+        host: str,
+        peer: names.ServerId,
+        machine: Machine,
+        cache: ledger.ConfigCache | None,
     ) -> None:
         self.env = env
         self.host = host

@@ -30,7 +30,7 @@ class ShellProcess(process.Process):
     machine: core.Shell
 
     def __init__(
-        self, env: process.ProcessEnv, server: "Server", made: core.Shell, cache: ledger.Ledger
+        self, env: process.ProcessEnv, server: "Server", made: core.Shell, cache: ledger.ConfigCache
     ) -> None:
         super().__init__(env, server.name, server.id, made, cache)
         self._server = server
@@ -107,7 +107,7 @@ class ShellProcess(process.Process):
 
     def _raise_boot(self, least: int) -> None:
         try:
-            boot = self._ledger.raise_boot(least)
+            boot = self._ledger.raise_boot_counter(least)
         except disk.PowerCutError:
             self.env.power_cut(self.host)
             return
@@ -156,27 +156,27 @@ class Server:
         if not self.up or (self.shell is not None and self.shell.alive):
             return
         try:
-            self._start(ledger.Ledger(self.disk), seed, body)
+            self._start(ledger.ConfigCache(self.disk), seed, body)
         except disk.PowerCutError:
             self._env.power_cut(self.name)
         except disk.FullError:
             self._env.engine.after(RESTART_S, self.start)
 
-    def _start(self, cache: ledger.Ledger, seed: mirror.Content | None, body: bytes) -> None:
+    def _start(self, cache: ledger.ConfigCache, seed: mirror.Content | None, body: bytes) -> None:
         if not cache.load().objects:
             cache.store({mirror.ledger_key(self._admission): self._admission.raw})
         if seed is not None and not cache.load().bodies:
             cache.store(mirror.to_ledger(seed), (seed.digest, body))
         self._boot(cache)
 
-    def _boot(self, cache: ledger.Ledger) -> None:
+    def _boot(self, cache: ledger.ConfigCache) -> None:
         content, bodies, floor = copies.load(self._trust, cache)
         self._env.checks.accepted(f"shell {self.name}", content.version)
         me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.SHELL, "", self.id)
-        boot = cache.next_boot()
+        boot = cache.increment_boot_counter()
         joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
         made = core.Shell(me, content, bodies, boot, joined, floor)
-        if (began := cache.unconfirmed_start()) is not None:
+        if (began := cache.unconfirmed_accepted_at()) is not None:
             made.running.resume(began, self.machine)
         if (kept := cache.running_revision()) is not None:
             made.revisions.restore(kept, cache.body)

@@ -39,7 +39,7 @@ class RelayProcess(process.Process):
         self._groups: dict[messages.AckState, ack_batch.Parts] = {}
         self._beats: dict[names.LinkId, tuple[messages.Heartbeat, float]] = {}
         self._enough = 0
-        cache = ledger.Ledger(state)
+        cache = ledger.ConfigCache(state)
         content, bodies, _ = copies.load(node.spec.identity.trust, cache)
         env.checks.accepted(self.tier, content.version)
         me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.IC, wanted.name, server)

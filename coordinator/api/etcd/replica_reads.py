@@ -84,7 +84,7 @@ class ReplicaReader:
         """
         ranges.validate_range_request(request)
         wanted = spans.from_request_range(request.key, request.range_end)
-        current, positions = self.snapshot_for(wanted), self.copy.span(*wanted.bounds)
+        current, positions = self.snapshot_for(wanted), self.copy.index_range(*wanted.bounds)
         if 0 < request.revision != current.revision:
             entries, omitted = self._entries_at_revision(wanted, current, request.revision), 0
         else:
@@ -102,7 +102,7 @@ class ReplicaReader:
             reason = refusals.FUTURE if revision > current.revision else refusals.COMPACTED
             raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, reason)
         entries: dict[bytes, hash_tree.Entry | None] = {
-            entry.key: entry for entry in self.copy.entries(self.copy.span(*wanted.bounds))
+            entry.key: entry for entry in self.copy.entries(self.copy.index_range(*wanted.bounds))
         }
         entries.update(
             change for change in snapshot.changes(current.trees, earlier.trees) if wanted.has(change[0])

@@ -61,7 +61,11 @@ class ArtifactCache:
     """An artifact store together with its background jobs. `spawn` runs a coroutine function in the background."""
 
     def __init__(
-        self, artifacts: store.Store, uplink: download.Uplink, spawn: Spawn, work: download.Work = worker.run
+        self,
+        artifacts: store.Store,
+        uplink: download.DownloadEnv,
+        spawn: Spawn,
+        work: download.Work = worker.run,
     ) -> None:
         self.store = artifacts
         self.uplink = uplink
@@ -113,7 +117,7 @@ class ArtifactCache:
         job.scope.deadline, job.family = anyio.current_time() + for_s, retention.unversioned_name(name)
         return job
 
-    async def adopt_own_release(self, name: str) -> None:
+    async def import_installed_release(self, name: str) -> None:
         """If `name` is a release of Tiercast, add the installed release to the store. That release is either the wanted
         artifact, or the base of its patch.
         """
@@ -121,7 +125,7 @@ class ArtifactCache:
             await self.start(release.FAMILY, lambda _job: self.perform(worker.Task("adopt", ""))).wait()
 
     async def _fetch(self, digest: str, name: str, job: Job) -> None:
-        await self.adopt_own_release(name)
+        await self.import_installed_release(name)
         if self.store.folder(digest).exists():
             try:
                 await self.perform(worker.Task("verify", digest))
@@ -148,7 +152,7 @@ class ArtifactCache:
         """
         return self.start((digest, base), lambda _job: self.perform(worker.Task("export", digest, base)))
 
-    async def has_pack(self, digest: str, timeout_s: float) -> bool:
+    async def wait_for_pack(self, digest: str, timeout_s: float) -> bool:
         """Return whether an intact pack of a whole artifact is ready within `timeout_s` seconds. If it is not, the
         packing continues, unless the artifact is missing or damaged. Raises `TiercastError` if the packing fails.
         """

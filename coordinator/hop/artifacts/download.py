@@ -26,7 +26,7 @@ Address = streams.Address
 Work = Callable[[store.Store, worker.Task], Awaitable[content.Summary]]
 
 
-class Route(msgspec.Struct, frozen=True):
+class ArtifactSources(msgspec.Struct, frozen=True):
     """The addresses from which a process can currently fetch artifacts, and the membership record that authorizes
     its requests.
     """
@@ -37,16 +37,16 @@ class Route(msgspec.Struct, frozen=True):
     is_relay: bool = False
 
 
-class Uplink(msgspec.Struct, frozen=True):
+class DownloadEnv(msgspec.Struct, frozen=True):
     """The credentials, addresses and clock with which a process connects to the servers that supply its artifacts."""
 
     own: link.LocalCredentials
     local_address: str | None
-    route: Callable[[], Route]
+    route: Callable[[], ArtifactSources]
     clock: effects.Clock
 
 
-async def connect(uplink: Uplink, address: Address) -> streams.Stream:
+async def connect(uplink: DownloadEnv, address: Address) -> streams.Stream:
     """Open an artifact connection. Raises `UnreachableError` if the connection fails, and `IdentityError` if the
     peer does not belong to this cluster.
     """
@@ -83,7 +83,7 @@ class Download:
     """The download of one artifact, from the first connection until the artifact is stored."""
 
     def __init__(
-        self, artifacts: store.Store, uplink: Uplink, work: Work, want: messages.ArtifactRequest
+        self, artifacts: store.Store, uplink: DownloadEnv, work: Work, want: messages.ArtifactRequest
     ) -> None:
         self.machine = transfer.Download(want, uplink.clock.monotonic())
         self._store = artifacts

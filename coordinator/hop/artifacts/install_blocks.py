@@ -16,7 +16,7 @@ from coordinator.artifacts import release
 BLOCK_BYTES = 256 * 1024  # takes seconds on a slow line, and little is lost if the line fails
 
 
-class Blocks:
+class ReleaseBlockStream:
     """The index and the files of one release, as a stream of blocks. Several threads may read the stream.
 
     The compressed blocks are kept in a file without a name, which disappears with this object or with the process.

@@ -58,7 +58,7 @@ class Service:
         self._sources = rate_limit.Buckets(enrollment.SOURCES)
         self._quiet = connection_limit.PendingConnections(enrollment.ROOM)
         self._serving = 0
-        self._blocks: install_blocks.Blocks | None = None
+        self._blocks: install_blocks.ReleaseBlockStream | None = None
 
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Serve one connection until it ends. Errors are logged, not raised."""
@@ -105,7 +105,7 @@ class Service:
         store = self._cache.store
         if self._blocks is None or self._blocks.folder != store.files(permit.digest):
             level = 1 if self._is_relay else 6  # the clients of a relay are on its own network
-            self._blocks = install_blocks.Blocks(store.files(permit.digest), store.scratch, level)
+            self._blocks = install_blocks.ReleaseBlockStream(store.files(permit.digest), store.scratch, level)
         blocks = self._blocks.iter_from(int(request[3]))
         while block := await anyio.to_thread.run_sync(next, blocks, b""):
             await self._send_paced(connected, permit, _frame(DATA, block))

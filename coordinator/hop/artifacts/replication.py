@@ -12,8 +12,11 @@ STALLED_S = 8.0  # a peer that has not made progress for this long is given up f
 RETRY_S = 0.5
 
 
-async def push(
-    uplink: download.Uplink, peers: Mapping[str, download.Address], keep: messages.StoreRequest, needed: int
+async def replicate_to_peers(
+    uplink: download.DownloadEnv,
+    peers: Mapping[str, download.Address],
+    keep: messages.StoreRequest,
+    needed: int,
 ) -> tuple[int, dict[str, str]]:
     """Ask the other coordinator servers (`peers`) to fetch an artifact. Wait until `needed` of them have the
     artifact, or until every peer has either succeeded or failed.
@@ -38,7 +41,7 @@ async def push(
 
 
 async def _request_copy(
-    uplink: download.Uplink, address: download.Address, keep: messages.StoreRequest
+    uplink: download.DownloadEnv, address: download.Address, keep: messages.StoreRequest
 ) -> str:
     """Ask another coordinator server to fetch an artifact, and wait for the result. Return an empty string once
     that server has the artifact. If the server makes no progress for `STALLED_S`, for example because it is
@@ -66,7 +69,7 @@ async def _request_copy(
     return problem
 
 
-async def pull(
+async def fetch_missing(
     artifacts: artifact_cache.ArtifactCache,
     wanted: Iterable[tuple[str, str]],
     report: Callable[[str, messages.Progress], None] = lambda _name, _progress: None,

@@ -122,7 +122,7 @@ class Service:
             await self._policy.content(), stream.peer, hello.admission, may_be_unassigned=is_expected
         )
 
-    async def _check_need(
+    async def _check_site_needs_artifact(
         self, hello: messages.Request, client: objects.Admission, want: messages.ArtifactRequest
     ) -> None:
         """Raise `NotAllowedError` unless the client's site needs the artifact. A present or future coordinator keeps
@@ -136,12 +136,12 @@ class Service:
             )
 
     async def _serve(self, stream: streams.Stream) -> None:
-        hello, request = await _request(stream), await _request(stream)
+        hello, request = await _receive_request(stream), await _receive_request(stream)
         try:
             client = await self._authorize_client(stream, hello)
             match request:
                 case messages.ArtifactRequest():
-                    await self._check_need(hello, client, request)
+                    await self._check_site_needs_artifact(hello, client, request)
                     await self._send_pack(stream, client, request)
                 case messages.StoreRequest(digest, name) if self._policy.terms(client).may_replicate:
                     store.touch(self._cache.store.folder(digest))
@@ -180,12 +180,12 @@ class Service:
     async def _send_pack(
         self, stream: streams.Stream, client: objects.Admission, want: messages.ArtifactRequest
     ) -> None:
-        base = await self._prepare(stream, want)
+        base = await self._wait_for_pack(stream, want)
         path = self._cache.store.pack(want.digest, base)
         store.touch(path)
         with path.open("rb") as file, self._turns.slot() as turn:
             offer = messages.Offer(pack.read_pack_id(path), base, os.fstat(file.fileno()).st_size)
-            terms, chunks = self._policy.terms(client), _Chunks(file)
+            terms, chunks = self._policy.terms(client), _ReadAheadBuffer(file)
             is_urgent = terms.uses_uplink and await self._policy.is_urgent(client, want.digest)
             traffic = pacing.Traffic.URGENT if is_urgent else pacing.Traffic.ARTIFACTS
             rank = functools.partial(self._rank, client, want.digest, is_urgent=is_urgent)
@@ -194,11 +194,11 @@ class Service:
                 self._turns.enqueue(turn, rank())
             else:
                 turn.serve()
-            if not turn.is_served:
+            if not turn.may_send:
                 await download.send(stream, _QUEUED)
             await self._await_turn(stream, turn, rank)
             await download.send(stream, offer)
-            while isinstance(request := await _request(stream), messages.Read):
+            while isinstance(request := await _receive_request(stream), messages.Read):
                 await self._await_turn(stream, turn, rank)
                 data = await chunks.read(request)
                 await self._pace(stream, client, pacing.PendingChunk(traffic, len(data)))
@@ -217,7 +217,7 @@ class Service:
             await download.send(stream, _QUEUED)
             self._turns.enqueue(turn, rank())
 
-    async def _prepare(self, stream: streams.Stream, want: messages.ArtifactRequest) -> str:
+    async def _wait_for_pack(self, stream: streams.Stream, want: messages.ArtifactRequest) -> str:
         """Wait until the requested artifact has been packed for transfer.
 
         If the pack is a patch, return the digest of its base version. If the pack contains the whole artifact,
@@ -261,12 +261,12 @@ class Service:
             await anyio.sleep(delay_s)
 
 
-async def _request(stream: streams.Stream) -> messages.Request:
+async def _receive_request(stream: streams.Stream) -> messages.Request:
     request: messages.Request = messages.REQUEST.decode(await stream.receive())
     return request
 
 
-class _Chunks:
+class _ReadAheadBuffer:
     """Reads a pack ahead of the requests, because the switch to a thread costs more than sending a small chunk."""
 
     def __init__(self, file: IO[bytes]) -> None:

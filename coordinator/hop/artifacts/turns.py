@@ -16,7 +16,7 @@ class TransferSlot:
         self._served = anyio.Event()
 
     @property
-    def is_served(self) -> bool:
+    def may_send(self) -> bool:
         return self._served.is_set()
 
     def serve(self) -> None:
@@ -27,10 +27,10 @@ class TransferSlot:
 
     async def wait(self, timeout_s: float) -> bool:
         """Wait up to `timeout_s` seconds for the turn, and return whether the transfer may send."""
-        if not self.is_served:
+        if not self.may_send:
             with anyio.move_on_after(timeout_s):
                 await self._served.wait()
-        return self.is_served
+        return self.may_send
 
 
 class TransferQueue:

@@ -36,7 +36,7 @@ _FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeEr
 Address = streams.Address
 
 
-class Route(msgspec.Struct, frozen=True):
+class KeySources(msgspec.Struct, frozen=True):
     """The parents from which a process can currently get its site's published keys. A route also holds the data
     that is needed to authenticate to those parents and to verify their updates.
     """
@@ -62,7 +62,7 @@ class Follower:
         children has stored.
         """
         self._copy, self._env, self._cluster, self._servers = copy, ground, cluster, servers
-        self._route: Route | None = None
+        self._route: KeySources | None = None
         self._keyring: signing.Keyring | None = None
         self._is_configured = False
         self._scope = anyio.CancelScope()
@@ -70,7 +70,7 @@ class Follower:
         self._failures = self._fallbacks = 0
         self._problem = ""
 
-    def follow(self, route: Route | None) -> None:
+    def follow(self, route: KeySources | None) -> None:
         """Set the parents from which to receive the published keys. If `route` is None, the document publishes no
         keys, and the local copy is removed.
         """
@@ -91,7 +91,7 @@ class Follower:
         while True:
             with anyio.CancelScope() as self._scope:
                 if self._route is not None:
-                    await self._search(self._route)
+                    await self._cycle_through_parents(self._route)
                 elif self._is_configured:
                     self._receiver = receiver.Receiver(None)
                     self._copy.offer(None)
@@ -121,7 +121,7 @@ class Follower:
         await self._copy.store()
         return True
 
-    async def _search(self, route: Route) -> None:
+    async def _cycle_through_parents(self, route: KeySources) -> None:
         order, first = route.parents(), 0
         while True:
             preferred = (*order.preferred[first:], *order.preferred[:first])
@@ -151,7 +151,7 @@ class Follower:
             self._problem = reason
 
     async def _session(
-        self, address: Address, route: Route, order: parent_search.ParentOrder, *, is_fallback: bool
+        self, address: Address, route: KeySources, order: parent_search.ParentOrder, *, is_fallback: bool
     ) -> None:
         """Receive updates of the published keys from one parent, and return when it is time to try another parent."""
         assert self._env.own is not None
@@ -180,7 +180,7 @@ class Follower:
         try:
             hello = self._receiver.hello(self._route.admission.raw, is_relay=self._servers is not None)
             line.send(msgspec.msgpack.encode(hello))
-            reconsider_at = clock.monotonic() + self._stay_s(is_fallback=is_fallback)
+            reconsider_at = clock.monotonic() + self._parent_retention_s(is_fallback=is_fallback)
 
             def is_chosen() -> bool:
                 return _is_still_chosen(address, order, route.parents())
@@ -200,7 +200,7 @@ class Follower:
         finally:
             line.transport.abort()
 
-    def _handle_update(self, message: bytes, route: Route) -> messages.Update:
+    def _handle_update(self, message: bytes, route: KeySources) -> messages.Update:
         """Decode and verify an update from the parent, and return it. If the update completes a snapshot of the
         published keys, pass the snapshot to the local replica.
         """
@@ -231,7 +231,7 @@ class Follower:
             below, stored=(0, 0) if self._copy.current is None else self._copy.current.stored
         )
 
-    def _stay_s(self, *, is_fallback: bool) -> float:
+    def _parent_retention_s(self, *, is_fallback: bool) -> float:
         """Return how long to keep a new connection before trying a preferable parent.
 
         If the parent is only a fallback (`is_fallback`), the time starts short and grows with each consecutive
@@ -282,5 +282,5 @@ async def _next_ack_request(
     return question
 
 
-def _route_key(route: Route | None) -> object:
+def _route_key(route: KeySources | None) -> object:
     return route and route.admission.content.site

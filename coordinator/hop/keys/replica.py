@@ -32,7 +32,7 @@ RESORT_CHANGES = 1000  # above this, rebuilding the list of keys is faster than 
 _LOG = logs.Log("keys")
 
 
-class _Step(msgspec.Struct, frozen=True):
+class _SnapshotDiff(msgspec.Struct, frozen=True):
     """The difference between two consecutive snapshots of the published keys."""
 
     base: snapshot.Trees
@@ -79,7 +79,7 @@ class Replica:
         self._writing = asyncio.Lock()
         self._offered = asyncio.Event()
         self._changed = anyio.Event()
-        self._last_step = _Step({}, [])
+        self._last_step = _SnapshotDiff({}, [])
 
     @property
     def _wall_offset(self) -> float:
@@ -138,7 +138,7 @@ class Replica:
             if new is self.current and self.problem is None:
                 return
             if new is None:
-                self._make_visible(None, _Step({}, [], keys=[]))
+                self._make_visible(None, _SnapshotDiff({}, [], keys=[]))
             elif self._is_saved(new):
                 self.current = new
                 return
@@ -156,7 +156,7 @@ class Replica:
     def _is_saved(self, new: snapshot.Snapshot) -> bool:
         is_recent = new.confirmed - self._saved_at <= CONFIRMATION_SAVED_S
         has_grants = self.current is not None and self.current.head.grants == new.head.grants
-        return is_recent and has_grants and self.problem is None and self._has_keys_of(new)
+        return is_recent and has_grants and self.problem is None and self._has_same_keys(new)
 
     def _report(self, problem: OSError | None) -> None:
         had_problem, self.problem = self.problem is not None, problem
@@ -167,18 +167,18 @@ class Replica:
             _LOG.info("the published keys are stored again")
             self.on_problem()
 
-    def _has_keys_of(self, new: snapshot.Snapshot) -> bool:
+    def _has_same_keys(self, new: snapshot.Snapshot) -> bool:
         old = self.current
         return old is not None and (old.stored, old.head.digests) == (new.stored, new.head.digests)
 
-    def _write(self, new: snapshot.Snapshot | None) -> _Step:
+    def _write(self, new: snapshot.Snapshot | None) -> _SnapshotDiff:
         if new is None:
             self._journal.remove()
         else:
             self._journal.store(new, self._wall_offset)
         return self._diff_to(new)
 
-    def _diff_to(self, new: snapshot.Snapshot | None) -> _Step:
+    def _diff_to(self, new: snapshot.Snapshot | None) -> _SnapshotDiff:
         """Return the differences between the current snapshot and `new`. This method changes nothing, so it can run
         in a thread.
         """
@@ -187,14 +187,14 @@ class Replica:
         changes = snapshot.changes(base, {} if new is None else new.trees)
         replaced_bytes = 0 if old is None or self.history is None else history.replaced_size(old, changes)
         if len(changes) <= RESORT_CHANGES:
-            return _Step(base, changes, replaced_bytes)
+            return _SnapshotDiff(base, changes, replaced_bytes)
         touched = {key for key, _ in changes}
         unchanged = (key for key in self._keys if key not in touched)
         put = (key for key, entry in changes if entry is not None)
-        return _Step(base, changes, replaced_bytes, list(heapq.merge(unchanged, put)))
+        return _SnapshotDiff(base, changes, replaced_bytes, list(heapq.merge(unchanged, put)))
 
-    def _make_visible(self, new: snapshot.Snapshot | None, step: _Step) -> None:
-        is_confirmation = new is not None and self._has_keys_of(new)
+    def _make_visible(self, new: snapshot.Snapshot | None, step: _SnapshotDiff) -> None:
+        is_confirmation = new is not None and self._has_same_keys(new)
         self.current = new
         if is_confirmation:
             return
@@ -235,7 +235,7 @@ class Replica:
         first, last = (bisect.bisect_left(changes, key, key=operator.itemgetter(0)) for key in (start, end))
         return changes[first:last]
 
-    def span(self, start: bytes, end: bytes) -> range:
+    def index_range(self, start: bytes, end: bytes) -> range:
         """Return the range of indexes, in the sorted key list, of the keys from `start` up to but not including
         `end`.
         """

@@ -98,7 +98,7 @@ class Service:
 
     def notify(self, site: names.SiteName) -> None:
         """Send the current snapshot of a site's published keys to the connected children of that site."""
-        self._recheck()
+        self._reauthorize_children()
         children = self._children.get(site)
         current = self._source.current(site) if children else None
         if not children or current is None:
@@ -125,11 +125,11 @@ class Service:
         if site in self._postponed or not self._children.get(site):
             return
         if delay_s := self._paces[site].reserve(self._clock.monotonic()):
-            self._postponed[site] = asyncio.get_running_loop().call_later(delay_s, self._notify_late, site)
+            self._postponed[site] = asyncio.get_running_loop().call_later(delay_s, self._push_postponed, site)
         else:
             self.notify(site)
 
-    def _notify_late(self, site: names.SiteName) -> None:
+    def _push_postponed(self, site: names.SiteName) -> None:
         del self._postponed[site]
         self.notify(site)
 
@@ -219,7 +219,7 @@ class Service:
 
     def _tick(self) -> None:
         """Close the connections that are silent or no longer authorized, and keep the idle ones alive."""
-        self._recheck()
+        self._reauthorize_children()
         now, children = self._clock.monotonic(), self._all_children()
         for child in children:
             if (child.window.awaits_ack and now > child.due) or not self._source.accepts(
@@ -232,7 +232,7 @@ class Service:
             asyncio.get_running_loop().call_later(ticks.delay_s(TICK_S), self._tick) if children else None
         )
 
-    def _recheck(self) -> None:
+    def _reauthorize_children(self) -> None:
         """Authorize all children again if the trust bundle or a membership record has changed."""
         old, new = self._checked, self._source.content()
         self._checked = new

@@ -60,7 +60,7 @@ class Forwarder:
             raise errors.UnreachableError("the site relay is not connected to the coordinator")
         async with (
             pipe.dial(addresses[0], self._own, self._local_address, self._line, self._parents) as above,
-            pipe.tasks() as tasks,
+            pipe.background_task_group() as tasks,
         ):
             await above.send(hello)
             tasks.start_soon(_copy, above, below)

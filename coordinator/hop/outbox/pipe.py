@@ -108,7 +108,7 @@ class Pipe:
 
 
 @contextlib.asynccontextmanager
-async def tasks() -> AsyncIterator[anyio.abc.TaskGroup]:
+async def background_task_group() -> AsyncIterator[anyio.abc.TaskGroup]:
     """Run background tasks until the block ends, and raise the first failure as a plain exception."""
     try:
         async with anyio.create_task_group() as group:
@@ -123,7 +123,7 @@ async def _open_pipe(stream: streams.Stream, line: SharedWindow) -> AsyncIterato
     pipe = Pipe(stream, line)
     line.pipes += 1
     try:
-        async with tasks() as group:
+        async with background_task_group() as group:
             group.start_soon(pipe.read)
             group.start_soon(pipe.keep_alive)
             yield pipe
@@ -170,7 +170,7 @@ async def dial(
 
     stream = await streams.dial(*address, own, local_address, streams.OUTBOX)
     try:
-        async with _open_pipe(stream, line) as pipe, tasks() as group:
+        async with _open_pipe(stream, line) as pipe, background_task_group() as group:
             group.start_soon(follow_parent)
             yield pipe
     finally:

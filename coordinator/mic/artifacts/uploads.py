@@ -195,7 +195,7 @@ async def _store(
     folder = artifact_cache.store.folder(request.digest)
     store.touch(folder)  # removed content that is being uploaded again must not be cleaned up now
     if not request.pack:
-        await artifact_cache.adopt_own_release(request.name)
+        await artifact_cache.import_installed_release(request.name)
         try:
             return (
                 await artifact_cache.perform(worker.Task("verify", request.digest))
@@ -227,7 +227,7 @@ async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int
     }
     needed = (len(others) + 1) // 2
     keep = messages.StoreRequest(request.digest, request.name)
-    copies, problems = await replication.push(
+    copies, problems = await replication.replicate_to_peers(
         catalogue.from_context(ctx).artifact_cache.uplink, others, keep, needed
     )
     if copies < needed:

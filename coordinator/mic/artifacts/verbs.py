@@ -115,7 +115,7 @@ async def download(
             f"cannot download {request.length} bytes at offset {request.offset}: the offset must not be negative, and the length must be from 1 to {artifacts.CHUNK_BYTES}"
         )
     path = artifact_cache.store.pack(record.digest)
-    is_packed = (request.offset > 0 and path.exists()) or await artifact_cache.has_pack(
+    is_packed = (request.offset > 0 and path.exists()) or await artifact_cache.wait_for_pack(
         record.digest, uploads.ANSWER_S
     )
     if not is_packed and artifact_cache.store.has(record.digest):

@@ -185,7 +185,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: bac
 async def _read_whole(content: artifact_cache.ArtifactCache, request: backups.Read) -> backups.Chunk:
     path = content.store.pack(request.part)
     store.touch(path)  # an earlier reader may have retired the pack
-    if (request.offset == 0 or not path.exists()) and not await content.has_pack(
+    if (request.offset == 0 or not path.exists()) and not await content.wait_for_pack(
         request.part, uploads.ANSWER_S
     ):
         if content.store.has(request.part):

@@ -115,7 +115,7 @@ class _Session:
         connected[self._server] = challenge
         try:
             await self._respond(None)
-            async with pipe.tasks() as tasks:
+            async with pipe.background_task_group() as tasks:
                 tasks.start_soon(self._announce_room)
                 while True:
                     await self._respond(self._verify_batch(await self._child.receive()))

@@ -138,7 +138,7 @@ class IcRole:
         """
         context = self._context
         try:
-            cache = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
+            cache = ledger.ConfigCache(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
             content, body_cache = _load_mirror(self._local_state, cache)
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, "") from problem
@@ -214,7 +214,7 @@ class IcRole:
             self._context.changed()
             self._artifacts.service.close_connections()
             await self._driver.close(f"this site relay cannot store revisions: {redaction.reason(problem)}")
-            self._upward.abandon()
+            self._upward.fail_all()
             while not await anyio.to_thread.run_sync(_has_room, self._context.state_directory):  # noqa: ASYNC110 nothing tells when there is
                 await anyio.sleep(ROOM_S)
             self._former = former_addresses.FormerAddresses(self._listen_at)
@@ -423,7 +423,7 @@ def _any_document(_body: bytes) -> object_verifier.Refusal | None:
 
 
 def _load_mirror(
-    local_state: server_state.ServerState, cache: ledger.Ledger
+    local_state: server_state.ServerState, cache: ledger.ConfigCache
 ) -> tuple[mirror.Content, encoding.BodyCache]:
     """Load and verify the relay's cached configuration. If the local server has accepted newer signed objects, add
     them to the cache durably. Raises `DamagedError` if the stored configuration is corrupt.
@@ -477,7 +477,7 @@ def _newer_objects(
 
 
 def _load_cache(
-    local_state: server_state.ServerState, cache: ledger.Ledger
+    local_state: server_state.ServerState, cache: ledger.ConfigCache
 ) -> tuple[mirror.Content, bytes | None]:
     """Load the relay's own cache. Anything that cannot be read or verified counts as missing and is fetched
     again.

@@ -53,10 +53,10 @@ class RelayArtifacts:
         own = self._content().admissions.get(self._local_state.identity.server_id)
         return client.site == self._context.site or (own is not None and client.site == own.content.site)
 
-    def _route(self) -> download.Route:
+    def _route(self) -> download.ArtifactSources:
         coordinators = server_state.coordinators(self._local_state, self._context.view().body)
         order = parent_search.for_streams(coordinators, (), self._parent())
-        return download.Route(
+        return download.ArtifactSources(
             artifact_services.own_admission(self._content(), self._local_state), *order, is_relay=True
         )
 
@@ -69,7 +69,9 @@ class RelayArtifacts:
         """Return one chunk of a packed artifact to a coordinator that has lost it. Raises `NotFoundError` if the
         cache has no intact copy.
         """
-        if request.offset == 0 and not await self.artifact_cache.has_pack(request.digest, service.WAITING_S):
+        if request.offset == 0 and not await self.artifact_cache.wait_for_pack(
+            request.digest, service.WAITING_S
+        ):
             if not self.artifact_cache.store.has(request.digest):
                 raise errors.NotFoundError("the site relay has no intact copy of the artifact")
             return holdings.ArtifactChunk()

@@ -91,7 +91,7 @@ class RelayKeys:
             for relay in topology.site_relays(expanded, own.content.name)
             if relay.server != own.content.name
         )
-        self.follower.follow(follower.Route(own, lambda: self._content().trust.content, self._parents))
+        self.follower.follow(follower.KeySources(own, lambda: self._content().trust.content, self._parents))
 
     def _parents(self) -> parent_search.ParentOrder:
         current = self._parent()

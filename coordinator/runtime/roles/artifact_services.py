@@ -102,12 +102,12 @@ class CoordinatorArtifacts:
         document = self._document()
         return () if document is None else topology.master_site_coordinators(document)
 
-    def _route(self) -> download.Route:
+    def _route(self) -> download.ArtifactSources:
         ctx = self._leader()
         others = [
             (one.address, one.port) for one in self._coordinators() if one.server != self._context.server
         ]
-        return download.Route(
+        return download.ArtifactSources(
             artifact_services.own_admission(
                 self._known if ctx is None else ctx.state.content, self._local_state
             ),
@@ -183,7 +183,7 @@ class CoordinatorArtifacts:
                 functools.partial(self._unused_digests, records, in_backups)
             )
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
-            await replication.pull(self.artifact_cache, [(one.digest, one.name) for one in stored])
+            await replication.fetch_missing(self.artifact_cache, [(one.digest, one.name) for one in stored])
             await self._deduplicate()
 
     async def _deduplicate(self) -> None:

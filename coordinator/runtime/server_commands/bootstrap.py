@@ -84,7 +84,7 @@ def initialise(
 
 def _first_ledger(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId) -> None:
     content = bootstrap.content(seed, cluster)
-    cache = ledger.Ledger(disk.DirectoryDisk(root.root / "ledger"))
+    cache = ledger.ConfigCache(disk.DirectoryDisk(root.root / "ledger"))
     cache.store(mirror.to_ledger(content), (content.digest, seed.body), ())
 
 

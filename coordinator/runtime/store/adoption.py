@@ -103,7 +103,7 @@ def _write_local_cache(
     if keys.admission(me) in values:
         raws[mirror.ADMISSION_PREFIX + me] = values[keys.admission(me)]
     body = (model.digest(result.body), result.body)
-    ledger.Ledger(disk.DirectoryDisk(env.layout.ledger)).store(raws, body, ())
+    ledger.ConfigCache(disk.DirectoryDisk(env.layout.ledger)).store(raws, body, ())
 
 
 def with_puts(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State:

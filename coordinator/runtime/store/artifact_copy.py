@@ -23,8 +23,8 @@ class ArtifactCopy:
         local: str | None,
     ) -> None:
         own = here.content.admissions.get(here.identity.server_id)
-        route = download.Route(b"" if own is None else own.raw, sources)
-        self._uplink = download.Uplink(here.own, local, lambda: route, clock.SystemClock())
+        route = download.ArtifactSources(b"" if own is None else own.raw, sources)
+        self._uplink = download.DownloadEnv(here.own, local, lambda: route, clock.SystemClock())
         self._store = store.Store(layout.artifacts)
         self._missing: Sequence[tuple[str, str]] = ()
         self._progress = ""
@@ -47,7 +47,7 @@ class ArtifactCopy:
         async with anyio.create_task_group() as tasks:
             artifacts = artifact_cache.ArtifactCache(self._store, self._uplink, tasks.start_soon)
             while True:
-                await replication.pull(artifacts, self._missing, self._record_progress)
+                await replication.fetch_missing(artifacts, self._missing, self._record_progress)
                 self.set_expected(self._missing)
                 await anyio.sleep(POLL_INTERVAL_S)
 

@@ -546,7 +546,7 @@ def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -
     """
     keyring = signing.Keyring.from_trusted_bundle(local_state.first_trust, local_state.identity.cluster)
     for head in safe_files.find_own(env.layout.state, ledger.HEAD):
-        cache = ledger.Ledger(disk.DirectoryDisk(head.parent))
+        cache = ledger.ConfigCache(disk.DirectoryDisk(head.parent))
         try:
             content = mirror.from_ledger(cache.load().objects, keyring)
         except errors.SignatureError:

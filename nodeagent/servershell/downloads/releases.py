@@ -83,7 +83,7 @@ class Releases:
     async def run(self) -> None:
         """Fetch the needed artifacts and remove the unused ones until the task is cancelled."""
         assert self._env.own is not None
-        uplink = download.Uplink(self._env.own, self._env.local_address, self._route, self._env.clock)
+        uplink = download.DownloadEnv(self._env.own, self._env.local_address, self._route, self._env.clock)
         async with anyio.create_task_group() as tasks:
             self._artifact_cache = artifact_cache.ArtifactCache(self._store, uplink, tasks.start_soon)
             while True:
@@ -182,9 +182,11 @@ class Releases:
         del self._jobs[digest]
         self.notify()
 
-    def _route(self) -> download.Route:
+    def _route(self) -> download.ArtifactSources:
         own = self._shell.content.admissions.get(self._shell.me.server_id)
-        return download.Route(b"" if own is None else own.raw, *self._shell.subscriber.stream_parents())
+        return download.ArtifactSources(
+            b"" if own is None else own.raw, *self._shell.subscriber.stream_parents()
+        )
 
     def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
         """Return the download progress of each role that lacks an artifact. Only one download is reported per role,

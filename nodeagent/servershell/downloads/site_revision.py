@@ -37,7 +37,7 @@ class SiteRevision:
         self,
         env: driver.DriverEnv,
         machine: core.Shell,
-        cache: ledger.Ledger,
+        cache: ledger.ConfigCache,
         ask: Ask,
         feed: Callable[[events.SiteLookedUp], None],
     ) -> None:

@@ -67,7 +67,7 @@ class Reader:
                 "this server has not received the requested published keys yet",
                 hint="the keys come from the site relay or the coordinator; run `tiercast status` to check this server's connection",
             )
-        keys, allowed = self._copy.keys(self._copy.span(*selection.bounds)), selection.allowed()
+        keys, allowed = self._copy.keys(self._copy.index_range(*selection.bounds)), selection.allowed()
         items = await _build(len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed))))
         return kv.LocalKeys(
             generation=current.generation, revision=current.revision, age_s=self._age_s(current), items=items
@@ -84,7 +84,7 @@ class Reader:
             current, changed = await self._wait_for_snapshot(selection), self._copy.change_event
             before, allowed = allowed, selection.allowed()
             if previous is None or before != allowed or previous.generation != current.generation:
-                keys = self._copy.keys(self._copy.span(*selection.bounds))
+                keys = self._copy.keys(self._copy.index_range(*selection.bounds))
                 present = ((entry.key, entry) for entry in _entries(current, keys, allowed))
                 events = await _build(
                     len(keys), functools.partial(_events, present, allowed, current.revision)
@@ -181,7 +181,7 @@ class LocalKeys:
             self._follower.follow(None)
             return
         self._follower.follow(
-            follower.Route(own, lambda: shell.content.trust.content, shell.subscriber.stream_parents)
+            follower.KeySources(own, lambda: shell.content.trust.content, shell.subscriber.stream_parents)
         )
 
     def granted_prefixes(self, uid: int) -> tuple[bytes, ...]:

@@ -130,7 +130,7 @@ class Uplink:
                     session = sending.Session(nonce, _verify_receipt(await parent.receive(), route))
                 route = msgspec.structs.replace(route, leader=max(session.receipt.leader, route.leader))
                 await self._spool.run_io(functools.partial(self._handle_receipt, session, route, None))
-                async with pipe.tasks() as tasks:
+                async with pipe.background_task_group() as tasks:
                     tasks.start_soon(self._receive, parent, session, route)
                     await self._send(parent, session, route)
         finally:

@@ -51,7 +51,7 @@ async def test_writes_that_their_clients_have_given_up_cannot_overflow_a_slow_co
             tasks.cancel_scope.cancel()
     assert len(relay.sent) == limits.REQUESTS_IN_FLIGHT // 2
     assert sum(map(len, relay.sent.values())) < limits.WRITE_BUFFER_BYTES
-    relay.upward.abandon()
+    relay.upward.fail_all()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(relay.respond)
         assert await relay.put(limits.STORE_VALUE_BYTES) == rpc_pb2.PutResponse()

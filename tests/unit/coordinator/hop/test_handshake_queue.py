@@ -12,7 +12,7 @@ from coordinator.hop import handshake_queue
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.protocol import events
 
-COMPUTE, REJECT = handshake_queue.Verdict.COMPUTE, handshake_queue.Verdict.REJECT
+COMPUTE, REJECT = handshake_queue.HandshakeAction.COMPUTE, handshake_queue.HandshakeAction.REJECT
 PARENT = events.Parent(names.ServerName("relay"), "10.0.0.1", 7401)
 HANDSHAKE_S = 0.003
 REJECTION_S = 0.0002

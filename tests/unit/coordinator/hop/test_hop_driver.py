@@ -59,7 +59,7 @@ class Own:
 
     def watch(self, reported: object) -> None: ...
 
-    def unwatch(self, reported: object) -> None: ...
+    def unwatch_ca_retirement(self, reported: object) -> None: ...
 
 
 def test_a_dial_that_raises_an_unexpected_error_has_failed() -> None:
@@ -92,7 +92,7 @@ class FullDisk(disk.MemoryDisk):
         raise OSError(self._number, "no space left")
 
 
-def cli(machine: Machine, cache: ledger.Ledger | None = None) -> driver.Driver:
+def cli(machine: Machine, cache: ledger.ConfigCache | None = None) -> driver.Driver:
     return driver.Driver(
         machine,
         driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own()),
@@ -154,7 +154,7 @@ def test_a_full_disk_is_tolerated_only_for_a_body_that_is_not_to_run_yet(
 ) -> None:
     async def store() -> tuple[list[object], bool]:
         machine = Machine()
-        one = cli(machine, ledger.Ledger(FullDisk(number)))
+        one = cli(machine, ledger.ConfigCache(FullDisk(number)))
         body = (names.Digest(hashlib.sha256(BODY).hexdigest()), BODY)
         one.act((events.Store(1, {}, body, (), spare=spare),))
         reported = list(machine.received), one.failed.done()
@@ -175,7 +175,7 @@ def test_no_output_is_carried_out_after_a_nested_output_has_failed() -> None:
             one.act((events.Store(1, {}, None, ()),))
 
         env = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
-        one = driver.Driver(Machine(), env, perform, ledger.Ledger(FullDisk(errno.EIO)))
+        one = driver.Driver(Machine(), env, perform, ledger.ConfigCache(FullDisk(errno.EIO)))
         one.act(("first", "second"))
         reported = performed, one.failed.done()
         await one.close("the test ends")

@@ -75,28 +75,28 @@ def state(revision: int) -> dict[str, bytes]:
     return {"target": target(revision), "record": b"record %d" % revision}
 
 
-def filed(disk: CrashingDisk) -> ledger.Ledger:
+def filed(disk: CrashingDisk) -> ledger.ConfigCache:
     """Return a configuration cache that treats every document as large."""
-    return ledger.Ledger(disk, small_bytes=0)
+    return ledger.ConfigCache(disk, small_bytes=0)
 
 
-def store(cache: ledger.Ledger, revision: int, *others: int) -> None:
+def store(cache: ledger.ConfigCache, revision: int, *others: int) -> None:
     keep = [body(number)[0] for number in (revision, *others)]
     cache.store(state(revision), body(revision), keep)
 
 
 def test_an_empty_disk_is_an_empty_cache() -> None:
-    found = ledger.Ledger(CrashingDisk()).load()
+    found = ledger.ConfigCache(CrashingDisk()).load()
     assert found == ledger.Contents({}, (), names.NO_VERSION, 0, ())
 
 
 def test_stored_data_survives_a_restart() -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk)
+    cache = ledger.ConfigCache(disk)
     cache.store({"trust": b"t", "admission/a": b"1"})
     store(cache, 7)
     cache.store({"admission/a": b"2"})
-    again = ledger.Ledger(disk)
+    again = ledger.ConfigCache(disk)
     assert again.load().objects == {"trust": b"t", "admission/a": b"2", **state(7)}
     assert again.load().accepted == names.Version(1, 7)
     assert again.body(body(7)[0]) == body(7)[1]
@@ -110,7 +110,7 @@ def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     disk = CrashingDisk(crash_at, done=done)
     acknowledged, in_flight = 0, 0
     try:
-        cache = ledger.Ledger(disk, small_bytes=small_bytes)
+        cache = ledger.ConfigCache(disk, small_bytes=small_bytes)
         for revision in range(1, steps + 1):
             in_flight = revision
             store(cache, revision)
@@ -120,7 +120,7 @@ def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     except CrashError:
         pass
     disk.crash_at = -1
-    again = ledger.Ledger(disk, small_bytes=small_bytes)
+    again = ledger.ConfigCache(disk, small_bytes=small_bytes)
     found = again.load()
     revision = found.accepted.revision
     assert revision in {acknowledged, in_flight}
@@ -148,7 +148,7 @@ def digest_of(data: bytes) -> names.Digest:
     return names.Digest(hashlib.sha256(data).hexdigest())
 
 
-def store_change(cache: ledger.Ledger, number: int, *, also: dict[str, bytes] | None = None) -> None:
+def store_change(cache: ledger.ConfigCache, number: int, *, also: dict[str, bytes] | None = None) -> None:
     """Store the next large document as it arrives from a parent that has the previous one."""
     old, new = large(number - 1), large(number)
     pointer = objects.Pointer(number, digest_of(new))
@@ -160,25 +160,25 @@ def store_change(cache: ledger.Ledger, number: int, *, also: dict[str, bytes] | 
 
 def test_a_small_change_of_a_large_body_writes_one_small_file() -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk, small_bytes=2000)
+    cache = ledger.ConfigCache(disk, small_bytes=2000)
     cache.store({"trust": b"t"})
     store_change(cache, 1)
     before = disk.changes
     store_change(cache, 2)
     assert disk.changes == before + 1
     assert len(disk.files["newest"]) < 1000
-    again = ledger.Ledger(disk, small_bytes=2000)
+    again = ledger.ConfigCache(disk, small_bytes=2000)
     assert again.body(digest_of(large(2))) == large(2)
     assert again.body(digest_of(large(1))) == large(1)
 
 
 def test_a_long_chain_of_changes_depends_on_few_files_and_on_no_old_file() -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk, small_bytes=2000)
+    cache = ledger.ConfigCache(disk, small_bytes=2000)
     cache.store({"trust": b"t"})
     for number in range(1, 30):
         store_change(cache, number)
-        again = ledger.Ledger(disk, small_bytes=2000)
+        again = ledger.ConfigCache(disk, small_bytes=2000)
         assert again.body(digest_of(large(number))) == large(number)
         assert len([name for name in disk.files if name.startswith("bodies/")]) <= 2
         assert len(again.load().bodies) <= 10
@@ -186,13 +186,13 @@ def test_a_long_chain_of_changes_depends_on_few_files_and_on_no_old_file() -> No
 
 def test_a_delta_upon_a_damaged_body_is_lost_with_it_and_both_are_reported() -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk, small_bytes=2000)
+    cache = ledger.ConfigCache(disk, small_bytes=2000)
     cache.store({"trust": b"t"})
     store_change(cache, 1)
     store_change(cache, 2)
     name = f"bodies/{digest_of(large(1))}.zst"
     disk.files[name] = disk.files[name][:-40] + bytes(40)
-    again = ledger.Ledger(disk, small_bytes=2000)
+    again = ledger.ConfigCache(disk, small_bytes=2000)
     assert again.body(digest_of(large(2))) is None
     assert again.load().damaged == (name,)
     assert again.load().accepted == names.Version(1, 2)
@@ -205,7 +205,7 @@ def test_a_body_that_returns_as_a_delta_against_its_own_successor_is_intact(
     numbers: list[int], small_bytes: int
 ) -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk, small_bytes=small_bytes)
+    cache = ledger.ConfigCache(disk, small_bytes=small_bytes)
     cache.store({"trust": b"t"})
     before = b""
     for revision, number in enumerate(numbers, start=1):
@@ -215,7 +215,7 @@ def test_a_body_that_returns_as_a_delta_against_its_own_successor_is_intact(
         changed = {"target": SIGNER.sign("target", objects.encode(content)), "record": b"r"}
         came = (encoding.encode(new, before), digest_of(before)) if before and before != new else (b"", "")
         cache.store(changed, (digest_of(new), new), (digest_of(new), digest_of(before)), *came)
-        again = ledger.Ledger(disk, small_bytes=small_bytes)
+        again = ledger.ConfigCache(disk, small_bytes=small_bytes)
         for there in {new, before} - {b""}:
             assert again.body(digest_of(there)) == there
         before = new
@@ -228,7 +228,7 @@ def test_after_a_crash_anywhere_a_body_that_came_as_a_delta_is_whole(
     disk = CrashingDisk(crash_at, done=done)
     acknowledged, in_flight = 0, 0
     try:
-        cache = ledger.Ledger(disk, small_bytes=2000)
+        cache = ledger.ConfigCache(disk, small_bytes=2000)
         for number in range(1, steps + 1):
             in_flight = number
             store_change(cache, number, also={"trust": b"t"} if number % others == 0 else None)
@@ -236,7 +236,7 @@ def test_after_a_crash_anywhere_a_body_that_came_as_a_delta_is_whole(
     except CrashError:
         pass
     disk.crash_at = -1
-    again = ledger.Ledger(disk, small_bytes=2000)
+    again = ledger.ConfigCache(disk, small_bytes=2000)
     number = again.load().accepted.revision
     assert number in {acknowledged, in_flight}
     assert again.load().damaged == ()
@@ -252,9 +252,9 @@ def test_no_boot_number_is_used_twice(raises: list[int], crash_at: int, done: bo
     used: list[int] = []
     for least in [*raises, 0]:
         try:
-            cache = ledger.Ledger(disk)
-            used.append(cache.next_boot())
-            assert cache.raise_boot(least) >= least
+            cache = ledger.ConfigCache(disk)
+            used.append(cache.increment_boot_counter())
+            assert cache.raise_boot_counter(least) >= least
         except CrashError:
             continue
     assert used == sorted(set(used))
@@ -262,16 +262,21 @@ def test_no_boot_number_is_used_twice(raises: list[int], crash_at: int, done: bo
 
 def test_the_boot_counter_survives_a_damaged_head_and_a_parent_raises_a_lost_one() -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk)
-    assert [cache.next_boot(), cache.next_boot(), cache.raise_boot(9), cache.raise_boot(3)] == [1, 2, 9, 9]
+    cache = ledger.ConfigCache(disk)
+    assert [
+        cache.increment_boot_counter(),
+        cache.increment_boot_counter(),
+        cache.raise_boot_counter(9),
+        cache.raise_boot_counter(3),
+    ] == [1, 2, 9, 9]
     store(cache, 1)
     disk.files["head"] = b"rubbish"
-    assert ledger.Ledger(disk).next_boot() == 10
+    assert ledger.ConfigCache(disk).increment_boot_counter() == 10
     disk.files["boot"] = b""
-    lost = ledger.Ledger(disk)
-    assert lost.next_boot() == 1
-    assert lost.raise_boot(11) == 11
-    assert ledger.Ledger(disk).next_boot() == 12
+    lost = ledger.ConfigCache(disk)
+    assert lost.increment_boot_counter() == 1
+    assert lost.raise_boot_counter(11) == 11
+    assert ledger.ConfigCache(disk).increment_boot_counter() == 12
 
 
 @given(st.data())
@@ -281,13 +286,13 @@ def test_any_damage_to_the_head_is_detected_and_quarantined(data: st.DataObject)
     head = bytearray(disk.files["head"])
     head[data.draw(st.integers(0, len(head) - 1))] ^= data.draw(st.integers(1, 255))
     disk.files["head"] = bytes(head)
-    cache = ledger.Ledger(disk)
+    cache = ledger.ConfigCache(disk)
     found = cache.load()
     assert (found.objects, found.accepted, found.damaged) == ({}, names.NO_VERSION, ("head",))
     assert found.bodies == (body(1)[0],)  # still usable as the base of a delta
     assert disk.files["head.damaged"] == bytes(head)
     store(cache, 2)
-    assert ledger.Ledger(disk).load().objects == state(2)
+    assert ledger.ConfigCache(disk).load().objects == state(2)
 
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "swapped"])
@@ -308,26 +313,26 @@ def test_a_damaged_body_is_quarantined_and_reported_missing(damage: str) -> None
     assert cache.load().damaged == (name,)
     assert f"{name}.damaged" in disk.files
     cache.store({}, body(1))
-    assert ledger.Ledger(disk).body(body(1)[0]) == body(1)[1]
+    assert ledger.ConfigCache(disk).body(body(1)[0]) == body(1)[1]
 
 
 @pytest.mark.parametrize("small_bytes", [0, limits.INLINE_BYTES])
 def test_the_latest_bodies_and_any_body_in_use_are_kept(small_bytes: int) -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk, small_bytes=small_bytes)
+    cache = ledger.ConfigCache(disk, small_bytes=small_bytes)
     for revision in range(1, 10):
         store(cache, revision, 2)
     stays = [body(number)[0] for number in (2, 6, 7, 8, 9)]
     assert list(cache.load().bodies) == stays
     store(cache, 10)
-    assert list(ledger.Ledger(disk).load().bodies) == [body(number)[0] for number in (7, 8, 9, 10)]
+    assert list(ledger.ConfigCache(disk).load().bodies) == [body(number)[0] for number in (7, 8, 9, 10)]
     assert len(disk.names("bodies/")) == (0 if small_bytes else limits.BODIES_KEPT_BY_MIRROR)
-    assert [ledger.Ledger(disk).body(body(n)[0]) for n in (7, 10)] == [body(7)[1], body(10)[1]]
+    assert [ledger.ConfigCache(disk).body(body(n)[0]) for n in (7, 10)] == [body(7)[1], body(10)[1]]
 
 
 def test_a_small_revision_costs_one_write() -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk)
+    cache = ledger.ConfigCache(disk)
     cache.store({"trust": b"t", **{f"admission/{number}": b"a" * 300 for number in range(1000)}})
     for revision in range(1, 10):
         before = disk.changes
@@ -339,21 +344,21 @@ def test_a_small_revision_costs_one_write() -> None:
 @given(st.data())
 def test_an_older_target_never_replaces_a_lost_newest_target(data: st.DataObject) -> None:
     disk = CrashingDisk()
-    cache = ledger.Ledger(disk)
+    cache = ledger.ConfigCache(disk)
     cache.store({"trust": b"t", **state(1)}, body(1))
     store(cache, 2)
     newest = bytearray(disk.files["newest"])
     newest[data.draw(st.integers(0, len(newest) - 1))] ^= data.draw(st.integers(1, 255))
     disk.files["newest"] = bytes(newest)
-    again = ledger.Ledger(disk)
+    again = ledger.ConfigCache(disk)
     assert (again.load().objects, again.load().accepted) == ({"trust": b"t"}, names.Version(1, 1))
     assert again.load().damaged == ("newest",)
     store(again, 3)
-    assert ledger.Ledger(disk).load().objects == {"trust": b"t", **state(3)}
+    assert ledger.ConfigCache(disk).load().objects == {"trust": b"t", **state(3)}
 
 
 def test_the_accepted_version_never_decreases() -> None:
-    cache = ledger.Ledger(CrashingDisk())
+    cache = ledger.ConfigCache(CrashingDisk())
     store(cache, 5)
     store(cache, 5)
     with pytest.raises(AssertionError, match="would decrease"):
@@ -365,7 +370,7 @@ def test_a_head_of_another_version_is_not_forgotten() -> None:
     disk = CrashingDisk()
     disk.files["head"] = ledger._add_checksum(b"\x93\x01\x02\x03")
     with pytest.raises(errors.NewerError, match="newer version"):
-        ledger.Ledger(disk)
+        ledger.ConfigCache(disk)
     assert "head" in disk.files
 
 
@@ -373,9 +378,9 @@ def test_a_body_received_as_one_zstd_frame_is_stored_unchanged() -> None:
     body = b"a document " * 1000
     frame, digest = zstd.compress(body, level=1), names.Digest(hashlib.sha256(body).hexdigest())
     there = CrashingDisk()
-    ledger.Ledger(there, small_bytes=0).store({}, (digest, body), (digest,), frame)
+    ledger.ConfigCache(there, small_bytes=0).store({}, (digest, body), (digest,), frame)
     assert there.files[f"bodies/{digest}.zst"] == frame
-    assert ledger.Ledger(there).body(digest) == body
+    assert ledger.ConfigCache(there).body(digest) == body
 
 
 @pytest.mark.parametrize("repeats", [False, True])
@@ -383,8 +388,8 @@ def test_a_large_body_that_came_uncompressed_is_compressed_where_it_is_worth_it(
     data = random.Random(1).randbytes(200_000)
     data = data[:1000] * 200 if repeats else data
     digest, disk = names.Digest(hashlib.sha256(data).hexdigest()), CrashingDisk()
-    ledger.Ledger(disk).store(state(1), (digest, data))
-    assert ledger.Ledger(disk).body(digest) == data
+    ledger.ConfigCache(disk).store(state(1), (digest, data))
+    assert ledger.ConfigCache(disk).body(digest) == data
     assert (len(disk.files[f"bodies/{digest}.zst"]) < 10_000) is repeats
 
 
@@ -392,7 +397,7 @@ def test_a_large_body_that_came_uncompressed_is_compressed_where_it_is_worth_it(
 def test_a_tiny_body_is_stored_as_an_ordinary_zstd_frame(size: int) -> None:
     data = random.Random(1).randbytes(size).hex().encode()[:size]
     digest, disk = names.Digest(hashlib.sha256(data).hexdigest()), CrashingDisk()
-    ledger.Ledger(disk, small_bytes=0).store(state(1), (digest, data))
+    ledger.ConfigCache(disk, small_bytes=0).store(state(1), (digest, data))
     frame = disk.files[f"bodies/{digest}.zst"]
     assert zstd.ZstdDecompressor().decompress(frame) == data
     assert (len(frame) < 0.6 * size) is (size > 2048), "only a larger one is worth Huffman tables"
@@ -435,7 +440,7 @@ def test_data_stored_after_a_failed_write_survives_a_restart(
     fails_at: int, done: bool, small_bytes: int
 ) -> None:
     disk = FailingDisk(fails_at, done=done)
-    cache = ledger.Ledger(disk, small_bytes=small_bytes)
+    cache = ledger.ConfigCache(disk, small_bytes=small_bytes)
     for revision in (1, 2, 3):
         with contextlib.suppress(OSError):
             cache.store({"admission/a": b"%d" % revision})
@@ -443,14 +448,14 @@ def test_data_stored_after_a_failed_write_survives_a_restart(
             store(cache, revision)
     disk.crash_at = -1
     store(cache, 4)
-    again = ledger.Ledger(disk, small_bytes=small_bytes)
+    again = ledger.ConfigCache(disk, small_bytes=small_bytes)
     assert again.load().accepted == names.Version(1, 4)
     assert again.load().objects == cache.load().objects
     assert again.body(body(4)[0]) == body(4)[1]
 
 
 def test_a_revision_copies_none_of_the_admissions():
-    cache, admissions = ledger.Ledger(CrashingDisk()), {f"admission/{n}": b"a" for n in range(50_000)}
+    cache, admissions = ledger.ConfigCache(CrashingDisk()), {f"admission/{n}": b"a" for n in range(50_000)}
     cache.store(admissions)
     store(cache, 1)
     tracemalloc.start()

@@ -40,8 +40,8 @@ def test_a_later_bundle_does_not_bring_a_retired_key_or_ca_back():
 
 def test_a_retirement_outlasts_a_restart(tmp_path):
     for raw in (RETIRING, RESTORED, bundle(NEW, 2, 2, KEYS, (b"old CA", b"new CA"))):
-        ledger.Ledger(disk.DirectoryDisk(tmp_path)).store({mirror.TRUST_KEY: raw})
-    stored = ledger.Ledger(disk.DirectoryDisk(tmp_path)).load().objects
+        ledger.ConfigCache(disk.DirectoryDisk(tmp_path)).store({mirror.TRUST_KEY: raw})
+    stored = ledger.ConfigCache(disk.DirectoryDisk(tmp_path)).load().objects
     trust = mirror.from_ledger(stored, signing.Keyring.from_trusted_bundle(FIRST, CLUSTER)).trust
     expect_retired(signing.Keyring(CLUSTER, trust.content))
     assert trust.retirements == RETIRING

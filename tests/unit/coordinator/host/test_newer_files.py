@@ -44,8 +44,8 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
         header_of(later()),
         lambda place: snapshot.decode("snapshot-1", _read(place, "snapshot-1")),
     ),
-    "head": (ledger._add_checksum(later()), lambda place: ledger.Ledger(disk.DirectoryDisk(place))),
-    "newest": (ledger._add_checksum(later()), lambda place: ledger.Ledger(disk.DirectoryDisk(place))),
+    "head": (ledger._add_checksum(later()), lambda place: ledger.ConfigCache(disk.DirectoryDisk(place))),
+    "newest": (ledger._add_checksum(later()), lambda place: ledger.ConfigCache(disk.DirectoryDisk(place))),
     "identity/current": (later(), lambda place: authority.Identity.load(disk.DirectoryDisk(place))),
     "identity/authority/current": (
         msgspec.msgpack.encode({"format": 2, "keys": []}),
@@ -101,7 +101,7 @@ def test_a_newer_ledger_is_seen_before_a_damaged_file_is_set_aside(tmp_path: pat
     (tmp_path / "newest").write_bytes(ledger._add_checksum(later()))
     before = tree(tmp_path)
     with pytest.raises(errors.NewerError):
-        ledger.Ledger(disk.DirectoryDisk(tmp_path))
+        ledger.ConfigCache(disk.DirectoryDisk(tmp_path))
     assert tree(tmp_path) == before
 
 
@@ -111,9 +111,9 @@ def test_a_ledger_with_another_mark_in_every_file_is_newer_and_in_one_file_damag
     for name in ("head", "boot"):
         (tmp_path / name).write_bytes(b"TCL2" + b"another checksum and payload")
     with pytest.raises(errors.NewerError):
-        ledger.Ledger(disk.DirectoryDisk(tmp_path))
+        ledger.ConfigCache(disk.DirectoryDisk(tmp_path))
     (tmp_path / "boot").write_bytes(ledger._add_checksum(msgspec.msgpack.encode(7)))
-    opened = ledger.Ledger(disk.DirectoryDisk(tmp_path))
+    opened = ledger.ConfigCache(disk.DirectoryDisk(tmp_path))
     assert opened.load().damaged == ("head",)
     assert opened.load().boot == 7
 

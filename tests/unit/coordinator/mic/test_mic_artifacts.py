@@ -34,7 +34,7 @@ def using(reference):
 class System(branches.Chain):
     async def attach(self, folder, tasks):
         self.folder = folder
-        uplink = download.Uplink(None, None, lambda: download.Route(b"", ()), self.world.clock)
+        uplink = download.DownloadEnv(None, None, lambda: download.ArtifactSources(b"", ()), self.world.clock)
         self.artifact_cache = artifact_cache.ArtifactCache(
             store.Store(folder / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process
         )
@@ -121,7 +121,7 @@ async def test_an_upload_that_no_majority_has_gets_no_name(system, monkeypatch):
     mics = (first, *(msgspec.structs.replace(first, name=f"mic{name}", server=name) for name in ("a1", "b1")))
     expanded = msgspec.structs.replace(system.ctx.state.expanded, by_type={"mic": mics})
     system.ctx.state = msgspec.structs.replace(system.ctx.state, expanded=expanded)
-    monkeypatch.setattr(replication, "push", nobody_responds)
+    monkeypatch.setattr(replication, "replicate_to_peers", nobody_responds)
     assert (await system.put("shop/3", "3"))[0] == "no_quorum"
     assert await system.names() == ["shop/1", "shop/2"]
 

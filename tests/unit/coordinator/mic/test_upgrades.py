@@ -38,7 +38,7 @@ class System(branches.Chain):
     """All servers except b2 were installed from a release."""
 
     async def attach(self, folder, tasks):
-        uplink = download.Uplink(None, None, lambda: download.Route(b"", ()), self.world.clock)
+        uplink = download.DownloadEnv(None, None, lambda: download.ArtifactSources(b"", ()), self.world.clock)
         self.folder = folder
         self.artifact_cache = artifact_cache.ArtifactCache(
             store.Store(folder / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process

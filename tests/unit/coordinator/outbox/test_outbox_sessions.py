@@ -71,7 +71,7 @@ async def session(system, name):
     ctx, server = system.at.ctx, Server(system, name)
     hello = messages.Hello(ctx.state.content.admissions[system.ids[name]].raw, "nonce")
     with anyio.fail_after(60):
-        async with pipe.tasks() as tasks:
+        async with pipe.background_task_group() as tasks:
             tasks.start_soon(service._Session(ctx, server, hello).run)
             await server.next_receipt()
             yield server

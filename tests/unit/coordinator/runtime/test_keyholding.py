@@ -135,7 +135,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
         await mic_world.until(lambda: received)
         renewed = authority.create_identity(after, mic_world.FIRST, world.clock.wall())
         renewed.replace(root)
-        ledger.Ledger(disk.DirectoryDisk(layout.ledger)).store({mirror.TRUST_KEY: raw})
+        ledger.ConfigCache(disk.DirectoryDisk(layout.ledger)).store({mirror.TRUST_KEY: raw})
         await mic_world.until(lambda: here.own.identity == renewed and here.own.revoked)
         tasks.cancel_scope.cancel()
     assert here.own.server_context is not before

@@ -43,7 +43,7 @@ def joined_server(tmp_path: pathlib.Path) -> settings.Layout:
     return layout
 
 
-def repair(layout: settings.Layout) -> ledger.Ledger:
+def repair(layout: settings.Layout) -> ledger.ConfigCache:
     cache = shell.open_cache(layout)
     repair_identity.repair(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)), cache)
     return cache

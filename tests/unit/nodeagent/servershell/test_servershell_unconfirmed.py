@@ -56,8 +56,8 @@ def test_the_begin_of_another_revision_counts_for_nothing() -> None:
 def test_the_ledger_keeps_when_it_began_and_a_damaged_file_says_nothing() -> None:
     files = disk.MemoryDisk()
     began = effective.ConfirmationStart(names.Version(1, 5), "boot 1", 12.5)
-    assert ledger.Ledger(files).unconfirmed_start() is None
-    ledger.Ledger(files).record_unconfirmed(began)
-    assert ledger.Ledger(files).unconfirmed_start() == began
+    assert ledger.ConfigCache(files).unconfirmed_accepted_at() is None
+    ledger.ConfigCache(files).record_unconfirmed(began)
+    assert ledger.ConfigCache(files).unconfirmed_accepted_at() == began
     files.files[ledger.UNCONFIRMED] = files.files[ledger.UNCONFIRMED][:-1] + b"?"
-    assert ledger.Ledger(files).unconfirmed_start() is None
+    assert ledger.ConfigCache(files).unconfirmed_accepted_at() is None
