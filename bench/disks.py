@@ -78,7 +78,7 @@ def _ship(releases: int) -> dict[str, int]:
             shop = _program(artifacts={"app": f"shop/{release}"}, ready={"after": "0s"})
             _apply(world, {BRANCH[0]: {"shop": shop}})
         backup = _backup_bytes(world, "full.tcb")
-        artifacts = store.Store(settings.Layout(world.directory(HEAD_OFFICE.name)).artifacts)
+        artifacts = store.Store(settings.ServerDirectoryLayout(world.directory(HEAD_OFFICE.name)).artifacts)
         servers.until(
             lambda: not artifacts.unshared_digests(), "the coordinator did not link equal files", READY_S
         )

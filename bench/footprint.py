@@ -49,7 +49,7 @@ def footprint(form: str, programs: int, *, one_node: bool) -> int:
 
 def _measure(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
     with cluster.World({PLACE.name: PLACE}) as world:
-        layout = settings.Layout(world.directory(PLACE.name))
+        layout = settings.ServerDirectoryLayout(world.directory(PLACE.name))
         first = bootstrap.FirstServerOptions(
             name=PLACE.name, address=PLACE.address, site=PLACE.site, master_domain="acme", fqdn="acme.example"
         )
@@ -77,7 +77,7 @@ def _measure(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
         yield measures.Measure(bench="footprint", case=case, figure=name, value=value, foreign=foreign)
 
 
-def _fork_server_bytes(layout: settings.Layout) -> int:
+def _fork_server_bytes(layout: settings.ServerDirectoryLayout) -> int:
     """Return the memory of the fork server, or 0 if none is running."""
     pids = (process.pid for process in cleanup.belonging(layout.root))
     return sum(map(memory_bytes, filter(cleanup.is_fork_server, pids)))
@@ -98,7 +98,7 @@ def _document(programs: int, *, one_node: bool) -> model.Document:
     return msgspec.convert(content, model.Document)
 
 
-def _ready_workers(layout: settings.Layout) -> list[int]:
+def _ready_workers(layout: settings.ServerDirectoryLayout) -> list[int]:
     """Wait until all programs are ready, and return the pids of the worker processes. Raises `UnseenError` on a
     timeout.
     """

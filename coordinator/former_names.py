@@ -532,21 +532,25 @@ BY_MODULE: dict[str, str] = {
     "coordinator.hop.serve": "Server.unknown=unauthenticated_count Strangers=UnauthenticatedHandler",
     "coordinator.hop.streams": "admitted=authorize connecting=open_socket",
     "coordinator.host.compatibility": (
-        "affected=affected_roles known=parse_mode recorded=recorded_mode requested=requested_mode "
-        "sharing=roles_sharing_directory"
+        "affected=roles_restarted_by_switch fill=fill_placeholders_0_1 known=parse_mode "
+        "on_server=is_server_in_mode_0_1 recorded=recorded_mode requested=requested_mode "
+        "sharing=roles_sharing_directory update_server=decide_and_record_mode"
     ),
     "coordinator.host.descriptors": "available=raise_limit",
-    "coordinator.host.durations": "written=format_duration",
-    "coordinator.host.file_pair": "FilePair.give_up=discard_previous",
+    "coordinator.host.durations": "seconds=parse_seconds written=format_duration",
+    "coordinator.host.event_loop": "tune=tune_garbage_collection",
+    "coordinator.host.file_pair": "FilePair.give_up=discard_previous exchange=swap_file_names",
+    "coordinator.host.lock": "holder=holder_pid",
     "coordinator.host.logs": "Flood=RepetitionFilter Log.bound=bind",
-    "coordinator.host.machine_record": "stored=load",
+    "coordinator.host.machine_record": "Facts.contradicts=is_different_machine boot=short_boot_id stored=load",
     "coordinator.host.private_key": "is_of=matches_certificate",
-    "coordinator.host.process_tree": "end_now=kill_and_wait",
+    "coordinator.host.process_tree": "adopt_orphans=set_subreaper end_now=kill_and_wait",
     "coordinator.host.procfs": "Stat.running=is_running",
-    "coordinator.host.secret_input": "file=read_file oddity=whitespace_warning piped=read_stdin readings=decodings",
-    "coordinator.host.settings": "Layout.word=quoted_root given=dir_option",
-    "coordinator.host.staging": "emptied=undo_creation filled=stage_files",
-    "coordinator.host.ticks": "reading=watch_readable until=poll_until watching=poll_in_background",
+    "coordinator.host.role_types": "for_servers=with_builtin_job",
+    "coordinator.host.secret_input": "file=read_file oddity=whitespace_warning piped=read_stdin readings=possible_decodings",
+    "coordinator.host.settings": "Layout=ServerDirectoryLayout ServerDirectoryLayout.word=quoted_root given=dir_option",
+    "coordinator.host.staging": "check_unused=require_empty_directory emptied=undo_creation filled=stage_files",
+    "coordinator.host.ticks": "reading=watch_readable sleep=sleep_until_tick until=poll_until watching=poll_in_background",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S there=file_exists",
     "coordinator.host.yaml_edit": "changed=edit_to_match",
     "coordinator.limits": (

@@ -109,7 +109,7 @@ class Node:
         self._second_schema = second_schema
         self.kind = kind
         self.address = address
-        self.layout = settings.Layout(directory)
+        self.layout = settings.ServerDirectoryLayout(directory)
         self.log = self.layout.logs / "role1.log"
         """The output of the programs that the role starts through `context.launcher`."""
         self._launcher = _Launcher()

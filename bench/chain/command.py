@@ -130,7 +130,7 @@ def _bytes_per_s(bandwidth: str, count: int) -> float:
 
 
 def _measure_day(count: int, plan: branches.Plan) -> Iterator[showing.Item]:
-    process_tree.adopt_orphans()  # a process that detaches itself still counts
+    process_tree.set_subreaper()  # a process that detaches itself still counts
     places = {place.name: place for place in (branches.HEAD_OFFICE, *branches.places(count))}
     with cluster.World(places, branches.COMMAND_S) as world:
         yield from branches.Day(tiercast_branches.Tiercast(world, count), count, world.root).run(plan)

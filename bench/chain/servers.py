@@ -59,7 +59,7 @@ class Chain:
     def resize(self, sites: int) -> bytes:
         """Apply a document with this many sites, and return the flat document that the servers receive."""
         self._apply(self._write(sites))
-        layout = settings.Layout(self._world.directory(document.OTHER_SERVER.name))
+        layout = settings.ServerDirectoryLayout(self._world.directory(document.OTHER_SERVER.name))
         return server_state.load(layout, clock.SystemClock()).body or b""
 
     def change(self, sites: int) -> dict[str, float]:

@@ -126,7 +126,7 @@ def kv(  # noqa: PLR0913 one for each option
     if compares_clients:
         figures = python_client.measure([int(count) for count in members], rows, seconds)
         return showing.run(showing.Showing(form, None), figures)
-    event_loop.tune()
+    event_loop.tune_garbage_collection()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         if published:
             result = runner.run(_published(servers, sites, changes))

@@ -113,6 +113,6 @@ async def serve(path: str) -> None:
 
 
 if __name__ == "__main__":
-    event_loop.tune()
+    event_loop.tune_garbage_collection()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         runner.run(serve(sys.argv[1]))

@@ -67,7 +67,7 @@ def _prepare(
         ).code and time.monotonic() < deadline:  # the apply restarts the web role
             time.sleep(workload.POLL_S)
         story.good(ran)
-        folder = settings.Layout(world.directory(branch.name)).outbox
+        folder = settings.ServerDirectoryLayout(world.directory(branch.name)).outbox
         outbox = log.Log(folder, TEMPLATE, clock.SystemClock(), clock.SystemRandom())
         keys.append([f"sales/{branch.name}/{one.id}" for part in load.parts() for one in outbox.append(part)])
         world.start(branch.name, identity)

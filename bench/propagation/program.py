@@ -55,7 +55,7 @@ def run(work: Callable[[Line], Awaitable[None]]) -> None:
     """Run until `work` returns, on the same event loop as the product's processes."""
     logs.configure(level="warning")
     profile = cProfile.Profile() if os.environ.get(PROFILE) else None
-    event_loop.tune()
+    event_loop.tune_garbage_collection()
     with asyncio.Runner(loop_factory=_loop()) as runner:
         if profile is not None:
             profile.enable()

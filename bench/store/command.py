@@ -97,7 +97,7 @@ def store(  # noqa: PLR0913 one for each option
 
 def _run(question: Coroutine[object, object, T]) -> T:
     """Run a coroutine on the same kind of event loop that Tiercast's processes use, and return its result."""
-    event_loop.tune()
+    event_loop.tune_garbage_collection()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         return runner.run(question)
 

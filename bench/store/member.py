@@ -18,7 +18,7 @@ def run(words: Sequence[str], broken: Callable[[str, float], None] | None = None
     """Run a store member on the same kind of event loop that Tiercast's processes use. `words` holds the base
     directory and the member's name, and `broken` handles injected faults.
     """
-    event_loop.tune()
+    event_loop.tune_garbage_collection()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         runner.run(main(pathlib.Path(words[0]), words[1], broken))
 

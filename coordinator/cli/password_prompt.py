@@ -109,10 +109,10 @@ def _read_new_password_line(console: session.Session) -> str:
 
 def _read_variants(console: session.Session, *, new: bool) -> tuple[str, ...]:
     line, console.stdin = secret_input.next_line(console.stdin)
-    result = secret_input.decodings(line, secret_input.PIPED, new=True)
+    result = secret_input.possible_decodings(line, secret_input.PIPED, new=True)
     if new:
         return result
-    others = secret_input.decodings(line, secret_input.PIPED, new=False)[1:]
+    others = secret_input.possible_decodings(line, secret_input.PIPED, new=False)[1:]
     return (
         *result,
         *(item for item in others if item.encode(errors="ignore").decode() == item),

@@ -45,6 +45,6 @@ def to_request_fields(text: str, wall: float) -> dict[str, float]:
 def _span_s(text: str) -> float | None:
     """Parse a duration, or return None if the text is not one."""
     try:
-        return durations.seconds(text)
+        return durations.parse_seconds(text)
     except errors.UsageError:
         return None

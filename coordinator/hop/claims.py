@@ -11,7 +11,7 @@ def from_record(record: machine_record.Record) -> messages.Claim:
     """Return the claim of this machine, whose record is given."""
     on_probation = record.probation_s > 0
     return messages.Claim(
-        record.machine, machine_record.boot(), record.moves, on_probation, machine_record.label()
+        record.machine, machine_record.short_boot_id(), record.moves, on_probation, machine_record.label()
     )
 
 

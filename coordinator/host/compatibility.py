@@ -52,7 +52,7 @@ def oldest(*modes: str) -> str:
     return OFF
 
 
-def recent(*modes: str) -> str:
+def combined_recent_mode(*modes: str) -> str:
     """Return the recent mode that includes all recent modes among `modes`, or `OFF` if there is none."""
     return next((mode for mode in RECENT_MODES if mode in modes), OFF)
 
@@ -91,12 +91,14 @@ def server_mode(directory: str | pathlib.Path, *, default: str = OFF) -> str:
     return default if mode is None else mode
 
 
-def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
+def is_server_in_mode_0_1(directory: str | pathlib.Path, *, default: bool = False) -> bool:
     """Return whether the server in `directory` is in mode 0.1, or `default` if no mode is recorded there."""
     return server_mode(directory, default=MODE if default else OFF) == MODE
 
 
-def update_server(layout: settings.Layout, *, explicit: str, published: str | None) -> str:
+def decide_and_record_mode(
+    layout: settings.ServerDirectoryLayout, *, explicit: str, published: str | None
+) -> str:
     """Decide in which mode a server runs, record the decision and return it. Raises `OSError` on failure.
 
     The mode includes `explicit`. Apart from that, the first of these rules that applies decides:
@@ -116,7 +118,7 @@ def update_server(layout: settings.Layout, *, explicit: str, published: str | No
     return mode
 
 
-def _ran_later_release(layout: settings.Layout) -> bool:
+def _ran_later_release(layout: settings.ServerDirectoryLayout) -> bool:
     """Return whether the server has files that 0.1.0 never wrote: a program's files in `state/`, or a role's
     readiness file.
     """
@@ -124,7 +126,7 @@ def _ran_later_release(layout: settings.Layout) -> bool:
     return any(layout.state.glob("*/files/*")) or any(mark.is_file() for mark in marks)
 
 
-def fill(text: str, values: Mapping[str, str]) -> str:
+def fill_placeholders_0_1(text: str, values: Mapping[str, str]) -> str:
     """Replace the placeholders in `text` by the rules of release 0.1.0. That release had only five placeholders,
     and replaced them even inside other braces or after `$` and `%`.
     """
@@ -152,7 +154,7 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
     return sorted(placeholders.union(f"{{{reference}}}" for reference in role.references))
 
 
-def affected_roles(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
+def roles_restarted_by_switch(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
     """Return the roles that restart when mode 0.1 is switched on or off. `node` lists the roles of
     one worker process. These roles restart together or not at all.
     """

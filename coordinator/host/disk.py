@@ -42,7 +42,7 @@ class DirectoryDisk:
 
     def read(self, name: str) -> bytes | None:
         """Return the file's content, or None if the file does not exist."""
-        *folders, last = _parts(name)
+        *folders, last = _safe_path_parts(name)
         try:
             with self._directory(folders, create=False) as directory:
                 descriptor = os.open(last, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
@@ -53,14 +53,14 @@ class DirectoryDisk:
 
     def write(self, name: str, data: bytes) -> None:
         """Replace the file atomically: write and fsync a temporary file, rename it, and fsync the directory."""
-        if self._pairs and self._write_by_exchange(name, data):
+        if self._pairs and self._try_write_by_exchange(name, data):
             return
-        *folders, last = _parts(name)
+        *folders, last = _safe_path_parts(name)
         temporary = last + _TEMPORARY_SUFFIX
         with self._directory(folders, create=True) as directory:
             try:
                 _write_durably(directory, temporary, data)
-                if name not in self._often or not file_pair.exchange(directory, temporary, last):
+                if name not in self._often or not file_pair.swap_file_names(directory, temporary, last):
                     os.replace(temporary, last, src_dir_fd=directory, dst_dir_fd=directory)
             except OSError:
                 _remove_temporary(directory, last)
@@ -70,7 +70,7 @@ class DirectoryDisk:
                 with contextlib.suppress(OSError):  # there is no former version yet
                     self._pairs[name] = file_pair.FilePair(directory, self.root / name, temporary)
 
-    def _write_by_exchange(self, name: str, data: bytes) -> bool:
+    def _try_write_by_exchange(self, name: str, data: bytes) -> bool:
         """Try to write a frequently replaced file through its `FilePair`, which is faster. Return False if the
         caller must write a new temporary file instead.
         """
@@ -90,7 +90,7 @@ class DirectoryDisk:
         """Write a file's next content to a temporary file, which a later call to `swap` moves into place. Writing
         in advance means that a full disk cannot prevent the swap.
         """
-        *folders, last = _parts(name)
+        *folders, last = _safe_path_parts(name)
         with self._directory(folders, create=True) as directory:
             try:
                 _write_durably(directory, last + _TEMPORARY_SUFFIX, data)
@@ -106,7 +106,7 @@ class DirectoryDisk:
 
     def swap(self, name: str) -> None:
         """Replace the file `name` with the content that `stage` last wrote for it."""
-        *folders, last = _parts(name)
+        *folders, last = _safe_path_parts(name)
         with self._directory(folders, create=False) as directory:
             try:
                 os.replace(last + _TEMPORARY_SUFFIX, last, src_dir_fd=directory, dst_dir_fd=directory)
@@ -117,7 +117,7 @@ class DirectoryDisk:
 
     def remove(self, name: str) -> None:
         """Remove the file durably. A missing file is not an error."""
-        *folders, last = _parts(name)
+        *folders, last = _safe_path_parts(name)
         try:
             with self._directory(folders, create=False) as directory:
                 os.unlink(last, dir_fd=directory)
@@ -129,7 +129,7 @@ class DirectoryDisk:
         """Return the sorted names of the files that start with `prefix`, excluding leftover temporary files."""
         folder = prefix.rpartition("/")[0]
         if folder:
-            _parts(folder)
+            _safe_path_parts(folder)
         result: list[str] = []
         for directory, _folders, files in os.walk(self.root / folder):
             paths = [pathlib.Path(directory) / file for file in files if not file.endswith(_TEMPORARY_SUFFIX)]
@@ -196,7 +196,7 @@ def _make_directories(path: pathlib.Path) -> None:
         os.close(parent)
 
 
-def _parts(name: str) -> list[str]:
+def _safe_path_parts(name: str) -> list[str]:
     """Split a file name into its path components. Raises `ValueError` if a component is invalid or could escape the
     root directory.
     """

@@ -9,7 +9,7 @@ _PAIRS = (("d", 86400, "h", 3600), ("h", 3600, "m", 60), ("m", 60, "s", 1))
 _BARE_NUMBER = re.compile(r"[0-9.]+")
 
 
-def seconds(text: str) -> float:
+def parse_seconds(text: str) -> float:
     """Parse a duration such as `1m30s`. A number without a unit means seconds. Raises `UsageError` if the text is
     not a duration.
     """

@@ -36,7 +36,7 @@ def factory() -> Callable[[], asyncio.AbstractEventLoop]:
     return uvloop.new_event_loop
 
 
-def tune() -> None:
+def tune_garbage_collection() -> None:
     """Tune this process's garbage collection and memory reuse."""
     gc.set_threshold(COLLECT_AFTER, 20, 20)
     syscalls.fix_allocation_thresholds(REUSED_BYTES)
@@ -44,5 +44,5 @@ def tune() -> None:
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
     """Run the event loop until `main` returns. Exceptions from `main` propagate."""
-    tune()
+    tune_garbage_collection()
     anyio.run(main, backend_options={"loop_factory": factory()})

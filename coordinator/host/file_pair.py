@@ -38,20 +38,20 @@ class FilePair:
         opened.append(os.open(former, _FLAGS, dir_fd=directory))
         opened.append(os.open(path.name, _FLAGS, dir_fd=directory))
         self._directory, self._former, self._newest = opened
-        self._files = {file: _identity(os.fstat(file)) for file in opened[1:]}
+        self._files = {file: _device_and_inode(os.fstat(file)) for file in opened[1:]}
 
     def write(self, data: bytes) -> bool:
         """Replace the file durably. Return False, leaving the file unchanged, if the two versions cannot be
         swapped. Raises `OSError` on failure.
         """
-        size = self._former_size()
+        size = self._reusable_previous_size()
         if size is None:
             return False
         write_all(self._former, data)
         if size > len(data):
             os.ftruncate(self._former, len(data))
         os.fdatasync(self._former)
-        if not exchange(self._directory, self._former_name, self._name):
+        if not swap_file_names(self._directory, self._former_name, self._name):
             return False
         self._former, self._newest = self._newest, self._former
         os.fsync(self._directory)
@@ -65,7 +65,7 @@ class FilePair:
             os.unlink(self._former_name, dir_fd=self._directory)
         self.close()
 
-    def _former_size(self) -> int | None:
+    def _reusable_previous_size(self) -> int | None:
         """Return the size of the file's previous version, or None if that version must not be overwritten.
         Overwriting is not allowed if the previous version has been replaced, is read-only or is accessible to other
         users.
@@ -74,12 +74,12 @@ class FilePair:
             status = os.lstat(self._former_path)
         except (FileNotFoundError, NotADirectoryError):
             return None
-        is_same = _identity(status) == self._files[self._former]
+        is_same = _device_and_inode(status) == self._files[self._former]
         is_private = (status.st_mode, status.st_nlink, status.st_uid) == (_MODE, 1, os.geteuid())
         return status.st_size if is_same and is_private and os.access(self._former_path, os.W_OK) else None
 
 
-def _identity(status: os.stat_result) -> tuple[int, int]:
+def _device_and_inode(status: os.stat_result) -> tuple[int, int]:
     return status.st_dev, status.st_ino
 
 
@@ -96,7 +96,7 @@ def write_all(descriptor: int, data: bytes) -> None:
         offset, remaining = offset + written, remaining[written:]
 
 
-def exchange(directory: int, one: str, other: str) -> bool:
+def swap_file_names(directory: int, one: str, other: str) -> bool:
     """Swap the names of two files atomically. Return False if either file is missing or the file system does not
     support the swap.
     """

@@ -58,7 +58,7 @@ class DirectoryLock:
         self.release()
 
 
-def holder(directory: str | pathlib.Path) -> int | None:
+def holder_pid(directory: str | pathlib.Path) -> int | None:
     """Return the id of the process that holds the directory's lock, or None if no process does. The function never
     takes the lock, because that could make a starting server fail.
     """

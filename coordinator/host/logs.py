@@ -98,7 +98,7 @@ class RepetitionFilter(logging.Filter):
             dropped = max(0, count - FLOOD_LINES)
             began, count = record.created, 0
             if dropped:
-                setattr(record, _FACTS, {**_facts(record), "unsaid": dropped})
+                setattr(record, _FACTS, {**_extra_fields(record), "unsaid": dropped})
         self._windows[key] = (began, count + 1)
         return count < FLOOD_LINES
 
@@ -115,9 +115,9 @@ class JsonFormatter(logging.Formatter):
             "time": _time(record, "%Y-%m-%dT%H:%M:%S") + "Z",
             "level": record.levelname.lower(),
             "log": record.name.removeprefix(f"{ROOT}."),
-            "event": _event(record),
+            "event": _record_message(record),
         }
-        line |= self._facts | {key: _redact(key, value) for key, value in _facts(record).items()}
+        line |= self._facts | {key: _redact(key, value) for key, value in _extra_fields(record).items()}
         if record.exc_info:
             line["exception"] = _stack(record)
         return msgspec.json.encode(line).decode()
@@ -183,12 +183,16 @@ def configure(
 
 def _text(record: logging.LogRecord) -> str:
     facts = "".join(
-        f" {key}={_escape_controls(_redact(key, value))}" for key, value in _facts(record).items()
+        f" {key}={_escape_controls(_redact(key, value))}" for key, value in _extra_fields(record).items()
     )
-    return f"{_event(record)}{facts}\n{_stack(record)}" if record.exc_info else f"{_event(record)}{facts}"
+    return (
+        f"{_record_message(record)}{facts}\n{_stack(record)}"
+        if record.exc_info
+        else f"{_record_message(record)}{facts}"
+    )
 
 
-def _event(record: logging.LogRecord) -> str:
+def _record_message(record: logging.LogRecord) -> str:
     """Return the message of a log record. If the record has an exception, return only the first line of the
     message, because libraries append the exception's text to it.
     """
@@ -209,7 +213,7 @@ def _log_uncaught(kind: type[BaseException], error: BaseException, trace: types.
     sys.stderr.write(f"{redaction.stack(error)}\n")
 
 
-def _facts(record: logging.LogRecord) -> Mapping[str, Fact]:
+def _extra_fields(record: logging.LogRecord) -> Mapping[str, Fact]:
     facts: Mapping[str, Fact] = getattr(record, _FACTS, {})
     return facts
 

@@ -32,7 +32,7 @@ class Facts(msgspec.Struct, frozen=True):
     interfaces: tuple[str, ...] = ()
     """The hardware addresses of the network interfaces."""
 
-    def contradicts(self, other: "Facts") -> bool:
+    def is_different_machine(self, other: "Facts") -> bool:
         """Return whether the facts belong to different machines. An added or removed interface is no difference."""
         pairs = (
             (self.directory, other.directory),
@@ -62,7 +62,7 @@ def current(root: pathlib.Path, server_id: names.ServerId) -> Record:
     before, facts = load(root), read_facts(root)
     if before is None or before.server_id != server_id:
         return Record(server_id, facts, _digest(facts))
-    if not facts.contradicts(before.facts):
+    if not facts.is_different_machine(before.facts):
         return before
     return Record(server_id, facts, _digest((before.machine, facts)), before.moves + 1, PROBATION_S)
 
@@ -80,7 +80,7 @@ def store(root: pathlib.Path, record: Record) -> None:
     disk.DirectoryDisk(root).write(FILE, msgspec.json.encode(record))
 
 
-def boot() -> str:
+def short_boot_id() -> str:
     """Return a short identifier of the current boot."""
     return _digest(procfs.boot_id())
 

@@ -40,7 +40,7 @@ class Metrics:
         return prometheus_client.generate_latest(self._registry)
 
 
-class _RemoteCollector(registry.Collector):
+class _ForwardedMetricsCollector(registry.Collector):
     """A Prometheus collector for metrics that another process has measured."""
 
     def __init__(self, families: Iterable[measurements.Family]) -> None:
@@ -58,5 +58,5 @@ class _RemoteCollector(registry.Collector):
 def text(families: Iterable[measurements.Family]) -> bytes:
     """Return these metric families in the Prometheus exposition format."""
     collectors = prometheus_client.CollectorRegistry()
-    collectors.register(_RemoteCollector(families))
+    collectors.register(_ForwardedMetricsCollector(families))
     return prometheus_client.generate_latest(collectors)

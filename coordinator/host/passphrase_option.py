@@ -62,7 +62,7 @@ def read(
 
 def _first_line(stream: BinaryIO, source: str, warn: Callable[[str], None], *, new: bool) -> tuple[str, ...]:
     def is_heading(line: bytes) -> bool:
-        return _HEADING.match(secret_input.decodings(line, source, new=False)[0]) is not None
+        return _HEADING.match(secret_input.possible_decodings(line, source, new=False)[0]) is not None
 
     line, has_more = secret_input.first_line(stream, waits=is_heading)
     if has_more and is_heading(line):
@@ -77,4 +77,4 @@ def _first_line(stream: BinaryIO, source: str, warn: Callable[[str], None], *, n
         warn(
             "warning: only the first line of the passphrase file is the passphrase; the other lines are ignored"
         )
-    return secret_input.decodings(line, source, new=new)
+    return secret_input.possible_decodings(line, source, new=new)

@@ -45,7 +45,7 @@ def descendants(pids: Iterable[int], processes: Iterable[procfs.Stat]) -> set[ef
     return result
 
 
-def adopt_orphans(*, enabled: bool = True) -> bool:
+def set_subreaper(*, enabled: bool = True) -> bool:
     """Make this process the parent of its orphaned descendants. Returns whether the kernel allowed it."""
     return bool(ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, int(enabled), 0, 0, 0) == 0)
 

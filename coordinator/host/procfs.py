@@ -74,12 +74,12 @@ def environment(pid: int) -> tuple[bytes, ...]:
 def processes(session: int | None = None) -> Iterator[Stat]:
     """Yield all running processes, excluding zombies. If `session` is given, yield only its members."""
     for name in os.listdir(PROC):  # noqa: PTH208 this runs after every probe
-        result = stat(name) if name.isdigit() and _may_be_in(int(name), session) else None
+        result = stat(name) if name.isdigit() and _may_be_in_session(int(name), session) else None
         if result is not None and result.is_running and session in {None, result.session}:
             yield result
 
 
-def _may_be_in(pid: int, session: int | None) -> bool:
+def _may_be_in_session(pid: int, session: int | None) -> bool:
     """Rule out the processes of other sessions, at a fraction of the cost of reading their status."""
     try:
         return session is None or os.getsid(pid) == session

@@ -54,13 +54,13 @@ def load_from(
             tell(point.name, reason)
         elif point.name == references.JOB and references.JOB in result:
             result.setdefault(references.BUILTIN_JOB, result[references.JOB])
-            result[references.JOB] = _with_warning(value, point.module)
+            result[references.JOB] = _with_shadowing_warning(value, point.module)
         else:
             result[names.RoleTypeName(point.name)] = value
     return result
 
 
-def for_servers(catalogue: role.Catalogue) -> role.Catalogue:
+def with_builtin_job(catalogue: role.Catalogue) -> role.Catalogue:
     """Add `builtin:job`, which a server must be able to run even if it lacks the package that hides `job`."""
     return (
         {references.BUILTIN_JOB: catalogue[references.JOB], **catalogue}
@@ -69,7 +69,7 @@ def for_servers(catalogue: role.Catalogue) -> role.Catalogue:
     )
 
 
-def _with_warning(own: role.RoleType, module: str) -> role.RoleType:
+def _with_shadowing_warning(own: role.RoleType, module: str) -> role.RoleType:
     warning = role.Doubt(
         (),
         f"the role type job comes from {module}",

@@ -9,7 +9,7 @@ A link is a *program's link* if the link or its directory belongs to a user othe
 
 Invariants:
 
-- A program's link leads only to what that user can reach and, depending on `Links`, owns or may read.
+- A program's link leads only to what that user can reach and, depending on `SymlinkPolicy`, owns or may read.
 - Only regular files are read, so a named pipe blocks nothing. Files are replaced, and never written in place.
 - A hard link neither reveals a private file of another user nor changes its owner.
 """
@@ -40,11 +40,11 @@ class UnsafePathError(PermissionError):
     """Something is in the way that must not be followed or opened. The message names its path."""
 
 
-class ClosedPathError(UnsafePathError):
+class LinkAccessDeniedError(UnsafePathError):
     """A program's link leads to something that is closed to the program's user."""
 
 
-class Links(enum.Enum):
+class SymlinkPolicy(enum.Enum):
     """Which links a path may contain. Except with `NONE`, the links of root are always followed."""
 
     NONE = enum.auto()
@@ -54,12 +54,12 @@ class Links(enum.Enum):
     """A program's link must lead to something that its user may read. This is enough for an operation that only reads."""
 
 
-def is_program_user(user: int) -> bool:
+def is_less_privileged(user: int) -> bool:
     """Return whether a user has fewer rights than this process."""
     return user != 0 and user != os.geteuid()
 
 
-def is_name(name: str) -> bool:
+def is_single_path_component(name: str) -> bool:
     """Return whether `name` can only mean one entry of a directory."""
     is_special = name in {"", ".", ".."} or "/" in name or "\0" in name
     return not is_special and len(os.fsencode(name)) <= _NAME_BYTES
@@ -105,12 +105,16 @@ class Folder:
         """Open a regular file for reading."""
         with _closing(os.open(name, _HANDLE, dir_fd=self.descriptor)) as handle:
             status, owner = os.fstat(handle), os.fstat(self.descriptor).st_uid
-            is_private = is_program_user(owner) and not _permits(status, owner, _READ)
-            if is_private and stat.S_ISREG(status.st_mode) and not self._is_only_name(name, status):
+            is_private = is_less_privileged(owner) and not _permits(status, owner, _READ)
+            if (
+                is_private
+                and stat.S_ISREG(status.st_mode)
+                and not self._has_no_other_hard_links(name, status)
+            ):
                 raise UnsafePathError(f"{self.path / name} is a hard link to a file of another user")
             return _open_regular(handle, status, self.path / name)
 
-    def _is_only_name(self, name: str, opened: os.stat_result) -> bool:
+    def _has_no_other_hard_links(self, name: str, opened: os.stat_result) -> bool:
         """The entry is inspected again, because a hard link may have been removed just after it was opened."""
         now = self.status(name)
         is_same = now is not None and os.path.samestat(now, opened) and now.st_ctime_ns == opened.st_ctime_ns
@@ -208,7 +212,11 @@ class Folder:
                 paths = skipped[status.st_dev, status.st_ino]
                 paths.append(folder.path / name)
                 is_complete = status.st_uid == former and len(paths) >= status.st_nlink
-                if is_complete or stat.S_ISDIR(status.st_mode) or folder._is_only_name(name, status):  # noqa: SLF001 same class
+                if (
+                    is_complete
+                    or stat.S_ISDIR(status.st_mode)
+                    or folder._has_no_other_hard_links(name, status)
+                ):  # noqa: SLF001 same class
                     syscalls.change_owner(handle, user, group)
                     del skipped[status.st_dev, status.st_ino]
         os.fchown(self.descriptor, user, group)
@@ -229,7 +237,11 @@ def open_child(parent: int, name: str, *, create: bool) -> int:
 
 
 def open_folder(
-    path: pathlib.Path, state_dir: pathlib.Path | None, links: Links = Links.OWNED, *, create: bool = False
+    path: pathlib.Path,
+    state_dir: pathlib.Path | None,
+    links: SymlinkPolicy = SymlinkPolicy.OWNED,
+    *,
+    create: bool = False,
 ) -> Folder:
     """Open a directory, and with `create` also create what is missing up to `state_dir`. Raises `OSError` on failure."""
     try:
@@ -247,7 +259,7 @@ def open_folder(
         return parent.child(path.name, create=True)
 
 
-def open_target(path: pathlib.Path, state_dir: pathlib.Path | None, links: Links) -> BinaryIO:
+def open_target(path: pathlib.Path, state_dir: pathlib.Path | None, links: SymlinkPolicy) -> BinaryIO:
     """Open the regular file to which a path leads, which may itself be a link. Raises `OSError` on failure."""
     with _resolve(path, state_dir, links) as (handle, status):
         return _open_regular(handle, status, path)
@@ -257,7 +269,7 @@ def stat_target(path: pathlib.Path, state_dir: pathlib.Path | None, user: int = 
     """Return the status of what a path leads to. If the program of `user` has chosen the path, the path counts as that
     program's link. Raises `OSError` on failure.
     """
-    with _resolve(path, state_dir, Links.READABLE, user) as (_handle, status):
+    with _resolve(path, state_dir, SymlinkPolicy.READABLE, user) as (_handle, status):
         return status
 
 
@@ -292,7 +304,7 @@ def exists(path: pathlib.Path, state_dir: pathlib.Path | None) -> bool:
     return False
 
 
-def find_own(state: pathlib.Path, name: str) -> list[pathlib.Path]:
+def find_core_role_files(state: pathlib.Path, name: str) -> list[pathlib.Path]:
     """Return the files of this name that Tiercast's own roles keep in their directories below `state`. A file in the
     directory of a program with its own user could be forged, and is omitted.
     """
@@ -306,7 +318,7 @@ def find_own(state: pathlib.Path, name: str) -> list[pathlib.Path]:
 
 @contextlib.contextmanager
 def _resolve(
-    path: pathlib.Path, state_dir: pathlib.Path | None, links: Links, user: int = 0
+    path: pathlib.Path, state_dir: pathlib.Path | None, links: SymlinkPolicy, user: int = 0
 ) -> Iterator[tuple[int, os.stat_result]]:
     """Yield an O_PATH descriptor and the status of what `path` leads to."""
     is_below = state_dir is not None and path.parts[: len(state_dir.parts)] == state_dir.parts
@@ -314,7 +326,7 @@ def _resolve(
         (str(state_dir), path.parts[len(state_dir.parts) :]) if state_dir and is_below else (".", path.parts)
     )
     pending, followed = list(reversed(names)), 0
-    users = set(filter(is_program_user, [user]))
+    users = set(filter(is_less_privileged, [user]))
     handle = os.open("/" if start == "." and path.is_absolute() else start, os.O_PATH | os.O_CLOEXEC)
     try:
         status = os.fstat(handle)
@@ -327,13 +339,13 @@ def _resolve(
             if stat.S_ISLNK(child_status.st_mode):
                 with _closing(child):
                     pending += reversed(pathlib.PurePath(os.readlink("", dir_fd=child)).parts)
-                users.update(filter(is_program_user, (status.st_uid, child_status.st_uid)))
-                if links is Links.NONE or (followed := followed + 1) > MAX_LINKS:
+                users.update(filter(is_less_privileged, (status.st_uid, child_status.st_uid)))
+                if links is SymlinkPolicy.NONE or (followed := followed + 1) > MAX_LINKS:
                     raise UnsafePathError(f"{path} leads through a link that cannot be followed")
             else:
                 os.close(handle)
                 handle, status = child, child_status
-        if links is Links.OWNED and users - {status.st_uid}:
+        if links is SymlinkPolicy.OWNED and users - {status.st_uid}:
             raise UnsafePathError(f"{path} leads through a program's link to the files of another user")
         _check_access(path, status, users, _READ)
         yield handle, status
@@ -347,7 +359,9 @@ def _resolve(
 
 def _check_access(path: pathlib.Path, status: os.stat_result, users: Collection[int], access: int) -> None:
     if not all(_permits(status, user, access) for user in users):
-        raise ClosedPathError(f"{path} leads through a program's link to files that are closed to its user")
+        raise LinkAccessDeniedError(
+            f"{path} leads through a program's link to files that are closed to its user"
+        )
 
 
 def _permits(status: os.stat_result, user: int, access: int) -> bool:

@@ -30,14 +30,14 @@ def read_file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
             data = _line(opened)
     except OSError as error:
         raise errors.UsageError(f"cannot read {path}: {redaction.reason(error)}") from error
-    return decodings(data, f"the first line of {path}", new=new)
+    return possible_decodings(data, f"the first line of {path}", new=new)
 
 
 def read_stdin(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
     """Read a secret from the first line of standard input, and return its possible decodings. If `new` is set, the
     user is choosing a new secret, which has only one decoding.
     """
-    return decodings(_line(stdin), PIPED, new=new)
+    return possible_decodings(_line(stdin), PIPED, new=new)
 
 
 def first_line(stream: BinaryIO, *, waits: Callable[[bytes], bool]) -> tuple[bytes, bool]:
@@ -45,7 +45,7 @@ def first_line(stream: BinaryIO, *, waits: Callable[[bytes], bool]) -> tuple[byt
     so the function waits for its next line only if `waits` returns true for the first.
     """
     line = _line(stream)
-    if _is_wide(line):
+    if _is_two_byte_encoding(line):
         with contextlib.suppress(decoding.NotTextError):
             return line, bool(decoding.document(line).partition("\n")[2].strip())
         return line, False
@@ -66,7 +66,7 @@ def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
     `UsageError` if the input is not text.
     """
     line = _line(stdin)
-    if not _is_wide(line):
+    if not _is_two_byte_encoding(line):
         return line, stdin
     try:
         rest = io.BytesIO(decoding.document(line).encode())
@@ -75,7 +75,7 @@ def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
     return rest.readline(), rest
 
 
-def decodings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
+def possible_decodings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
     """Return the possible decodings of the first line of `data`, with the standard one first. Raises `UsageError`
     if the line is not printable text.
     """
@@ -115,8 +115,8 @@ def _line(stream: BinaryIO) -> bytes:
     line feed byte. In such an encoding, that byte does not mark the end of a line.
     """
     line = stream.readline(LINE_BYTES)
-    return line + stream.read(LINE_BYTES) if _is_wide(line) else line
+    return line + stream.read(LINE_BYTES) if _is_two_byte_encoding(line) else line
 
 
-def _is_wide(line: bytes) -> bool:
+def _is_two_byte_encoding(line: bytes) -> bool:
     return line[:1] in {b"\xff", b"\xfe"} or b"\0" in line

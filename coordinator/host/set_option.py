@@ -5,7 +5,9 @@ from collections.abc import Sequence
 import click
 
 
-def _values(_context: click.Context, _option: click.Parameter, words: Sequence[str]) -> dict[str, str]:
+def _parse_assignments(
+    _context: click.Context, _option: click.Parameter, words: Sequence[str]
+) -> dict[str, str]:
     values: dict[str, str] = {}
     for word in words:
         name, equals, value = word.partition("=")
@@ -23,7 +25,7 @@ parameters = click.option(
     "--set",
     "parameters",
     multiple=True,
-    callback=_values,
+    callback=_parse_assignments,
     metavar="NAME=VALUE",
     help="Set a parameter that the job declares. Repeat the option for several parameters.",
 )

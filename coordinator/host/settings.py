@@ -70,7 +70,7 @@ def variable(environment: Mapping[str, str], name: str) -> str:
     return environment.get(name, "").strip("\r\n")
 
 
-class Layout:
+class ServerDirectoryLayout:
     """The paths of the files and subdirectories in a server's directory."""
 
     def __init__(self, root: str | pathlib.Path) -> None:

@@ -25,7 +25,7 @@ ENTRIES = ("ledger", "store.json", "store", "artifacts", "identity")
 _STAGE = ".unfinished"
 
 
-def check_unused(root: pathlib.Path) -> None:
+def require_empty_directory(root: pathlib.Path) -> None:
     """Raise `InUseError` if the directory is not empty, or `OSError` if it cannot be read."""
     hint = "specify another directory with --dir, or remove this one if you are sure that it is not needed"
     if root.exists() and not root.is_dir():
@@ -43,12 +43,12 @@ def stage_files(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
     Only the names in `ENTRIES` are moved. Raises `InUseError` if `root` is not an empty directory, and `OSError` if
     `root` cannot be written.
     """
-    check_unused(root)
+    require_empty_directory(root)
     existed = root.exists()
     _clear(root)
     try:
         yield disk.DirectoryDisk(root / _STAGE)
-        _move_up(root)
+        _move_staged_into_root(root)
     except BaseException:
         undo_creation(root, existed=existed)
         raise
@@ -74,7 +74,7 @@ def _leftovers(root: pathlib.Path) -> set[str]:
     return {_STAGE, *(ENTRIES if unmoved else ())}
 
 
-def _move_up(root: pathlib.Path) -> None:
+def _move_staged_into_root(root: pathlib.Path) -> None:
     stage, directory = root / _STAGE, os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with contextlib.suppress(PermissionError):  # of another owner; the entries themselves are 0700

@@ -23,7 +23,7 @@ def delay_s(interval_s: float) -> float:
     return interval_s + early_s - (asyncio.get_running_loop().time() + early_s) % interval_s
 
 
-async def sleep(interval_s: float) -> None:
+async def sleep_until_tick(interval_s: float) -> None:
     """Sleep until the next multiple of `interval_s`, which may be much sooner than `interval_s` from now."""
     await asyncio.sleep(delay_s(interval_s))
 

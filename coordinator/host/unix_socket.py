@@ -90,7 +90,7 @@ def connect(connected: socket.socket, path: str, directory: str | pathlib.Path) 
         try:
             connected.connect(path)
         except (FileNotFoundError, ConnectionRefusedError):  # or it does not listen yet
-            if lock.holder(directory) is None:
+            if lock.holder_pid(directory) is None:
                 raise
         else:
             return

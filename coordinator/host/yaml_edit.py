@@ -23,7 +23,7 @@ def edit_to_match(text: str, wanted: Mapping[str, Any]) -> str:
     try:
         root = yaml.compose(text, Loader=yaml.SafeLoader)
         if root is None:
-            text = _with_final_newline(text) + _block(wanted, 0)
+            text = _with_final_newline(text) + _format_block_mapping(wanted, 0)
         elif isinstance(root, yaml.MappingNode):
             for start, end, new in sorted(_edits(text, root, wanted), reverse=True):
                 text = text[:start] + new + text[end:]
@@ -41,11 +41,11 @@ def _edits(text: str, node: yaml.MappingNode, wanted: Mapping[str, Any]) -> Iter
         if isinstance(new, Mapping) and isinstance(value, yaml.MappingNode) and value.value:
             yield from _edits(text, value, new)
         elif isinstance(new, Mapping) and new and not node.flow_style:  # the key had no value
-            block = _block(new, key.start_mark.column + 2)
+            block = _format_block_mapping(new, key.start_mark.column + 2)
             yield text.index(":", key.end_mark.index) + 1, value.end_mark.index, f"\n{block}".rstrip("\n")
-        elif key.value != "<<" and _plain(value) != new:
+        elif key.value != "<<" and _node_to_python(value) != new:
             yield _replace_value(text, key, value, new)
-    merged = _plain(node) if "<<" in known else None
+    merged = _node_to_python(node) if "<<" in known else None
     inherited = merged if isinstance(merged, dict) else {}
     added = {
         name: value
@@ -60,49 +60,53 @@ def _replace_value(text: str, key: yaml.Node, value: yaml.Node, new: object) -> 
     """Return the edit that replaces a YAML value with `new`. The new value is written as JSON, which is valid YAML
     in any position. Line breaks at the end of the old value are kept.
     """
-    start, end = value.start_mark.index, _end(value)
+    start, end = value.start_mark.index, _content_end_offset(value)
     if isinstance(value, yaml.CollectionNode) and not value.flow_style:  # begins on a line of its own
         start = text.index(":", key.end_mark.index) + 1
     old = text[start:end]
     before = "" if text[start - 1].isspace() else " "
-    return start, end, before + _json(new) + old[len(old.rstrip()) :]
+    return start, end, before + _format_inline_value(new) + old[len(old.rstrip()) :]
 
 
 def _append_keys(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
     """Return the edit that appends the keys of `new` to a YAML mapping, after its existing keys."""
     if node.flow_style:
         offset = node.value[-1][1].end_mark.index if node.value else node.start_mark.index + 1
-        items = ", ".join(f"{_json(name)}: {_json(value)}" for name, value in new.items())
+        items = ", ".join(
+            f"{_format_inline_value(name)}: {_format_inline_value(value)}" for name, value in new.items()
+        )
         return offset, offset, f", {items}" if node.value else items
-    offset = _end(node)
+    offset = _content_end_offset(node)
     if text[offset - 1] != "\n":
         offset = text.find("\n", offset) + 1 or len(text)
     before = "" if text[offset - 1] == "\n" else "\n"
-    return offset, offset, before + _block(new, node.start_mark.column)
+    return offset, offset, before + _format_block_mapping(new, node.start_mark.column)
 
 
-def _end(node: yaml.Node) -> int:
+def _content_end_offset(node: yaml.Node) -> int:
     """Return the offset at which the last value of a YAML node ends. The end position that the parser reports for a
     block is unsuitable, because it includes the comments that follow the block.
     """
     if isinstance(node, yaml.CollectionNode) and not node.flow_style and node.value:
         last = node.value[-1]
-        return _end(last[1] if isinstance(last, tuple) else last)
+        return _content_end_offset(last[1] if isinstance(last, tuple) else last)
     end: int = node.end_mark.index
     return end
 
 
-def _block(new: Mapping[str, Any], column: int) -> str:
+def _format_block_mapping(new: Mapping[str, Any], column: int) -> str:
     lines = []
     for name, value in new.items():
         if isinstance(value, Mapping) and value:
-            lines.append(f"{' ' * column}{_json(name)}:\n{_block(value, column + 2)}")
+            lines.append(
+                f"{' ' * column}{_format_inline_value(name)}:\n{_format_block_mapping(value, column + 2)}"
+            )
         else:
-            lines.append(f"{' ' * column}{_json(name)}: {_json(value)}\n")
+            lines.append(f"{' ' * column}{_format_inline_value(name)}: {_format_inline_value(value)}\n")
     return "".join(lines)
 
 
-def _json(value: object) -> str:
+def _format_inline_value(value: object) -> str:
     """Format a value as JSON for insertion into YAML text. A simple word is written without quotes, unless YAML
     would then read it as another type, such as a boolean.
     """
@@ -111,7 +115,7 @@ def _json(value: object) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def _plain(node: yaml.Node) -> object:
+def _node_to_python(node: yaml.Node) -> object:
     loader = yaml.SafeLoader("")
     try:
         return loader.construct_document(node)

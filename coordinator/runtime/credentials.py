@@ -43,7 +43,7 @@ def _ignore_change(_held: Credentials) -> None:
 
 async def watch(
     here: server_state.ServerState,
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
     on_change: Callable[[Credentials], None] = _ignore_change,
 ) -> None:
     """Poll the server's credential files until cancelled. Changed credentials are used from the next TLS handshake
@@ -86,7 +86,7 @@ def _file_stamps(paths: tuple[pathlib.Path, ...]) -> object:
     return result
 
 
-def read(layout: settings.Layout) -> Credentials:
+def read(layout: settings.ServerDirectoryLayout) -> Credentials:
     """Read the server's credentials from disk. Raises `NotFoundError` if the server has no identity,
     `DamagedError` or `SignatureError` if a file is corrupt, and `OSError` if one cannot be read.
     """

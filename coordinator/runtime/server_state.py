@@ -91,10 +91,10 @@ def load_for_role(context: role.Context) -> ServerState:
     """Load the identity, trust bundle and accepted configuration of the server on which a role runs. Raises
     `NotFoundError` if the server has no identity, and `DamagedError` or `SignatureError` if its files are corrupt.
     """
-    return load(settings.Layout(context.server_directory), context.clock)
+    return load(settings.ServerDirectoryLayout(context.server_directory), context.clock)
 
 
-def load(layout: settings.Layout, clock: effects.Clock) -> ServerState:
+def load(layout: settings.ServerDirectoryLayout, clock: effects.Clock) -> ServerState:
     """Load a server's identity, trust bundle and accepted configuration from the directory given by `layout`.
     Raises the same errors as `load_for_role`.
     """
@@ -110,7 +110,10 @@ def load(layout: settings.Layout, clock: effects.Clock) -> ServerState:
 
 
 def _load_accepted(
-    layout: settings.Layout, root: disk.DirectoryDisk, identity: authority.Identity, trust: bytes
+    layout: settings.ServerDirectoryLayout,
+    root: disk.DirectoryDisk,
+    identity: authority.Identity,
+    trust: bytes,
 ) -> tuple[mirror.Content, bytes | None]:
     keyring = signing.Keyring.from_trusted_bundle(trust, identity.cluster)
     stored = {mirror.TRUST_KEY: trust}

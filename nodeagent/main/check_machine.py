@@ -193,7 +193,7 @@ def _nearest_existing(root: pathlib.Path) -> pathlib.Path:
 
 def _check_directory(root: pathlib.Path) -> CheckResult:
     try:
-        settings.Layout(root).check()
+        settings.ServerDirectoryLayout(root).check()
     except errors.UsageError as error:
         return CheckResult("directory", FAIL, error.message, error.hint)
     return CheckResult("directory", OK, str(root))

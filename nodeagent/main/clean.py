@@ -36,7 +36,7 @@ class _Status(msgspec.Struct):
     nodes: tuple[_Node, ...]
 
 
-def data_directories(layout: settings.Layout) -> dict[str, pathlib.Path]:
+def data_directories(layout: settings.ServerDirectoryLayout) -> dict[str, pathlib.Path]:
     """Return the data directory of each role that has run a program on this server, by role name. Tiercast's own
     roles are omitted.
     """
@@ -76,7 +76,7 @@ def format_size(size: float) -> str:
     raise AssertionError("the loop must return at the largest unit")
 
 
-def table(layout: settings.Layout, present: frozenset[str]) -> str:
+def table(layout: settings.ServerDirectoryLayout, present: frozenset[str]) -> str:
     """Return a table of the data that removed roles have left on this server. `present` names the roles that still
     run here.
     """
@@ -90,7 +90,7 @@ def table(layout: settings.Layout, present: frozenset[str]) -> str:
     )
 
 
-def _identities(layout: settings.Layout) -> dict[str, str]:
+def _identities(layout: settings.ServerDirectoryLayout) -> dict[str, str]:
     """Return the state directory for each name under which it is known: its own, and that of its last role."""
     folders = data_directories(layout)
     last = {
@@ -101,7 +101,7 @@ def _identities(layout: settings.Layout) -> dict[str, str]:
     return last | {identity: identity for identity in folders}
 
 
-def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: bool) -> str:
+def clean(layout: settings.ServerDirectoryLayout, role: str, present: frozenset[str], *, sure: bool) -> str:
     """Delete the data that a removed role has left on this server, and return a message that describes the result.
 
     `present` names the roles that still run here, and `sure` skips the confirmation prompt. Raises `NotFoundError`
@@ -146,7 +146,10 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
 
 
 def _other_uses(
-    layout: settings.Layout, folder: pathlib.Path, present: frozenset[str], shared: set[pathlib.Path]
+    layout: settings.ServerDirectoryLayout,
+    folder: pathlib.Path,
+    present: frozenset[str],
+    shared: set[pathlib.Path],
 ) -> Iterator[str]:
     """Yield a message for each reference that a running role still has to `folder`. A reference is a parameter that
     mentions the folder, or a symbolic link into the folder. The links in `shared` are ignored.

@@ -72,9 +72,9 @@ for _command in (
     server.add_command(_command)
 
 
-def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout]:
+def _settings(directory: str | None) -> tuple[settings.Settings, settings.ServerDirectoryLayout]:
     data = settings.read(os.environ, {"dir": directory})
-    return data, settings.Layout(data.dir)
+    return data, settings.ServerDirectoryLayout(data.dir)
 
 
 @server.command()

@@ -22,7 +22,9 @@ STOP_S = limits.SERVER_STOP_TIMEOUT_S + 15.0  # the time for its nodes, and for 
 POLL_INTERVAL_S = 0.05
 
 
-def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: bytes = b"") -> tuple[str, bytes]:
+def ask(
+    layout: settings.ServerDirectoryLayout, cluster: names.ClusterId, verb: str, data: bytes = b""
+) -> tuple[str, bytes]:
     """Send a request and return its error code and response. The code is empty on success. Raises
     `UnreachableError` if the server agent does not respond.
     """
@@ -39,7 +41,7 @@ def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: byte
         ) from problem
 
 
-def request(layout: settings.Layout, verb: str, data: bytes = b"") -> bytes:
+def request(layout: settings.ServerDirectoryLayout, verb: str, data: bytes = b"") -> bytes:
     """Send a request to the server agent and return its response. Raises `NotFoundError` if the directory has no
     server, `UnreachableError` if the agent does not respond, and `RefusedError` or `NotAllowedError` if it
     rejects the request.
@@ -57,7 +59,9 @@ def request(layout: settings.Layout, verb: str, data: bytes = b"") -> bytes:
 
 
 def wait_for_exit(
-    layout: settings.Layout, within_s: float, on_draining: Callable[[str], None] = lambda _role: None
+    layout: settings.ServerDirectoryLayout,
+    within_s: float,
+    on_draining: Callable[[str], None] = lambda _role: None,
 ) -> None:
     """Wait until no server agent uses the directory. Raises `TimedOutError` if the agent is still running after
     `within_s` seconds, not counting the time in which a program drains.
@@ -71,7 +75,7 @@ def wait_for_exit(
         pause.wait(POLL_INTERVAL_S)
 
 
-def _is_locked(layout: settings.Layout) -> bool:
+def _is_locked(layout: settings.ServerDirectoryLayout) -> bool:
     """Return whether a server agent holds the lock on the server's directory.
 
     The lock shows more reliably than the socket whether an agent is running. An agent deletes its socket shortly

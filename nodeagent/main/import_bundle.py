@@ -28,7 +28,12 @@ Acks = Mapping[names.ServerId, messages.AckState]
 
 
 def run(
-    layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, timeout_s: float, *, now: bool = False
+    layout: settings.ServerDirectoryLayout,
+    path: pathlib.Path,
+    receipt: pathlib.Path,
+    timeout_s: float,
+    *,
+    now: bool = False,
 ) -> int:
     """Import a bundle, wait for the site's servers, write the receipt, and return the exit code. With `now`, this
     server does not wait for its maintenance window.
@@ -74,7 +79,7 @@ def run(
     return 0 if set(states.values()) == {"ready"} else TIMED_OUT
 
 
-def _job_reports(layout: settings.Layout) -> bundle_forwarder.JobReports:
+def _job_reports(layout: settings.ServerDirectoryLayout) -> bundle_forwarder.JobReports:
     """Ask the server agent and the site relay for the current results of their servers' jobs."""
     files, reports = disk.DirectoryDisk(layout.root), bundle_forwarder.JobReports()
     expected = {
@@ -108,7 +113,9 @@ def _encode_within_limit(receipt: bundles.Receipt) -> bytes:
     return msgspec.msgpack.encode(bundles.Receipt(receipt.rows, included))
 
 
-def _hand_over(layout: settings.Layout, identity: authority.Identity, path: pathlib.Path) -> bundles.Bundle:
+def _hand_over(
+    layout: settings.ServerDirectoryLayout, identity: authority.Identity, path: pathlib.Path
+) -> bundles.Bundle:
     """Pass a bundle file to the server agent, which verifies and accepts it, and then unpack the bundle's
     artifacts.
 
@@ -145,7 +152,7 @@ def _hand_over(layout: settings.Layout, identity: authority.Identity, path: path
 
 
 def _artifact_stores(
-    layout: settings.Layout, bundle: bundles.Bundle, server_id: names.ServerId
+    layout: settings.ServerDirectoryLayout, bundle: bundles.Bundle, server_id: names.ServerId
 ) -> list[store.Store]:
     """Return the stores into which a bundle's artifacts are unpacked.
 
@@ -174,7 +181,10 @@ def _unpack(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[
 
 
 def _wait(
-    layout: settings.Layout, bundle: bundles.Bundle, timeout_s: float, opened: names.ServerId | None
+    layout: settings.ServerDirectoryLayout,
+    bundle: bundles.Bundle,
+    timeout_s: float,
+    opened: names.ServerId | None,
 ) -> Acks:
     """Wait until every server has finished or waits for its window. The server `opened` is about to leave its window."""
     deadline = time.monotonic() + timeout_s

@@ -80,7 +80,7 @@ MACHINE = Systemd()
 class InstallOptions(msgspec.Struct, frozen=True):
     """The options of `tiercast server install`."""
 
-    layout: settings.Layout
+    layout: settings.ServerDirectoryLayout
     name: str
     """The name of the unit's file."""
     now: bool = False
@@ -108,7 +108,7 @@ def install(machine: Systemd, wanted: InstallOptions, user: str | None) -> Itera
     check_rights(machine)
     bare = wanted.name.removesuffix(".service")
     running = machine.query("is-active", wanted.name) == "active"
-    holder = lock.holder(root)
+    holder = lock.holder_pid(root)
     if wanted.now and holder is not None and not running:
         hint = f"stop the server with `kill {holder}`, which leaves its programs running, and run this command again"
         raise errors.InUseError(

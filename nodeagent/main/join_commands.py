@@ -45,8 +45,8 @@ STDIN = "-"
 LINE_CHARACTERS = 4096  # a pipe holds that much without a reader; our lines have 147
 
 
-def _layout(directory: str | None) -> settings.Layout:
-    return settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
+    return settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
 
 
 @click.command()
@@ -100,7 +100,7 @@ def join(  # noqa: PLR0913 one parameter per option
     wanted = join_server.JoinOptions(
         join_lines.parse(line),
         tuple(dict.fromkeys(join_client.parse_address(place) for place in places)),
-        durations.seconds(timeout),
+        durations.parse_seconds(timeout),
         any_clock=any_clock,
         proxy=proxy_setting.parse(proxy),
         local_address=local_address,

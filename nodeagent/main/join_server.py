@@ -85,7 +85,7 @@ class _StandbyError(_TemporaryError):
     """A server of this system responded, but it could not reach an active coordinator."""
 
 
-def join(layout: settings.Layout, wanted: JoinOptions, means: Dependencies) -> JoinResult:
+def join(layout: settings.ServerDirectoryLayout, wanted: JoinOptions, means: Dependencies) -> JoinResult:
     """Join this machine to the system, and create the server's directory.
 
     Raises `InUseError` if the directory is already in use, `IdentityError` if a server does not match the join
@@ -113,7 +113,7 @@ def join(layout: settings.Layout, wanted: JoinOptions, means: Dependencies) -> J
     return JoinResult(grant.server_id, grant.name, grant.state)
 
 
-def _earlier_result(layout: settings.Layout, line: join_lines.JoinToken) -> JoinResult | None:
+def _earlier_result(layout: settings.ServerDirectoryLayout, line: join_lines.JoinToken) -> JoinResult | None:
     """Check whether an earlier join with the token `line` has already succeeded in this directory. Return the
     result of that join, or None if the directory is unused.
 

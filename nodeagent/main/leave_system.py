@@ -69,7 +69,7 @@ class _Status(msgspec.Struct, frozen=True):
     turned_away: str = ""
 
 
-def dry_run(layout: settings.Layout) -> join_messages.Left:
+def dry_run(layout: settings.ServerDirectoryLayout) -> join_messages.Left:
     """Ask the coordinator what would happen if this server left the system, without changing anything. Raises
     `NotFoundError`, `UnreachableError`, `NoCoordinatorError`, or the error with which the coordinator rejects the
     request.
@@ -77,7 +77,7 @@ def dry_run(layout: settings.Layout) -> join_messages.Left:
     return saved_response(layout) or _ask_coordinator(layout, rehearse=True)
 
 
-def saved_response(layout: settings.Layout) -> join_messages.Left | None:
+def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.Left | None:
     """Return the coordinator's saved response if an earlier `tiercast server leave` was interrupted, and otherwise
     None. Raises `DamagedError` if the saved response cannot be read.
     """
@@ -93,7 +93,7 @@ def saved_response(layout: settings.Layout) -> join_messages.Left | None:
         ) from error
 
 
-def check_not_begun(layout: settings.Layout) -> None:
+def check_not_begun(layout: settings.ServerDirectoryLayout) -> None:
     """Check that no removal of this server was left unfinished. Raises `InUseError` if the server has left the
     system but its files are still here.
     """
@@ -105,7 +105,7 @@ def check_not_begun(layout: settings.Layout) -> None:
         )
 
 
-def leave(layout: settings.Layout, report: Callable[[str], None]) -> None:
+def leave(layout: settings.ServerDirectoryLayout, report: Callable[[str], None]) -> None:
     """Remove this server. Raises the same errors as `dry_run`, `TimedOutError` if a worker process does not
     stop, and `OSError` if a file cannot be deleted.
     """
@@ -117,7 +117,7 @@ def leave(layout: settings.Layout, report: Callable[[str], None]) -> None:
     _delete(layout)
 
 
-def _deregister(layout: settings.Layout, report: Callable[[str], None]) -> None:
+def _deregister(layout: settings.ServerDirectoryLayout, report: Callable[[str], None]) -> None:
     report("stopping the worker processes")
     _ask_agent(layout, "rest")
     _wait_for_workers_to_stop(layout)
@@ -130,7 +130,7 @@ def _deregister(layout: settings.Layout, report: Callable[[str], None]) -> None:
     disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(response))
 
 
-def _ask_coordinator(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
+def _ask_coordinator(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> join_messages.Left:
     """Ask the coordinator to remove this server, and return the response. If `rehearse` is set, the request is a
     dry run.
 
@@ -147,7 +147,7 @@ def _ask_coordinator(layout: settings.Layout, *, rehearse: bool) -> join_message
         return join_messages.Left(status.server, placed=False, version=names.NO_VERSION)
 
 
-def _wait_for_rejection(layout: settings.Layout, within_s: float) -> _Status | None:
+def _wait_for_rejection(layout: settings.ServerDirectoryLayout, within_s: float) -> _Status | None:
     """Wait until the server's parents reject the server because it has been removed, and return the server's
     status. Return None if that does not happen in time.
     """
@@ -162,7 +162,7 @@ def _wait_for_rejection(layout: settings.Layout, within_s: float) -> _Status | N
         pause.wait(POLL_INTERVAL_S)
 
 
-def _delete(layout: settings.Layout) -> None:
+def _delete(layout: settings.ServerDirectoryLayout) -> None:
     """Delete the files of a server that has left the system. The file with the coordinator's confirmation is
     deleted last, so that the command can resume an interrupted deletion.
     """
@@ -185,12 +185,12 @@ def remove(place: pathlib.Path) -> None:
         place.unlink(missing_ok=True)
 
 
-def remaining_paths(layout: settings.Layout) -> list[pathlib.Path]:
+def remaining_paths(layout: settings.ServerDirectoryLayout) -> list[pathlib.Path]:
     """Return the paths that remain after leaving: the logs and the data of the server's roles."""
     return sorted(path for path in layout.root.iterdir() if path.name not in {lock.FILE, *staging.FOUND})
 
 
-def _identity(layout: settings.Layout) -> authority.Identity:
+def _identity(layout: settings.ServerDirectoryLayout) -> authority.Identity:
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
             f"no server found in {layout.root}", hint="pass the server's directory with --dir"
@@ -198,7 +198,7 @@ def _identity(layout: settings.Layout) -> authority.Identity:
     return authority.Identity.load(disk.DirectoryDisk(layout.root))
 
 
-def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
+def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> join_messages.Left:
     identity = _identity(layout)
     public, signature = join_lines.sign_leave(identity.key_pem, identity.cluster, identity.server_id)
     request = join_messages.encode(join_messages.Leave(identity.server_id, public, signature, rehearse))
@@ -237,18 +237,18 @@ def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.T
     return kind(problem.detail, hint=problem.hint)
 
 
-def _ask_agent(layout: settings.Layout, verb: str) -> bytes:
+def _ask_agent(layout: settings.ServerDirectoryLayout, verb: str) -> bytes:
     code, answer = control_client.ask(layout, _identity(layout).cluster, verb)
     if code:
         raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
     return answer
 
 
-def _status(layout: settings.Layout) -> _Status:
+def _status(layout: settings.ServerDirectoryLayout) -> _Status:
     return msgspec.json.decode(_ask_agent(layout, "status"), type=_Status)
 
 
-def _wait_for_workers_to_stop(layout: settings.Layout) -> None:
+def _wait_for_workers_to_stop(layout: settings.ServerDirectoryLayout) -> None:
     pause = threading.Event()
     deadline = stop_deadline.Deadline(layout.nodes, STOPS_S, clock.SystemClock().monotonic)
     while True:

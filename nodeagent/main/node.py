@@ -60,16 +60,16 @@ class Node:
         self._given_up = given.given_up
         self._started: set[str] = set()
         self._is_leaving = False
-        self._layout = settings.Layout(given.server_directory)
+        self._layout = settings.ServerDirectoryLayout(given.server_directory)
         self._clock = clock.SystemClock()
         self._random = clock.SystemRandom()
         self._launcher = launcher.LinuxLauncher(bound=True)
-        catalogue = role_types.for_servers(role_types.load_from(role_entry_points()))
+        catalogue = role_types.with_builtin_job(role_types.load_from(role_entry_points()))
         self._follower = follower.Follower(
             follower.NodeIdentity(
                 given.cluster, given.server, given.node, given.boot, given.trust, given.socket
             ),
-            lambda: compatibility.on_server(given.server_directory),
+            lambda: compatibility.is_server_in_mode_0_1(given.server_directory),
             lambda kind: kind in catalogue and catalogue[kind].reads_document,
         )
         env = driver.DriverEnv(self._clock, self._random, None)

@@ -44,7 +44,7 @@ EXIT_S, POLL_INTERVAL_S = 15.0, 0.25  # the launcher and the fork server exit sh
 class Plan(msgspec.Struct, frozen=True):
     """What the command will remove."""
 
-    layout: settings.Layout
+    layout: settings.ServerDirectoryLayout
     units: tuple[str, ...]
     has_server: bool
     """Whether the directory holds a server, or what an earlier removal has left of it."""
@@ -57,7 +57,11 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def plan(
-    machine: install_service.Systemd, layout: settings.Layout, unit: str = "", *, delete_data: bool
+    machine: install_service.Systemd,
+    layout: settings.ServerDirectoryLayout,
+    unit: str = "",
+    *,
+    delete_data: bool,
 ) -> Plan:
     """Find what to remove. Raises `NotFoundError` if there is nothing, `NotAllowedError` without the rights, and
     `InUseError` if the user has named the `unit` of another server.

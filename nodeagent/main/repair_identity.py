@@ -21,7 +21,9 @@ _HINT = "restore identity/ from a backup, or join the server again"
 _LOG = logs.Log("servershell")
 
 
-def repair(layout: settings.Layout, identity: authority.Identity, book: ledger.ConfigCache) -> bytes:
+def repair(
+    layout: settings.ServerDirectoryLayout, identity: authority.Identity, book: ledger.ConfigCache
+) -> bytes:
     """Restore damaged identity files, and return the signed `trust` object to start with. Raises `DamagedError`
     if a file is lost and has no copy.
     """

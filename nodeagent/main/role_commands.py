@@ -38,7 +38,7 @@ class _Server:
         from nodeagent.main import control_client  # noqa: PLC0415 too slow to import for the help
 
         self.option = settings.dir_option(directory)
-        self.layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+        self.layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
         self.ask = functools.partial(control_client.request, self.layout)
 
     def find(self, name: str) -> tuple[str, "server_status.RoleStatus"]:

@@ -34,7 +34,7 @@ REFILL_S = 600.0  # between two attempts to complete the reserve of disk space
 _LOG = logs.Log("servershell")
 
 
-def adopt_identity(layout: settings.Layout, file: pathlib.Path) -> None:
+def adopt_identity(layout: settings.ServerDirectoryLayout, file: pathlib.Path) -> None:
     """Create the directory of an enrolled server from its identity file. Repeating the call with the same file
     has no effect.
 
@@ -44,7 +44,7 @@ def adopt_identity(layout: settings.Layout, file: pathlib.Path) -> None:
     adopt(layout, authority.decode_bundle(file.read_bytes()))
 
 
-def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
+def adopt(layout: settings.ServerDirectoryLayout, bundle: authority.Bundle) -> None:
     """Create a server's directory from the identity that the server received when it enrolled or joined. Raises
     `SignatureError` and the same errors as `adopt_identity`.
     """
@@ -63,7 +63,7 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
     bundle.identity.save(root)
 
 
-def load_agent_env(layout: settings.Layout, local_address: str | None) -> shell.AgentEnv:
+def load_agent_env(layout: settings.ServerDirectoryLayout, local_address: str | None) -> shell.AgentEnv:
     """Load what a server agent needs to start from the server's directory, such as its identity and its parents'
     addresses. Raises `NotFoundError` if the directory contains no server, and `DamagedError` if the identity is
     corrupt.
@@ -90,7 +90,7 @@ def load_agent_env(layout: settings.Layout, local_address: str | None) -> shell.
     )
 
 
-def save_parent_addresses(layout: settings.Layout, places: tuple[str, ...]) -> None:
+def save_parent_addresses(layout: settings.ServerDirectoryLayout, places: tuple[str, ...]) -> None:
     """Store additional parent addresses for this server (`server run --at`). The server tries parents in this
     order:
 
@@ -114,7 +114,7 @@ def save_parent_addresses(layout: settings.Layout, places: tuple[str, ...]) -> N
     root.write(authority.JOINED_FILE, msgspec.json.encode(tuple(wanted)))
 
 
-def use_proxy(layout: settings.Layout, url: str) -> None:
+def use_proxy(layout: settings.ServerDirectoryLayout, url: str) -> None:
     """Store or remove the server's proxy (`server run --proxy`). Raises `UsageError` for an invalid URL."""
     proxy = proxy_setting.parse(url)
     if layout.identity.is_dir():  # otherwise, `run` reports that there is no server
@@ -146,7 +146,7 @@ def start(
 ) -> int:
     """Store what the options of `server run` change in the server's directory, and then continue with `run`."""
     given = settings.read(os.environ, {"dir": directory})
-    layout = settings.Layout(given.dir)
+    layout = settings.ServerDirectoryLayout(given.dir)
     if identity is not None:
         adopt_identity(layout, pathlib.Path(identity))
     if places:
@@ -157,7 +157,11 @@ def start(
 
 
 def run(
-    layout: settings.Layout, local_address: str | None, log_level: str, *, stop_nodes: bool = False
+    layout: settings.ServerDirectoryLayout,
+    local_address: str | None,
+    log_level: str,
+    *,
+    stop_nodes: bool = False,
 ) -> int:
     """Run the server agent until it is stopped, and return the exit code.
 
@@ -190,7 +194,7 @@ def run(
             return _run(layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS)
 
 
-def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool) -> int:
+def _run(layout: settings.ServerDirectoryLayout, local_address: str | None, *, stop_nodes: bool) -> int:
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
@@ -237,7 +241,7 @@ def _warn_if_clock_behind(place: shell.AgentEnv) -> None:
 
 
 async def _serve(
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
     place: shell.AgentEnv,
     begun: Callable[[], None],
     manager: service_manager.Manager,
@@ -268,14 +272,14 @@ async def _serve(
         tasks.cancel_scope.cancel()
 
 
-async def _keep_reserve(layout: settings.Layout) -> None:
+async def _keep_reserve(layout: settings.ServerDirectoryLayout) -> None:
     while True:
         await anyio.to_thread.run_sync(reserve.fill, layout.root)
         await anyio.sleep(REFILL_S)
 
 
 async def _end_on_signal(
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
     agent: shell.ServerShell,
     scope: anyio.CancelScope,
     manager: service_manager.Manager,
@@ -300,7 +304,7 @@ async def _report(agent: shell.ServerShell, clock_: effects.Clock, manager: serv
     """
     while True:
         manager.notify_alive(_status_line(agent.machine.status(clock_.monotonic())))
-        await ticks.sleep(manager.watchdog_interval_s)
+        await ticks.sleep_until_tick(manager.watchdog_interval_s)
 
 
 def _status_line(result: server_status.Status) -> str:

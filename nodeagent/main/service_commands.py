@@ -41,7 +41,7 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
     """
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 only this command needs them
 
-    layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     wanted = install_service.InstallOptions(layout, systemd_unit.name(unit), now, dry_run)
     for line in install_service.install(install_service.MACHINE, wanted, user):
         click.echo(line)
@@ -75,7 +75,7 @@ def uninstall(
     """
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 as above
 
-    layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     if purge:
         _purge(
             layout,
@@ -92,7 +92,9 @@ def uninstall(
         click.echo(line)
 
 
-def _purge(layout: settings.Layout, unit: str, *, dry_run: bool, delete_data: bool, yes: bool) -> None:
+def _purge(
+    layout: settings.ServerDirectoryLayout, unit: str, *, dry_run: bool, delete_data: bool, yes: bool
+) -> None:
     from nodeagent.main import install_service, purge  # noqa: PLC0415 as above
 
     plan = purge.plan(install_service.MACHINE, layout, unit, delete_data=delete_data)

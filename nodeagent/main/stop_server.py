@@ -22,11 +22,11 @@ from nodeagent.supervision import launcher, orphans, spec, stop_deadline, stop_o
 POLL_INTERVAL_S = 0.05
 
 
-def stop(layout: settings.Layout, report: Callable[[str], None], *, wait: bool = True) -> bool:
+def stop(layout: settings.ServerDirectoryLayout, report: Callable[[str], None], *, wait: bool = True) -> bool:
     """Stop the worker processes and the server agent, and return whether any of them was running. Raises
     `UnreachableError` if an agent runs but does not respond, and `TimedOutError` if a process does not stop.
     """
-    if lock.holder(layout.root) is None and not _responds(layout):
+    if lock.holder_pid(layout.root) is None and not _responds(layout):
         return _stop_without_agent(layout, report)
     control_client.request(layout, "stop")
     if not wait:
@@ -43,8 +43,8 @@ def stop(layout: settings.Layout, report: Callable[[str], None], *, wait: bool =
     return True
 
 
-def _responds(layout: settings.Layout) -> bool:
-    """Return whether an agent responds. `lock.holder` does not see an agent in another PID namespace."""
+def _responds(layout: settings.ServerDirectoryLayout) -> bool:
+    """Return whether an agent responds. `lock.holder_pid` does not see an agent in another PID namespace."""
     try:
         control_client.request(layout, "status")
     except (errors.UnreachableError, errors.NotFoundError, errors.DamagedError):
@@ -52,11 +52,11 @@ def _responds(layout: settings.Layout) -> bool:
     return True
 
 
-def _running(layout: settings.Layout) -> dict[str, pathlib.Path]:
+def _running(layout: settings.ServerDirectoryLayout) -> dict[str, pathlib.Path]:
     return {folder.name: folder for folder in sorted(layout.nodes.glob("*")) if orphans.find(folder)}
 
 
-def _stop_without_agent(layout: settings.Layout, report: Callable[[str], None]) -> bool:
+def _stop_without_agent(layout: settings.ServerDirectoryLayout, report: Callable[[str], None]) -> bool:
     if layout.run.is_dir():
         with contextlib.suppress(OSError, errors.TiercastError), lock.DirectoryLock(layout.root):
             restart_notice.withdraw(layout)
@@ -75,7 +75,9 @@ def _stop_without_agent(layout: settings.Layout, report: Callable[[str], None]) 
     return True
 
 
-def _start_after(layout: settings.Layout, folders: Mapping[str, pathlib.Path]) -> dict[str, set[str]]:
+def _start_after(
+    layout: settings.ServerDirectoryLayout, folders: Mapping[str, pathlib.Path]
+) -> dict[str, set[str]]:
     """Return the worker processes that each one depends on. Every cached document counts, because the workers may run
     any of them. A damaged cache costs only the order.
     """

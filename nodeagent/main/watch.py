@@ -38,7 +38,7 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
             hint="use `tiercast watch --local`, `tiercast status -w` or `tiercast kv watch`",
         )
     data = settings.read(os.environ, {"dir": directory})
-    layout = settings.Layout(data.dir)
+    layout = settings.ServerDirectoryLayout(data.dir)
     last_line = b""
     click.get_current_context().with_resource(closed_pipe.exit_when_closed(sys.stdout))
     try:
@@ -53,7 +53,7 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
     return 0
 
 
-def _lines(layout: settings.Layout, ask: bytes, *, once: bool) -> Iterator[bytes]:
+def _lines(layout: settings.ServerDirectoryLayout, ask: bytes, *, once: bool) -> Iterator[bytes]:
     """Yield the server's configuration as a line of JSON, and another line after each change.
 
     Raises `UnreachableError` if the server agent does not respond to the first request. If the connection is lost

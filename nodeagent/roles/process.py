@@ -319,7 +319,7 @@ class ProcessRole:
     async def _watch_drift(self) -> None:
         """Report or repair files that were modified on the server."""
         while True:
-            await ticks.sleep(DRIFT_INTERVAL_S)
+            await ticks.sleep_until_tick(DRIFT_INTERVAL_S)
             current = self._program
             drifted = current.files.changed_names(current.file_specs())
             if drifted and current.params.drift == "repair":

@@ -51,7 +51,7 @@ class Renewer:
 
     def __init__(
         self,
-        layout: settings.Layout,
+        layout: settings.ServerDirectoryLayout,
         ground: driver.DriverEnv,
         machine: core.Shell,
         used: driver.Driver,

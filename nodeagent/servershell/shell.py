@@ -85,7 +85,7 @@ _BOOTS_PER_START = 1 << 20  # starts of nodes during one run of a ServerShell
 class AgentEnv(msgspec.Struct, frozen=True):
     """The directory, identity and dependencies of a server agent."""
 
-    layout: settings.Layout
+    layout: settings.ServerDirectoryLayout
     identity: authority.Identity
     trust: bytes
     """The signed list of trusted keys (`trust`) that is stored with the server's identity. The local configuration
@@ -100,7 +100,7 @@ class AgentEnv(msgspec.Struct, frozen=True):
     """The installed versions, or None if the server cannot upgrade itself."""
 
 
-def open_cache(layout: settings.Layout) -> ledger.ConfigCache:
+def open_cache(layout: settings.ServerDirectoryLayout) -> ledger.ConfigCache:
     """Open the server's local configuration cache (the ledger). Raises `DamagedError` if the cache is corrupt,
     and `OSError` if it cannot be read.
     """
@@ -305,7 +305,7 @@ class ServerShell:
             self._observe_time()
             if not self._clock.is_stored:
                 await anyio.to_thread.run_sync(self._clock.store)
-            await ticks.sleep(limits.FRESH_S if self._clock.is_compared else limits.HEARTBEAT_S)
+            await ticks.sleep_until_tick(limits.FRESH_S if self._clock.is_compared else limits.HEARTBEAT_S)
 
     def _observe_time(self) -> None:
         freshness, now = self.machine.subscriber.freshness, self._clock.monotonic()
@@ -487,7 +487,7 @@ class ServerShell:
 
     @functools.cached_property
     def _catalogue(self) -> role.Catalogue:
-        return role_types.for_servers(role_types.load())
+        return role_types.with_builtin_job(role_types.load())
 
     def stop(self) -> None:
         """Stop every worker process, and then this process."""

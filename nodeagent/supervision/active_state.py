@@ -199,7 +199,7 @@ def read_owned(path: pathlib.Path, owner: int) -> bytes:
     """Read a small file that may be below /dev/shm, where any user can create files. Raises `OSError` on failure, and if
     the file does not belong to the user `owner`.
     """
-    with safe_files.open_target(path, path.parent.parent, safe_files.Links.OWNED) as file:
+    with safe_files.open_target(path, path.parent.parent, safe_files.SymlinkPolicy.OWNED) as file:
         status = os.fstat(file.fileno())
         if status.st_uid != owner:
             raise PermissionError(f"{path} belongs to another user")

@@ -79,7 +79,7 @@ def _entries(
     """Yield the entries of one folder. Links are followed only at the top, where they may lead to another disk."""
     with (
         contextlib.suppress(OSError),
-        safe_files.open_folder(folder, state_dir, safe_files.Links.READABLE) as opened,
+        safe_files.open_folder(folder, state_dir, safe_files.SymlinkPolicy.READABLE) as opened,
         os.scandir(opened.descriptor) as entries,
     ):
         for entry in entries:

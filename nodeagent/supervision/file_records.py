@@ -21,7 +21,7 @@ def read(folder: safe_files.Folder, name: str) -> dict[str, str]:
         digests = msgspec.json.decode(_content(folder, name), type=dict[str, str])
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
         return {}
-    return {file: value for file, value in digests.items() if safe_files.is_name(file)}
+    return {file: value for file, value in digests.items() if safe_files.is_single_path_component(file)}
 
 
 def digest(folder: safe_files.Folder, name: str) -> str | None:

@@ -135,7 +135,7 @@ class ForkClient:
 
     async def _fork(self, command: effects.Command, log: int) -> effects.ProcessId:
         # The agent is a subreaper only during a start, so that it does not collect the orphans of programs.
-        process_tree.adopt_orphans()
+        process_tree.set_subreaper()
         try:
             with anyio.fail_after(limits.READY_TIMEOUT_S):
                 return await self._request(command, log)
@@ -143,7 +143,7 @@ class ForkClient:
             self.close()  # its late response would be mistaken for the response to the next request
             raise
         finally:
-            process_tree.adopt_orphans(enabled=False)
+            process_tree.set_subreaper(enabled=False)
 
     async def _request(self, command: effects.Command, log: int) -> effects.ProcessId:
         if self._server is None:

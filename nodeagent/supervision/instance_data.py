@@ -91,7 +91,7 @@ class InstanceData:
             safe_files.stat_target(
                 pathlib.Path(os.path.normpath(recorded)), self._state, self._state.stat().st_uid
             )
-        except safe_files.ClosedPathError:
+        except safe_files.LinkAccessDeniedError:
             return ""
         except OSError:
             return recorded  # the data is gone
@@ -113,7 +113,7 @@ class InstanceData:
             user = state_dir.stat().st_uid
             if (
                 self._is_recorded
-                and safe_files.is_program_user(user)
+                and safe_files.is_less_privileged(user)
                 and os.fstat(folder.descriptor).st_uid != user
             ):
                 raise safe_files.UnsafePathError(

@@ -22,7 +22,7 @@ def become_subreaper(directory: pathlib.Path) -> None:
     """Make the calling worker process the parent of its orphaned descendants. `directory` is the worker process's
     directory.
     """
-    if process_tree.adopt_orphans():
+    if process_tree.set_subreaper():
         _own.append(directory.resolve())
 
 

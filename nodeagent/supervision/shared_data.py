@@ -55,7 +55,7 @@ def find_shared(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]
     """
     links: dict[str, list[pathlib.Path]] = {}
     for path, user in links_into(state, owner).items():
-        if not safe_files.is_program_user(user) or user == (state / owner).stat().st_uid:
+        if not safe_files.is_less_privileged(user) or user == (state / owner).stat().st_uid:
             links.setdefault(path.name, []).append(path)
     return links
 

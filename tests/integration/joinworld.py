@@ -145,7 +145,7 @@ class System:
 
     def own(self, name: str) -> dict[str, Any]:
         """What a server says of itself; empty where nobody answers."""
-        layout = settings.Layout(self.world.directory(name))
+        layout = settings.ServerDirectoryLayout(self.world.directory(name))
         try:
             identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
             code, answer = control_client.ask(layout, identity.cluster, "status")

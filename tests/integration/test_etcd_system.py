@@ -111,7 +111,7 @@ class System:
         """What each MIC that answers says of itself."""
         found = {}
         for name in PLACES:
-            at = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
+            at = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             try:
                 answer = control_socket.send_request(
                     at, control_socket.ControlRequest("status"), timeout_s=2.0

@@ -172,7 +172,7 @@ async def first_server(tmp_path: pathlib.Path) -> AsyncIterator[tuple[SingleServ
     wanted = bootstrap.FirstServerOptions(
         name="c1", address=C1, site="central", master_domain="acme", fqdn="acme.example"
     )
-    layout = settings.Layout(tmp_path / "c1")
+    layout = settings.ServerDirectoryLayout(tmp_path / "c1")
     made = bootstrap.initialise(layout, wanted, bootstrap.basic_document(wanted), CLOCK, RANDOM)
     async with anyio.create_task_group() as tasks:
         single_server = SingleServer(layout.root, "c1", C1, tasks)

@@ -352,7 +352,7 @@ def subreaper(tmp_path: pathlib.Path) -> Iterator[None]:
     """As the process of a node is."""
     reaping.become_subreaper(tmp_path)
     yield
-    assert process_tree.adopt_orphans(enabled=False)
+    assert process_tree.set_subreaper(enabled=False)
 
 
 @asynchronous

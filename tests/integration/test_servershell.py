@@ -54,7 +54,7 @@ class Server:
     """One directory and the ServerShell that runs on it."""
 
     def __init__(self, root: pathlib.Path) -> None:
-        self.layout = settings.Layout(root)
+        self.layout = settings.ServerDirectoryLayout(root)
         first = bootstrap.FirstServerOptions(
             name="c1", address=ADDRESS, site="central", master_domain="acme", fqdn="acme.example"
         )
@@ -330,7 +330,7 @@ def test_a_second_servershell_on_the_same_directory_is_refused(server: Server) -
 def test_a_directory_without_a_server_is_named_and_left_as_it_is(tmp_path: pathlib.Path) -> None:
     for root in (tmp_path, tmp_path / "nowhere"):
         with pytest.raises(errors.NotFoundError, match="no server found in") as found:
-            run_server.run(settings.Layout(root), None, "info")
+            run_server.run(settings.ServerDirectoryLayout(root), None, "info")
         assert "server init" in found.value.hint
     assert list(tmp_path.iterdir()) == []
 

@@ -43,7 +43,7 @@ class Launcher:
 
 def act(root: pathlib.Path, outputs: Sequence[object], released: threading.Event) -> tuple[Launcher, float]:
     """Let a ServerShell perform these; returns how long its event loop was held up at most."""
-    layout = settings.Layout(root)
+    layout = settings.ServerDirectoryLayout(root)
     first = bootstrap.FirstServerOptions(
         name="c1",
         address=test_servershell.ADDRESS,

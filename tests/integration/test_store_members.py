@@ -140,7 +140,7 @@ class Trio:
         """Return the status that each responding coordinator reports."""
         found = {}
         for name in PLACES:
-            at = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
+            at = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             try:
                 answer = control_socket.send_request(
                     at, control_socket.ControlRequest("status"), timeout_s=0.5

@@ -98,7 +98,7 @@ class Moving:
         """Return the status that each coordinator reports."""
         found = {}
         for name in PLACES:
-            socket = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
+            socket = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             with contextlib.suppress(errors.TiercastError):
                 answer = control_socket.send_request(
                     socket, control_socket.ControlRequest("status"), timeout_s=1

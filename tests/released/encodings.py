@@ -73,7 +73,7 @@ def _numbers() -> dict[str, Any]:
 
 def _files() -> dict[str, Any]:
     """Names below the directory of a server, and of two environment variables."""
-    layout = settings.Layout("/")
+    layout = settings.ServerDirectoryLayout("/")
     folders = (
         layout.identity,
         layout.ledger,

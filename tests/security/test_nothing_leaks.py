@@ -33,7 +33,7 @@ class Server:
     """One server's directory, its ServerShell, and everything about it that nobody else may know."""
 
     def __init__(self, root: pathlib.Path) -> None:
-        self.layout = settings.Layout(root / "c1")
+        self.layout = settings.ServerDirectoryLayout(root / "c1")
         first = bootstrap.FirstServerOptions(
             name="c1", address=ADDRESS, site="central", master_domain="acme", fqdn="acme.example"
         )

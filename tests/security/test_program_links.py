@@ -35,7 +35,7 @@ class Server:
     """A server with the role `shop`, and a directory that only root may enter."""
 
     def __init__(self, root):
-        self.layout, self.guarded = settings.Layout(root / "server"), root / "guarded"
+        self.layout, self.guarded = settings.ServerDirectoryLayout(root / "server"), root / "guarded"
         self.state = self.layout.state / "shop"
         self.files = program_files.Files(self.state, "shop")
         for folder in (self.layout.nodes, self.files.directory, self.state / "data", self.guarded / "shop"):
@@ -317,7 +317,9 @@ def test_a_program_cannot_supply_the_records_of_a_core_role(server):
     (server.layout.state / "relay").mkdir()
     for name in ("relay", "shop"):
         (server.layout.state / name / "head").touch()
-    assert safe_files.find_own(server.layout.state, "head") == [server.layout.state / "relay" / "head"]
+    assert safe_files.find_core_role_files(server.layout.state, "head") == [
+        server.layout.state / "relay" / "head"
+    ]
 
 
 @pytest.mark.parametrize("kind", ["link to a folder", "link to a file", "fifo"])

@@ -123,7 +123,9 @@ class System:
     def _status(self, place):
         with contextlib.suppress(errors.UnreachableError):
             return json.loads(
-                control_client.request(settings.Layout(self.world.directory(place.name)), "status")
+                control_client.request(
+                    settings.ServerDirectoryLayout(self.world.directory(place.name)), "status"
+                )
             )
         return {}
 

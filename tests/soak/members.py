@@ -77,7 +77,7 @@ class Five:
     def mics(self) -> dict[str, str]:
         found = {}
         for name in PLACES:
-            at = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
+            at = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             try:
                 answer = control_socket.send_request(
                     at, control_socket.ControlRequest("status"), timeout_s=1.0

@@ -44,7 +44,9 @@ class Place:
         self.file = base / "members.file"
 
     def env(self, name: str) -> handover.StoreEnv:
-        return handover.StoreEnv(settings.Layout(self.base / name), clock.SystemClock(), clock.SystemRandom())
+        return handover.StoreEnv(
+            settings.ServerDirectoryLayout(self.base / name), clock.SystemClock(), clock.SystemRandom()
+        )
 
     def make(self) -> None:
         first = server_commands_bootstrap.FirstServerOptions(

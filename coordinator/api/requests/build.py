@@ -133,7 +133,7 @@ def _parse_query_value(given: parameters.RequestParts, key: str, kind: Any) -> A
 
 def _parse_wait_or_timestamp(given: parameters.RequestParts, key: str) -> float:
     if key == "wait":
-        return min(durations.seconds(given.query[key]), limits.HTTP_WAIT_S)
+        return min(durations.parse_seconds(given.query[key]), limits.HTTP_WAIT_S)
     return parameters.timestamp(given, key)
 
 

@@ -81,9 +81,9 @@ def _read_local_copy(console: session.Session, directory: str | None) -> api_cli
     """Return the copy of the domains that the domain centre (a role of type dc) keeps on this machine. Raises
     `NotFoundError` if there is no copy, and `UsageError` or `ProtocolError` if the copy cannot be read.
     """
-    layout = settings.Layout(settings.read(console.environment, {"dir": directory}).dir)
+    layout = settings.ServerDirectoryLayout(settings.read(console.environment, {"dir": directory}).dir)
     try:
-        copies = [path.read_bytes() for path in safe_files.find_own(layout.state, ROSTER_FILE)]
+        copies = [path.read_bytes() for path in safe_files.find_core_role_files(layout.state, ROSTER_FILE)]
     except OSError as problem:
         raise errors.UsageError(
             f"the local copy of the domains in {layout.state} cannot be read: {redaction.reason(problem)}",

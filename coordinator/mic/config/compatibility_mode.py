@@ -62,7 +62,7 @@ async def choose_mode(ctx: context.RequestContext) -> None:
     if stored_recent is None:
         recent = await _first_recent_mode(ctx, published_recent)
     else:
-        recent = compatibility.recent(stored_recent.value.decode(errors="replace"))
+        recent = compatibility.combined_recent_mode(stored_recent.value.decode(errors="replace"))
     is_published = (
         compatibility.oldest(mode) == published and recent == published_recent == target.recent_mode
     )
@@ -106,7 +106,7 @@ def of_system(ctx: context.RequestContext, mode: str) -> str:
 def in_force(ctx: context.RequestContext) -> tuple[str, ...]:
     """Return the modes that are on, the earlier one first."""
     target = ctx.state.content.target
-    recent = compatibility.recent(
+    recent = compatibility.combined_recent_mode(
         "" if target is None else target.content.recent_mode, ctx.deps.server_mode()
     )
     return tuple(filter(None, (of_system(ctx, ctx.mode()), recent)))
@@ -167,7 +167,7 @@ async def switch(
             current.content.target.content,
             request.release if request.enabled else compatibility.OFF,
         )
-        if mode and not compatibility.recent(mode):
+        if mode and not compatibility.combined_recent_mode(mode):
             modes = _Modes(mode, target.recent_mode)
         else:
             modes = _Modes(compatibility.OFF, mode)
@@ -179,7 +179,7 @@ async def switch(
         nodes = (
             node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server)
         )
-        affected = [role for node in nodes for role in compatibility.affected_roles(node.roles)]
+        affected = [role for node in nodes for role in compatibility.roles_restarted_by_switch(node.roles)]
         affected = [] if changed and not restarts else affected
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})

@@ -25,7 +25,7 @@ def recent_mode(ctx: context.RequestContext) -> str:
     """Return the compatibility mode 0.5 or 0.6 if the system, this server or the current request is in it."""
     target = ctx.state.content.target
     published = compatibility.OFF if target is None else target.content.recent_mode
-    return compatibility.recent(published, REQUESTED_MODE.get(), ctx.deps.server_mode())
+    return compatibility.combined_recent_mode(published, REQUESTED_MODE.get(), ctx.deps.server_mode())
 
 
 async def from_context(ctx: context.RequestContext) -> running.RunningSystem:

@@ -111,7 +111,7 @@ class IcRole:
             self._rows, self._keys.follower.adopt, self._job_report,
         )  # fmt: skip
         self._bundle_forwarder = bundle_forwarder.BundleForwarder(
-            settings.Layout(context.server_directory).root, receiver
+            settings.ServerDirectoryLayout(context.server_directory).root, receiver
         )
         await self._start_relay()
         context.background(self._watch_resources)
@@ -127,7 +127,7 @@ class IcRole:
                 lambda: self._machine.subscriber,
             )
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
-        layout = settings.Layout(context.server_directory)
+        layout = settings.ServerDirectoryLayout(context.server_directory)
         context.background(
             functools.partial(credentials.watch, self._local_state, layout, self._on_credentials)
         )

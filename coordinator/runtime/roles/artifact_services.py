@@ -60,7 +60,7 @@ class CoordinatorArtifacts:
         self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.DownloadTerms] = {}
         self._terms_document: expansion.Expanded | None = None
         self.artifact_cache = artifact_services.create(
-            context, home, settings.Layout(context.server_directory).artifacts, self._route
+            context, home, settings.ServerDirectoryLayout(context.server_directory).artifacts, self._route
         )
         policy = service.Policy(
             self._newest_content,

@@ -55,7 +55,7 @@ class DcRole:
         self._link.start(server_state.coordinators(self._local_state, context.view().body))
         context.background(self._watch)
         context.background(self._sync_roster)
-        layout = settings.Layout(context.server_directory)
+        layout = settings.ServerDirectoryLayout(context.server_directory)
         learn = functools.partial(credentials.update_upstream, self._link)
         context.background(functools.partial(credentials.watch, self._local_state, layout, learn))
 

@@ -135,7 +135,7 @@ class MicRole:
             local_state = server_state.load_for_role(context)
             self._authority = authority.Authority.load(local_state.root)
             self._local_state = local_state
-            layout = settings.Layout(context.server_directory)
+            layout = settings.ServerDirectoryLayout(context.server_directory)
             self._move = store_move.StoreMove(local_state, layout, context.clock)
             self._artifacts = artifact_services.CoordinatorArtifacts(
                 context, local_state, self._request_context, self._move.copies
@@ -154,7 +154,7 @@ class MicRole:
     async def _open(self) -> None:
         """Open the local store. Raises the same errors as `engine.open_store`."""
         context = self._context
-        layout = settings.Layout(context.server_directory)
+        layout = settings.ServerDirectoryLayout(context.server_directory)
         self._store = await engine.open_store(layout, self._local_state, context.clock, context.random)
         await anyio.to_thread.run_sync(self._move.register_store, self._store)
 
@@ -165,7 +165,7 @@ class MicRole:
         while True:
             assert self._store is not None
             assert self._artifacts is not None
-            store, root = self._store, settings.Layout(self._context.server_directory).root
+            store, root = self._store, settings.ServerDirectoryLayout(self._context.server_directory).root
             reopened, shared = self._reopened, (await store.status()).shared
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(authority_keys.refresh_pinned_keys, self._local_state, store)
@@ -595,7 +595,7 @@ class MicRole:
             store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._rotate,
             self._reset_password, self._rollback, self._rollout, functools.partial(self._raise_level, store), self._prepare_store_move,
         )  # fmt: skip
-        path = settings.Layout(self._context.server_directory).socket(control_socket.NAME)
+        path = settings.ServerDirectoryLayout(self._context.server_directory).socket(control_socket.NAME)
         try:
             await control_socket.serve(path, served)
         except OSError as problem:

@@ -39,7 +39,9 @@ _LOG = logs.Log("store")
 class StoreMove:
     """The state of a store move on this server. One instance exists for the lifetime of the role."""
 
-    def __init__(self, home: server_state.ServerState, layout: settings.Layout, clock: effects.Clock) -> None:
+    def __init__(
+        self, home: server_state.ServerState, layout: settings.ServerDirectoryLayout, clock: effects.Clock
+    ) -> None:
         self.copies = copies.CopyServer(home.identity.cluster, home.own, clock, self._copy_source)
         self.copies.late = self._late_join_data
         self._local_state = home

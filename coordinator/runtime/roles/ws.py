@@ -84,7 +84,7 @@ class WsRole:
         context.background(self._watch)
         context.background(self._check_long_polls)
         context.background(self._keep_certificate_current)
-        layout = settings.Layout(context.server_directory)
+        layout = settings.ServerDirectoryLayout(context.server_directory)
         context.background(
             functools.partial(credentials.watch, self._local_state, layout, self._on_credentials)
         )
@@ -151,7 +151,7 @@ class WsRole:
 
     async def _check_long_polls(self) -> None:
         while True:
-            await ticks.sleep(LONG_POLL_CHECK_S)
+            await ticks.sleep_until_tick(LONG_POLL_CHECK_S)
             crowded = "" if self._runner is None else self._runner.app[server.FORWARDER].warning()
             if crowded != self._crowded:
                 self._crowded = crowded

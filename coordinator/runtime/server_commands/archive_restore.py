@@ -37,7 +37,7 @@ Say = Callable[[str], None]
 class Request(msgspec.Struct, frozen=True):
     file: pathlib.Path
     passphrases: tuple[str, ...]
-    layout: settings.Layout
+    layout: settings.ServerDirectoryLayout
     listen_s: float
     address: str = ""
     """The address of this machine, if the operator has given one."""
@@ -57,7 +57,7 @@ def restore(
     """
     root = request.layout.root
     request.layout.check()
-    staging.check_unused(root)
+    staging.require_empty_directory(root)
     if not request.file.is_file():
         raise errors.UsageError(
             f"{request.file} is not a regular file",
@@ -77,7 +77,9 @@ def restore(
             root, manifest.snapshot_bytes + (max(sizes) if manifest.has_increments else sum(sizes))
         )
         key_backup.write_identity(stage, manifest.identity)
-        env = handover.StoreEnv(settings.Layout(stage.root), clock.SystemClock(), clock.SystemRandom())
+        env = handover.StoreEnv(
+            settings.ServerDirectoryLayout(stage.root), clock.SystemClock(), clock.SystemRandom()
+        )
         listening = recovery.ListenOptions(request.listen_s, functools.partial(_own_address, request.address))
         found = confirm(recovery.search(env, stored, (), say, listening))
         _unpack_artifacts(request, store.Store(env.layout.artifacts), say)

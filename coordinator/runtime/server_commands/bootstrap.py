@@ -21,7 +21,7 @@ from coordinator.trust import authority, tokens
 
 CLUSTER_BYTES = 8
 SERVER_ID_BYTES = 8
-check_unused = staging.check_unused  # kept because programs may import it by this name
+check_unused = staging.require_empty_directory  # kept because programs may import it by this name
 
 
 class FirstServerOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,7 +46,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
 
 
 def initialise(
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
     wanted: FirstServerOptions,
     document: model.Document,
     clock: effects.Clock,
@@ -59,7 +59,7 @@ def initialise(
     Errors from the file system and from etcd are propagated.
     """
     layout.check()
-    staging.check_unused(layout.root)
+    staging.require_empty_directory(layout.root)
     check_address(wanted.address)
     with staging.stage_files(layout.root) as root:
         wall = clock.wall()

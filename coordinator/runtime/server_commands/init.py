@@ -109,7 +109,7 @@ def init(  # noqa: PLR0913 one parameter per option
     from coordinator.runtime.server_commands import bootstrap  # noqa: PLC0415
     from coordinator.runtime.store import engine  # noqa: PLC0415
 
-    layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     name, address = _name(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
     wanted = bootstrap.FirstServerOptions(
@@ -159,7 +159,7 @@ def _address(given: str | None) -> str:
     return address
 
 
-def _start(layout: settings.Layout, path: pathlib.Path, context: str) -> None:
+def _start(layout: settings.ServerDirectoryLayout, path: pathlib.Path, context: str) -> None:
     """Run `tiercast server install --now`, and wait until the coordinator responds."""
     from coordinator.client import api_client, https, retry  # noqa: PLC0415 as above
     from coordinator.host import clock, contexts  # noqa: PLC0415
@@ -187,7 +187,7 @@ def _start(layout: settings.Layout, path: pathlib.Path, context: str) -> None:
             return
 
 
-def _print_next_steps(layout: settings.Layout, *, is_running: bool) -> None:
+def _print_next_steps(layout: settings.ServerDirectoryLayout, *, is_running: bool) -> None:
     for line in (
         "next:",
         *(() if is_running else (f"  tiercast server run --dir {layout.quoted_root}",)),

@@ -33,7 +33,9 @@ class Backup(msgspec.Struct, frozen=True):
         return f"Backup(cluster={self.cluster!r}, server_id={self.server_id!r})"
 
 
-def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock: effects.Clock) -> Backup:
+def export(
+    layout: settings.ServerDirectoryLayout, output: pathlib.Path, passphrase: str, clock: effects.Clock
+) -> Backup:
     """Write an encrypted backup of the server's keys to `output`. Raises `NotFoundError` if this server has no
     authority keys, `InUseError` if the file exists, and `OSError` if the file cannot be written.
     """
@@ -62,14 +64,14 @@ def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock
     return backup
 
 
-def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
+def restore(layout: settings.ServerDirectoryLayout, file: bytes, passphrase: str) -> Backup:
     """Atomically create the server's directory from a key backup.
 
     Raises `InUseError` if the directory is not empty, `NotAllowedError` if the passphrase is wrong, `DamagedError`
     if the backup is corrupt, and `OSError` if the directory cannot be written.
     """
     layout.check()
-    staging.check_unused(layout.root)
+    staging.require_empty_directory(layout.root)
     backup = _decode_backup(passphrases.decrypt(file, passphrase))
     with staging.stage_files(layout.root) as root:
         write_identity(root, backup.files)
@@ -87,7 +89,9 @@ def write_identity(root: effects.Disk, files: Mapping[str, bytes]) -> None:
         raise errors.DamagedError("the backup contains keys from two different systems")
 
 
-def restore_with_variants(layout: settings.Layout, file: bytes, readings: Sequence[str]) -> Backup:
+def restore_with_variants(
+    layout: settings.ServerDirectoryLayout, file: bytes, readings: Sequence[str]
+) -> Backup:
     """Create the server's directory from a key backup. `readings` lists the possible variants of the passphrase,
     which are tried in order. Raises the same errors as `restore`.
     """

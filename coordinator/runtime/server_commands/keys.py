@@ -19,8 +19,8 @@ _DIR = click.option(
 )
 
 
-def _layout(directory: str | None) -> settings.Layout:
-    return settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
+    return settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
 
 
 def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:

@@ -35,7 +35,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     """
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only this command needs it
 
-    layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     password = _password(name, from_stdin=from_stdin)
     if odd := secret_input.whitespace_warning(password):
         click.echo(f"check the password: {odd}", err=True)

@@ -51,7 +51,7 @@ def restore(  # noqa: PLR0913 one parameter per option
 
     if address and not endpoints.is_address(address):
         raise errors.UsageError(f"--address: {address[:80]!r} is not an IP address")
-    layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     passphrases = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
     archive_restore.restore(
         archive_restore.Request(file, passphrases, layout, listen_s, address),

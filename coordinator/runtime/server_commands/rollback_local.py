@@ -85,8 +85,8 @@ def rollback(  # noqa: PLR0913 one parameter per option
         raise errors.UsageError(
             "the rollback needs confirmation, but there is no terminal", hint="confirm with --yes"
         )
-    timeout_s = durations.seconds(timeout)
-    layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    timeout_s = durations.parse_seconds(timeout)
+    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     client = _ControlClient(layout.socket(control_socket.NAME))
     request = apitypes_base.Rollback(to=to or 0, message=message, dry_run=True)
     planned = _show_plan(client, request)

@@ -67,7 +67,7 @@ def store() -> None:
 def _store(directory: str | None) -> "inspect.StoreCommands":
     from coordinator.runtime.store import etcd  # noqa: PLC0415 heavy, and only these commands need it
 
-    return etcd.find(settings.Layout(settings.read(os.environ, {"dir": directory}).dir))
+    return etcd.find(settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir))
 
 
 @store.command()

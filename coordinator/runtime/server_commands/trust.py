@@ -69,7 +69,7 @@ def rotation(directory: str | None, file: IO[str] | None) -> None:
 def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.Progress":
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only these commands need it
 
-    layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     request = control_socket.ControlRequest(verb)  # type: ignore[arg-type]  # one of its literals, named by the command
     answer = control_socket.send_request(layout.socket(control_socket.NAME), request)
     if answer is None or answer.rotation is None:

@@ -17,7 +17,7 @@ class ArtifactCopy:
 
     def __init__(
         self,
-        layout: settings.Layout,
+        layout: settings.ServerDirectoryLayout,
         here: server_state.ServerState,
         sources: Sequence[download.Address],
         local: str | None,

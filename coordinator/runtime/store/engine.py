@@ -139,7 +139,10 @@ def _read(file: pathlib.Path, content: Callable[[bytes], str]) -> str:
 
 
 async def open_store(
-    layout: settings.Layout, here: server_state.ServerState, clock: effects.Clock, random: effects.Random
+    layout: settings.ServerDirectoryLayout,
+    here: server_state.ServerState,
+    clock: effects.Clock,
+    random: effects.Random,
 ) -> MicStore:
     """Open the coordinator's store. Raises the same errors as `member_setup.open_store`. Errors from etcd are
     raised only when the store is used.

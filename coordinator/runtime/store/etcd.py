@@ -83,7 +83,7 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
         return run_with_store(self.used, self.cluster, act)
 
 
-def find(layout: settings.Layout) -> inspect.StoreCommands:
+def find(layout: settings.ServerDirectoryLayout) -> inspect.StoreCommands:
     """Return the object that runs the `tiercast store` commands for a server, according to the server's store
     backend. Raises `NotFoundError` if the directory is not a server directory, and `DamagedError` if the server's
     files are corrupt.

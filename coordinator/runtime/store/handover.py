@@ -64,7 +64,7 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
 class StoreEnv(msgspec.Struct, frozen=True):
     """The environment of a `tiercast store` command: the server's directory layout, a clock and a random source."""
 
-    layout: settings.Layout
+    layout: settings.ServerDirectoryLayout
     clock: effects.Clock
     random: effects.Random
 

@@ -29,7 +29,7 @@ _Loaded = snapshot.LoadedSnapshot  # inside `StoreCommands`, a method hides the 
 class StoreCommands(msgspec.Struct, frozen=True):
     """Runs the `tiercast store` commands for the built-in Raft store of one server."""
 
-    layout: settings.Layout
+    layout: settings.ServerDirectoryLayout
     identity: authority.Identity
 
     @property
@@ -152,7 +152,7 @@ class StoreCommands(msgspec.Struct, frozen=True):
         already issued a newer one. After such a restore, the coordinator stays read-only until the store is
         recovered.
         """
-        for state in safe_files.find_own(self.layout.state, high_water_mark.NAME):
+        for state in safe_files.find_core_role_files(self.layout.state, high_water_mark.NAME):
             mark = high_water_mark.HighWater(disk.DirectoryDisk(state.parent)).mark
             if mark is not None and mark.version > version:
                 yield (
@@ -182,7 +182,7 @@ def prepare_new_file(file: pathlib.Path) -> None:
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
-def find(layout: settings.Layout) -> StoreCommands:
+def find(layout: settings.ServerDirectoryLayout) -> StoreCommands:
     """Return the object that runs the `tiercast store` commands for a server's Raft store. Raises `NotFoundError`
     if the directory is not a server directory, and `DamagedError` if the server's identity is corrupt.
     """

@@ -78,7 +78,7 @@ def member_on_server(members: Iterable[str], server: names.ServerId) -> membersh
 
 
 @contextlib.contextmanager
-def lock_directory(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
+def lock_directory(layout: settings.ServerDirectoryLayout, *, wait: bool) -> Iterator[None]:
     """Hold the lock that prevents the coordinator and the store-copying process from replacing the store's
     directory at the same time.
 
@@ -99,7 +99,7 @@ def lock_directory(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
 
 
 def create_and_install(
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
     cluster: names.ClusterId,
     server: names.ServerId,
     ended: mvcc.State,
@@ -123,7 +123,7 @@ def create_and_install(
 
 
 def stage_member(
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
     cluster: names.ClusterId,
     server: names.ServerId,
     ended: mvcc.State,
@@ -144,7 +144,7 @@ def stage_member(
         recovery.create_from_snapshot(store_files, identity, random, copying.initial_snapshot(cluster, ended))
 
 
-def install_member(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
+def install_member(layout: settings.ServerDirectoryLayout, server: names.ServerId, ended: mvcc.State) -> None:
     """Move the old store member's directory aside, and put the new member that `stage_member` created in its place. The old
     member must be closed. Raises `OSError` on failure.
     """
@@ -157,14 +157,16 @@ def install_member(layout: settings.Layout, server: names.ServerId, ended: mvcc.
     member_setup.rename(member_setup.staging_directory(layout.store), layout.store)
 
 
-def late_member_directory(layout: settings.Layout) -> pathlib.Path:
+def late_member_directory(layout: settings.ServerDirectoryLayout) -> pathlib.Path:
     """Return the staging directory for a store member that joins an already running Raft group. The member's files
     stay in that directory while the local coordinator has the old member open.
     """
     return layout.root / "store.late"
 
 
-def stage_late_member(layout: settings.Layout, identity: journal.Identity, random: effects.Random) -> None:
+def stage_late_member(
+    layout: settings.ServerDirectoryLayout, identity: journal.Identity, random: effects.Random
+) -> None:
     """Create an empty, non-voting member of a Raft group that is already running. Do nothing if this server already
     has that member.
 
@@ -189,7 +191,7 @@ def stage_late_member(layout: settings.Layout, identity: journal.Identity, rando
         install_late_member(layout)
 
 
-def _running_member(layout: settings.Layout) -> str:
+def _running_member(layout: settings.ServerDirectoryLayout) -> str:
     """Ask the coordinator on this server for the id of the store member that it has open."""
     answer = control_socket.send_request(
         layout.socket(control_socket.NAME), control_socket.ControlRequest("status"), timeout_s=ANSWER_S
@@ -201,7 +203,7 @@ def _running_member(layout: settings.Layout) -> str:
     return answer.member
 
 
-def has_staged_replacement(layout: settings.Layout, member: str) -> bool:
+def has_staged_replacement(layout: settings.ServerDirectoryLayout, member: str) -> bool:
     """Return whether a replacement for the running store member `member` is ready on disk. A member needs a
     replacement if it has missed the move to a new Raft group.
 
@@ -217,7 +219,7 @@ def has_staged_replacement(layout: settings.Layout, member: str) -> bool:
     return False
 
 
-def install_late_member(layout: settings.Layout) -> None:
+def install_late_member(layout: settings.ServerDirectoryLayout) -> None:
     """Replace the local store with the new member in the staging directory (see `late_member_directory`). This step lets the server
     join a Raft group that is already running. Raises `OSError` on failure.
     """
@@ -231,7 +233,7 @@ def install_late_member(layout: settings.Layout) -> None:
     member_setup.rename(late_member_directory(layout), layout.store)
 
 
-def _stored_member(layout: settings.Layout) -> str | None:
+def _stored_member(layout: settings.ServerDirectoryLayout) -> str | None:
     if not layout.store.exists():
         return None
     with files.lock_directory(layout.store) as store_files:
@@ -241,7 +243,7 @@ def _stored_member(layout: settings.Layout) -> str | None:
     return None if identity is None else identity.member
 
 
-def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
+def _check_ended(layout: settings.ServerDirectoryLayout, cluster: names.ClusterId) -> None:
     with files.lock_directory(layout.store) as store_files:
         image = files.read(store_files, cluster)
     if not image.state.sealed:
@@ -252,14 +254,16 @@ def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
         )
 
 
-def _previous_directory(layout: settings.Layout, member: str) -> pathlib.Path:
+def _previous_directory(layout: settings.ServerDirectoryLayout, member: str) -> pathlib.Path:
     """Return the directory that holds the previous Raft group's files after a store move. `member` is this server's
     member of the new group.
     """
     return layout.root / f"{BEFORE}{member.partition('/')[0]}"
 
 
-def load_previous(layout: settings.Layout, cluster: names.ClusterId, member: str) -> SealedGroup | None:
+def load_previous(
+    layout: settings.ServerDirectoryLayout, cluster: names.ClusterId, member: str
+) -> SealedGroup | None:
     """Return the final state of the previous Raft group, or None if this server does not have that group's files.
     `member` is this server's member of the new group. Raises `DamagedError` if the files are corrupt.
     """
@@ -272,13 +276,13 @@ def load_previous(layout: settings.Layout, cluster: names.ClusterId, member: str
     return SealedGroup(source) if image.state.sealed else None
 
 
-def remove_previous(layout: settings.Layout, member: str) -> None:
+def remove_previous(layout: settings.ServerDirectoryLayout, member: str) -> None:
     """Remove the files of the previous Raft group after a store move. `member` is this server's member of the new
     group.
     """
     shutil.rmtree(_previous_directory(layout, member), ignore_errors=True)
 
 
-def has_mic_role(layout: settings.Layout) -> bool:
+def has_mic_role(layout: settings.ServerDirectoryLayout) -> bool:
     """Return whether this server has the `mic` role in the configuration document that it has accepted."""
     return handover.has_mic_role(server_state.load(layout, clock.SystemClock()))

@@ -61,7 +61,9 @@ class CopyOrder(msgspec.Struct, frozen=True):
 class StoreReceiver:
     """Copies the store from the coordinator to this server."""
 
-    def __init__(self, layout: settings.Layout, order: CopyOrder, here: server_state.ServerState) -> None:
+    def __init__(
+        self, layout: settings.ServerDirectoryLayout, order: CopyOrder, here: server_state.ServerState
+    ) -> None:
         self._layout = layout
         self._order = order
         self._here = here
@@ -258,7 +260,7 @@ def _space_problem(directory: pathlib.Path, needed: int) -> str:
 
 
 async def _main() -> None:
-    layout = settings.Layout(sys.argv[1])
+    layout = settings.ServerDirectoryLayout(sys.argv[1])
     logs.configure(form="json", facts={"directory": str(layout.root)})
     order = msgspec.json.decode((layout.root / ORDER).read_bytes(), type=CopyOrder)
     local_state = await anyio.to_thread.run_sync(server_state.load, layout, clock.SystemClock())

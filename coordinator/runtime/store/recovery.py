@@ -545,7 +545,7 @@ def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -
     membership records.
     """
     keyring = signing.Keyring.from_trusted_bundle(local_state.first_trust, local_state.identity.cluster)
-    for head in safe_files.find_own(env.layout.state, ledger.HEAD):
+    for head in safe_files.find_core_role_files(env.layout.state, ledger.HEAD):
         cache = ledger.ConfigCache(disk.DirectoryDisk(head.parent))
         try:
             content = mirror.from_ledger(cache.load().objects, keyring)

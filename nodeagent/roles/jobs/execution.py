@@ -32,7 +32,7 @@ class Execution:
         self.program = target
         self._context = target.context
         self._params = params
-        self._nodes = settings.Layout(target.context.server_directory).nodes
+        self._nodes = settings.ServerDirectoryLayout(target.context.server_directory).nodes
         self._tree = process_tree.ProcessTree(target.context, target.params.stop)
         self._scope = anyio.CancelScope()
         self._interruption = "the role was stopped during the run"

@@ -97,7 +97,7 @@ def _is_closed(path: pathlib.Path) -> bool:
     """
     try:
         safe_files.stat_target(path, None)
-    except safe_files.ClosedPathError:
+    except safe_files.LinkAccessDeniedError:
         return True
     except (OSError, ValueError):
         return False

@@ -34,7 +34,7 @@ def check(word: str, begin: bytes) -> None:
 def read_head(program: pathlib.Path) -> bytes:
     """Return the first bytes of a file, or no bytes if the file cannot be read."""
     try:
-        with safe_files.open_target(program, None, safe_files.Links.READABLE) as file:
+        with safe_files.open_target(program, None, safe_files.SymlinkPolicy.READABLE) as file:
             status = os.fstat(file.fileno())
             if status.st_nlink > 1 and not status.st_mode & 0o004:
                 return b""  # it may be a hard link to a private file

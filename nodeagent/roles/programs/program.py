@@ -53,7 +53,9 @@ class Program:
             else program_files.Files(self._base_directory, self.identity)
         )
         self._fill = (
-            compatibility.fill if compatibility.on_server(context.server_directory) else placeholders.fill
+            compatibility.fill_placeholders_0_1
+            if compatibility.is_server_in_mode_0_1(context.server_directory)
+            else placeholders.fill
         )
 
     @property
@@ -142,7 +144,7 @@ class Program:
         gets `keys.sock` instead.
         """
         if self.params.keys and self.account.user > 0:
-            return str(settings.Layout(self.context.server_directory).keys_socket)
+            return str(settings.ServerDirectoryLayout(self.context.server_directory).keys_socket)
         return self.context.socket
 
     def check(self) -> None:
@@ -275,7 +277,7 @@ class Program:
         """
         if not (self.params.artifacts and self.account.user <= 0 and os.geteuid() == 0):
             return ""
-        releases = str(settings.Layout(self.context.server_directory).releases)
+        releases = str(settings.ServerDirectoryLayout(self.context.server_directory).releases)
         has_hooks = self.params.pre_start or self.params.post_stop or self.params.promote
         with contextlib.suppress(OSError):
             if not has_hooks or syscalls.mounts_propagate(releases):
@@ -289,7 +291,7 @@ class Program:
 
     @functools.cached_property
     def _artifact_folders(self) -> dict[tuple[str, str], str]:
-        releases = store.Store(settings.Layout(self.context.server_directory).releases)
+        releases = store.Store(settings.ServerDirectoryLayout(self.context.server_directory).releases)
         digests = artifact_references.digests(self.params.artifacts)
         return {("artifact", key): str(releases.files(digests[key])) for key in digests}
 

@@ -28,7 +28,7 @@ class CheckEnv(msgspec.Struct, frozen=True):
     """
 
     server: names.ServerName
-    layout: settings.Layout
+    layout: settings.ServerDirectoryLayout
     catalogue: role.Catalogue
     launcher: effects.Launcher
     second_schema: bool = False

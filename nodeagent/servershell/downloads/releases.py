@@ -46,7 +46,7 @@ class Releases:
 
     def __init__(
         self,
-        layout: settings.Layout,
+        layout: settings.ServerDirectoryLayout,
         shell: core.Shell,
         tracker: server_needs.Tracker,
         ground: driver.DriverEnv,

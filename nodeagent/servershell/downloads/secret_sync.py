@@ -35,7 +35,7 @@ class SecretSync:
 
     def __init__(
         self,
-        layout: settings.Layout,
+        layout: settings.ServerDirectoryLayout,
         env: driver.DriverEnv,
         machine: core.Shell,
         tracker: server_needs.Tracker,

@@ -150,7 +150,9 @@ class LocalKeys:
     prefixes.
     """
 
-    def __init__(self, layout: settings.Layout, shell: core.Shell, ground: driver.DriverEnv) -> None:
+    def __init__(
+        self, layout: settings.ServerDirectoryLayout, shell: core.Shell, ground: driver.DriverEnv
+    ) -> None:
         self._shell = shell
         self._published: tuple[bytes, ...] = ()
         self._granted: dict[int, tuple[bytes, ...]] = {}

@@ -30,7 +30,9 @@ _NO_ORIGIN = log.Origin()
 class LocalWrites:
     """The server's side of `keys.report` and `keys.outbox`."""
 
-    def __init__(self, layout: settings.Layout, shell: core.Shell, ground: driver.DriverEnv) -> None:
+    def __init__(
+        self, layout: settings.ServerDirectoryLayout, shell: core.Shell, ground: driver.DriverEnv
+    ) -> None:
         self._shell, self._own, self._clock = shell, ground.own, ground.clock
         self._spool = spool.Spool(layout.outbox, ground.clock, ground.random)
         self._uplink = uplink.Uplink(self._spool, ground)

@@ -13,7 +13,7 @@ from coordinator.host import clock, settings
 
 
 @contextlib.contextmanager
-def starting(layout: settings.Layout) -> Iterator[None]:
+def starting(layout: settings.ServerDirectoryLayout) -> Iterator[None]:
     """Announce the agent that runs in the block. If the agent fails, senders no longer wait for it."""
     announce_start(layout)
     try:
@@ -23,17 +23,17 @@ def starting(layout: settings.Layout) -> Iterator[None]:
         raise
 
 
-def announce_start(layout: settings.Layout) -> None:
+def announce_start(layout: settings.ServerDirectoryLayout) -> None:
     """Announce that an agent is starting, or is certain to start."""
     _announce(layout, agent.RESTART_S)
 
 
-def announce_exit(layout: settings.Layout) -> None:
+def announce_exit(layout: settings.ServerDirectoryLayout) -> None:
     """Announce that the agent ends without knowing whether its service manager will start another."""
     _announce(layout, agent.RESPAWN_S)
 
 
-def _announce(layout: settings.Layout, duration_s: float) -> None:
+def _announce(layout: settings.ServerDirectoryLayout, duration_s: float) -> None:
     file, deadline = layout.root / agent.RESTART_FILE, clock.SystemClock().wall() + duration_s
     with contextlib.suppress(OSError):
         if not file.exists():
@@ -41,7 +41,7 @@ def _announce(layout: settings.Layout, duration_s: float) -> None:
         os.utime(file, (deadline, deadline))
 
 
-def withdraw(layout: settings.Layout) -> None:
+def withdraw(layout: settings.ServerDirectoryLayout) -> None:
     """Remove every sign of a restart, including the sockets of a killed agent. The caller must hold the directory's lock."""
     for path in (layout.root / agent.RESTART_FILE, layout.keys_socket, layout.socket("view")):
         with contextlib.suppress(OSError):

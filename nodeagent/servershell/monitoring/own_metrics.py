@@ -28,7 +28,9 @@ class ResourceUsage(msgspec.Struct, frozen=True):
     """The resident memory of each process, by process id."""
 
 
-def measure(layout: settings.Layout, nodes: tuple[server_status.NodeStatus, ...]) -> ResourceUsage:
+def measure(
+    layout: settings.ServerDirectoryLayout, nodes: tuple[server_status.NodeStatus, ...]
+) -> ResourceUsage:
     """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
     the server's directory.
     """

@@ -32,7 +32,7 @@ def open_within(directory: pathlib.Path, path: str) -> int:
         if not (is_directory or target.parent.is_dir()):
             raise NotADirectoryError  # noqa: TRY301 reported like a missing file
         with safe_files.open_folder(
-            target if is_directory else target.parent, root, safe_files.Links.NONE
+            target if is_directory else target.parent, root, safe_files.SymlinkPolicy.NONE
         ) as folder:
             if is_directory:
                 entries = wording.listing(folder.names(), 8).encode(errors="replace").decode()

@@ -109,7 +109,7 @@ class ExecRequests:
 
     def __init__(
         self,
-        layout: settings.Layout,
+        layout: settings.ServerDirectoryLayout,
         launcher: effects.Launcher,
         random: effects.Random,
         terms: Callable[[], ExecPolicy | None],

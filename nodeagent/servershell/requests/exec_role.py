@@ -24,15 +24,15 @@ class RunningRole(NamedTuple):
 
 
 def command_template(
-    running: RunningRole, layout: settings.Layout, launcher: effects.Launcher
+    running: RunningRole, layout: settings.ServerDirectoryLayout, launcher: effects.Launcher
 ) -> effects.Command:
     """Return the environment, directory and bounds of a role's program. Raises `RefusedError` if the role has no
     program, and `RoleRefusedError` if the server lacks its user or one of its secrets.
     """
     expanded, placed, _ = running
-    if compatibility.on_server(str(layout.root)):
+    if compatibility.is_server_in_mode_0_1(str(layout.root)):
         placed = msgspec.structs.replace(placed, references={})
-    kind = role_types.for_servers(role_types.load()).get(placed.type)
+    kind = role_types.with_builtin_job(role_types.load()).get(placed.type)
     if kind is None or kind.program is None:
         raise errors.RefusedError(f"{placed.name} is a role of type {placed.type}, which has no program")
     followed = active_references.resolve(expanded, placed, active_state.read_followed(layout.root))
@@ -50,7 +50,9 @@ def command_template(
     )
 
 
-def _context(running: RunningRole, layout: settings.Layout, launcher: effects.Launcher) -> role.Context:
+def _context(
+    running: RunningRole, layout: settings.ServerDirectoryLayout, launcher: effects.Launcher
+) -> role.Context:
     placed = running.placed
     log_path = str(layout.logs / f"{placed.name}.log")
     return role.Context(

@@ -31,7 +31,7 @@ class Programs:
     """
 
     def __init__(
-        self, layout: settings.Layout, nodes: Callable[[], Mapping[names.NodeName, node.Node]]
+        self, layout: settings.ServerDirectoryLayout, nodes: Callable[[], Mapping[names.NodeName, node.Node]]
     ) -> None:
         self._logs, self._directories = layout.logs, layout.nodes
         self._nodes = nodes

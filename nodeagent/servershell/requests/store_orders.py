@@ -53,7 +53,9 @@ class StoreOrders:
     instruction.
     """
 
-    def __init__(self, layout: settings.Layout, shell: core.Shell, launcher: effects.Launcher) -> None:
+    def __init__(
+        self, layout: settings.ServerDirectoryLayout, shell: core.Shell, launcher: effects.Launcher
+    ) -> None:
         self._layout = layout
         self._shell = shell
         self._launcher = launcher

@@ -95,7 +95,7 @@ def summarize_workers(nodes: Iterable[node.Node]) -> tuple[WorkerSummary, ...]:
 
 
 def apply_legacy_decisions(
-    layout: settings.Layout, present: Sequence[WorkerSummary], decisions: activity.Decisions
+    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], decisions: activity.Decisions
 ) -> activity.Answer:
     """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
     holding a vote. Return the states of the affected instances.
@@ -118,7 +118,9 @@ def apply_legacy_decisions(
     return activity.Answer(at_s, tuple(instances))
 
 
-def record_active(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
+def record_active(
+    layout: settings.ServerDirectoryLayout, active: Iterable[activity.Active], *, complete: bool
+) -> bool:
     """Record the active instances in `active.json`, so that this server's roles can refer to them. If `complete` is
     set, all other sets have been dissolved. Return False if the file cannot be written.
     """
@@ -134,7 +136,9 @@ def record_active(layout: settings.Layout, active: Iterable[activity.Active], *,
     return True
 
 
-def write_grant(layout: settings.Layout, present: Sequence[WorkerSummary], order: voting.Order) -> bool:
+def write_grant(
+    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], order: voting.Order
+) -> bool:
     """Write the file (grant) that tells an instance to switch to the mode in `order`. Return False if the write
     fails, in which case the instance may still follow an older grant.
     """
@@ -158,7 +162,7 @@ def write_grant(layout: settings.Layout, present: Sequence[WorkerSummary], order
     return True
 
 
-def can_write(layout: settings.Layout) -> bool:
+def can_write(layout: settings.ServerDirectoryLayout) -> bool:
     """Return whether the disk accepts a grant again."""
     try:
         atomic_file.replace(layout.root, _PROBE, b"probe", durable=True)
@@ -168,7 +172,9 @@ def can_write(layout: settings.Layout) -> bool:
     return True
 
 
-def withdraw_grant(layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName) -> None:
+def withdraw_grant(
+    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], role: names.RoleName
+) -> None:
     """Delete the file (grant) that sets a role's failover mode, so that the role runs as an ordinary program. Call
     this function when the role no longer has standbys.
     """
@@ -177,7 +183,9 @@ def withdraw_grant(layout: settings.Layout, present: Sequence[WorkerSummary], ro
             (folder / active_state.FOLDER / f"{role}.grant").unlink()
 
 
-def has_grant(layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName) -> bool:
+def has_grant(
+    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], role: names.RoleName
+) -> bool:
     """Return whether a role has received a failover mode that has not been withdrawn."""
     return any(
         (one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role)
@@ -185,7 +193,7 @@ def has_grant(layout: settings.Layout, present: Sequence[WorkerSummary], role: n
 
 
 def instance_state(
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
     present: Sequence[WorkerSummary],
     role: names.RoleName,
     directory: Storage | str | None = None,
@@ -275,6 +283,6 @@ def _write_due_marker(
 
 
 def _folders(
-    layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName
+    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], role: names.RoleName
 ) -> list[pathlib.Path]:
     return [active_state.path_in(layout.nodes, worker.name) for worker in present if role in worker.roles]

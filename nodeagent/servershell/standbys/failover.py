@@ -64,7 +64,9 @@ class Failover:
     instance of a program is active.
     """
 
-    def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
+    def __init__(
+        self, layout: settings.ServerDirectoryLayout, machine: core.Shell, env: driver.DriverEnv, run: int
+    ) -> None:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._worker_summaries)
         machine.revisions.records = self.votes.agreed_records
         machine.groups = self._groups

@@ -76,7 +76,7 @@ class Votes:
 
     def __init__(
         self,
-        layout: settings.Layout,
+        layout: settings.ServerDirectoryLayout,
         server_id: names.ServerId,
         run: int,
         homes: Callable[[], Sequence[active_roles.WorkerSummary]],
@@ -380,7 +380,7 @@ class Votes:
         return True
 
 
-def _load(layout: settings.Layout) -> StoredVotes:
+def _load(layout: settings.ServerDirectoryLayout) -> StoredVotes:
     try:
         return msgspec.msgpack.decode((layout.root / FILE).read_bytes(), type=StoredVotes)
     except FileNotFoundError:

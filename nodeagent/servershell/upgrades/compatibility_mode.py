@@ -15,7 +15,7 @@ _LOG = logs.Log("servershell")
 
 
 class CompatibilityMode:
-    def __init__(self, layout: settings.Layout, content: mirror.Content) -> None:
+    def __init__(self, layout: settings.ServerDirectoryLayout, content: mirror.Content) -> None:
         self._layout = layout
         self._explicit = compatibility.requested_mode(os.environ)
         self._published: tuple[str | None] | None = None
@@ -35,16 +35,22 @@ class CompatibilityMode:
             self.enabled,
         )
         try:
-            mode = compatibility.update_server(self._layout, explicit=self._explicit, published=published)
+            mode = compatibility.decide_and_record_mode(
+                self._layout, explicit=self._explicit, published=published
+            )
         except OSError as problem:
             _LOG.error("could not record the compatibility mode", reason=redaction.reason(problem))
-            self.enabled = compatibility.on_server(self._layout.root)
+            self.enabled = compatibility.is_server_in_mode_0_1(self._layout.root)
             return ()
         self._published, self.enabled = (published,), mode == compatibility.MODE
         if self.enabled == before:
             return ()
         _LOG.info("compatibility mode", enabled=self.enabled)
-        return () if first else tuple(node.name for node in nodes if compatibility.affected_roles(node.roles))
+        return (
+            ()
+            if first
+            else tuple(node.name for node in nodes if compatibility.roles_restarted_by_switch(node.roles))
+        )
 
     def roles_sharing_folder(self, node: topology.Node) -> list[str]:
         """Return the roles of a worker process that use the process's folder as their working directory, as under

@@ -228,7 +228,7 @@ def remove_program_links(nodes: pathlib.Path) -> None:
 
 def _is_handed_over(state_dir: pathlib.Path) -> bool:
     """Return whether a state directory belongs to a program's own user."""
-    return state_dir.is_dir() and safe_files.is_program_user(state_dir.stat().st_uid)
+    return state_dir.is_dir() and safe_files.is_less_privileged(state_dir.stat().st_uid)
 
 
 def _link(directory: pathlib.Path, state: pathlib.Path) -> None:

@@ -34,7 +34,7 @@ from tests.simulation.linux.kernel import KERNEL
 def install():
     _install_processes()
     _install_keys()
-    event_loop.factory, event_loop.tune = (lambda: loop.Loop), (lambda: None)
+    event_loop.factory, event_loop.tune_garbage_collection = (lambda: loop.Loop), (lambda: None)
     runtimes.Blocking.wait = sockets.wait
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
@@ -67,12 +67,12 @@ def _install_processes():
     process_tree.kill_and_wait = lambda found, _within_s: [
         launcher.send(one, signal.SIGKILL) for one in found
     ]
-    process_tree.adopt_orphans = lambda **_named: False
+    process_tree.set_subreaper = lambda **_named: False
     process_tree.exited_children = frozenset
     control_group.root = lambda: None
     child_setup.reset_ignored_signals, child_setup.can_set_bounds = (lambda: None), (lambda _bounds: True)
     syscalls.inotify_init = _deny_inotify
-    lock.holder = _lock_holder
+    lock.holder_pid = _lock_holder
 
 
 def _processes(session=None):

@@ -112,14 +112,14 @@ def start(
     cannot be started.
     """
     other_children = _children()
-    process_tree.adopt_orphans()
+    process_tree.set_subreaper()
     try:
         command = UserCommand(spawn(words, environment, stdin, is_tied=is_tied, mark=mark), other_children)
         yield command
         command.reap()
         _left_running.update(_children() - other_children)
     finally:
-        process_tree.adopt_orphans(enabled=False)
+        process_tree.set_subreaper(enabled=False)
 
 
 def _children() -> frozenset[int]:

@@ -274,7 +274,10 @@ def _stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Setting[tu
 def _stage_time(given: _Inputs) -> _Setting[float]:
     if given.options.stage_s is not None:
         return _Setting(given.options.stage_s, Origin.OPTION)
-    written, default = durations.seconds(given.section.stage_time), durations.seconds(_DEFAULTS.stage_time)
+    written, default = (
+        durations.parse_seconds(given.section.stage_time),
+        durations.parse_seconds(_DEFAULTS.stage_time),
+    )
     return _from_document(written, default, Origin.KIND if given.kind in UNDOS else None)
 
 

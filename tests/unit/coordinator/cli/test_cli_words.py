@@ -59,13 +59,13 @@ def test_exit_codes_are_a_contract(code: str, number: int) -> None:
     [("90s", 90), ("5m", 300), ("500ms", 0.5), ("1h30m", 5400), ("2d", 172800), ("10", 10), ("0.5s", 0.5)],
 )
 def test_durations_are_read(text: str, span_s: float) -> None:
-    assert durations.seconds(text) == span_s
+    assert durations.parse_seconds(text) == span_s
 
 
 @pytest.mark.parametrize("text", ["", "s", "5 m", "-1s", "1w", "nan", "1e9s", "٣s", "1" * 30])
 def test_what_is_no_duration_is_refused(text: str) -> None:
     with pytest.raises(errors.UsageError, match="not a duration"):
-        durations.seconds(text)
+        durations.parse_seconds(text)
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,7 @@ def faults():
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
 
 before = faults()
-event_loop.tune()
+event_loop.tune_garbage_collection()
 print(before, faults())
 """
 

@@ -118,13 +118,13 @@ def test_flags_win_over_variables_and_those_over_defaults() -> None:
 
 
 def test_a_socket_path_is_bounded(tmp_path: pathlib.Path) -> None:
-    layout = settings.Layout("/srv/t")
+    layout = settings.ServerDirectoryLayout("/srv/t")
     assert layout.socket("shell") == "/srv/t/run/shell.sock"
     long = layout.socket("n" * 120)
     assert len(long) <= limits.UNIX_PATH_BYTES
     assert long != layout.socket("m" * 120)
     with pytest.raises(errors.UsageError):
-        settings.Layout("/" + "d" * 120).socket("x")
+        settings.ServerDirectoryLayout("/" + "d" * 120).socket("x")
 
 
 def test_metrics_have_a_registry_of_their_own() -> None:

@@ -113,6 +113,6 @@ def test_an_attempt_that_crashed_leaves_no_server_and_blocks_no_retry(
 def test_a_directory_too_deep_for_a_socket_is_known_before_anything_runs_in_it() -> None:
     assert {shell.SOCKET, view_socket.SOCKET, control_socket.NAME} == set(settings.SOCKETS)
     longest = limits.UNIX_PATH_BYTES - len("/run/shell.sock")
-    settings.Layout("/" + "x" * (longest - 1)).check()
+    settings.ServerDirectoryLayout("/" + "x" * (longest - 1)).check()
     with pytest.raises(errors.UsageError, match="is too long"):
-        settings.Layout("/" + "x" * longest).check()
+        settings.ServerDirectoryLayout("/" + "x" * longest).check()

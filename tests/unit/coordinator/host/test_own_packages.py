@@ -84,5 +84,5 @@ def test_the_own_role_type_keeps_its_name_whatever_the_order_of_the_packages(ste
 
 
 def test_a_server_without_the_package_can_run_the_built_in_type_under_both_names():
-    catalogue = role_types.for_servers({"job": job_type.TYPE})
+    catalogue = role_types.with_builtin_job({"job": job_type.TYPE})
     assert catalogue == {"job": job_type.TYPE, "builtin:job": job_type.TYPE}

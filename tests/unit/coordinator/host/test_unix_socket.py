@@ -59,7 +59,7 @@ async def test_a_command_waits_only_where_a_program_holds_the_directory(tmp_path
             tasks.start_soon(listen_late, path)
             await anyio.to_thread.run_sync(unix_socket.connect, waiting, path, tmp_path)
             tasks.cancel_scope.cancel()
-    assert lock.holder(tmp_path) is None
+    assert lock.holder_pid(tmp_path) is None
 
 
 async def listen_late(path: str) -> None:

@@ -24,7 +24,7 @@ CONTENDS = process_params.ProcessParams(command=("a",), standby=("b",), lease="3
 @pytest.fixture
 def nodes(tmp_path: pathlib.Path) -> pathlib.Path:
     """The folder of the worker nodes of a server."""
-    made = settings.Layout(tmp_path).nodes
+    made = settings.ServerDirectoryLayout(tmp_path).nodes
     made.mkdir()
     return made
 
@@ -49,7 +49,9 @@ def carry_out_decision(
 ) -> protocol.InstanceReport:
     decision = protocol.Decision(REDIS, mode, "10.2.0.12", lease_s)
     decisions = protocol.Decisions(ID, 1, orders.Number(), contact_s, (decision,))
-    (answer,) = active_roles.apply_legacy_decisions(settings.Layout(nodes.parent), workers, decisions).roles
+    (answer,) = active_roles.apply_legacy_decisions(
+        settings.ServerDirectoryLayout(nodes.parent), workers, decisions
+    ).roles
     return answer
 
 

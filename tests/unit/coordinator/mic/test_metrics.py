@@ -166,11 +166,11 @@ def test_a_server_names_its_nodes_roles_and_programs() -> None:
 
 
 def test_what_the_machine_does_not_tell_is_left_out(tmp_path: Any) -> None:
-    found = own_metrics.measure(settings.Layout(tmp_path), NOW.nodes)
+    found = own_metrics.measure(settings.ServerDirectoryLayout(tmp_path), NOW.nodes)
     assert found.cpu_s > 0
     assert found.free_bytes
     assert set(found.memory_bytes) == {0}
-    gone = own_metrics.measure(settings.Layout(tmp_path / "nowhere"), ())
+    gone = own_metrics.measure(settings.ServerDirectoryLayout(tmp_path / "nowhere"), ())
     assert gone.free_bytes is None
     assert "tiercast_server_disk_free_bytes" not in values(tuple(own_metrics.metric_families(NOW, {}, gone)))
 

@@ -109,7 +109,7 @@ async def test_a_leadership_that_is_free_because_the_store_moves_is_not_acquired
 
 def test_mic_and_the_copy_replace_the_store_one_after_the_other(tmp_path: pathlib.Path) -> None:
     """The state is never read: the other one makes the same member."""
-    layout, never = settings.Layout(tmp_path), cast("Any", None)
+    layout, never = settings.ServerDirectoryLayout(tmp_path), cast("Any", None)
     (tmp_path / next_group.ORDER).write_bytes(b"{}")
     with (
         next_group.lock_directory(layout, wait=True),

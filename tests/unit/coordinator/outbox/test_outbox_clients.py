@@ -95,7 +95,7 @@ def leave_socket(layout):
 def test_a_sender_waits_only_for_a_restarting_agent_or_on_request(
     tmp_path_factory, monkeypatch, name, events, retry_s, expected_s
 ):
-    layout, pauses_s = settings.Layout(tmp_path_factory.mktemp("server")), []
+    layout, pauses_s = settings.ServerDirectoryLayout(tmp_path_factory.mktemp("server")), []
     layout.run.mkdir()
     monkeypatch.setattr(time, "sleep", pauses_s.append)
     monkeypatch.setattr(time, "monotonic", lambda: sum(pauses_s))

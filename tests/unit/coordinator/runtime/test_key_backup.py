@@ -26,8 +26,8 @@ def quick() -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def first(tmp_path_factory: pytest.TempPathFactory) -> settings.Layout:
-    layout = settings.Layout(tmp_path_factory.mktemp("keys") / "c1")
+def first(tmp_path_factory: pytest.TempPathFactory) -> settings.ServerDirectoryLayout:
+    layout = settings.ServerDirectoryLayout(tmp_path_factory.mktemp("keys") / "c1")
     wanted = bootstrap.FirstServerOptions(
         name="c1", address="127.0.83.2", site="central", master_domain="acme", fqdn="acme.example"
     )
@@ -37,7 +37,7 @@ def first(tmp_path_factory: pytest.TempPathFactory) -> settings.Layout:
 
 
 @pytest.fixture(scope="module")
-def backup(first: settings.Layout, tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
+def backup(first: settings.ServerDirectoryLayout, tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
     output = tmp_path_factory.mktemp("backup") / "c1.keys"
     key_backup.export(first, output, PASSPHRASE, clock.SystemClock())
     return output
@@ -49,9 +49,9 @@ def files(root: pathlib.Path) -> dict[str, bytes]:
 
 
 def test_what_comes_back_is_what_was_there_for_its_owner_alone(
-    first: settings.Layout, backup: pathlib.Path, tmp_path: pathlib.Path
+    first: settings.ServerDirectoryLayout, backup: pathlib.Path, tmp_path: pathlib.Path
 ) -> None:
-    layout = settings.Layout(tmp_path / "again")
+    layout = settings.ServerDirectoryLayout(tmp_path / "again")
     key_backup.restore(layout, backup.read_bytes(), PASSPHRASE)
     assert files(layout.root) == files(first.root)
     assert "identity/authority/ca.key" in files(layout.root)
@@ -59,7 +59,9 @@ def test_what_comes_back_is_what_was_there_for_its_owner_alone(
         assert one.stat().st_mode & 0o077 == 0, one
 
 
-def test_the_file_shows_nothing_of_what_it_holds(first: settings.Layout, backup: pathlib.Path) -> None:
+def test_the_file_shows_nothing_of_what_it_holds(
+    first: settings.ServerDirectoryLayout, backup: pathlib.Path
+) -> None:
     held = backup.read_bytes()
     assert b"PRIVATE KEY" not in held
     telling = [data for data in files(first.root).values() if len(data) >= TELLING_BYTES]
@@ -71,7 +73,7 @@ def test_the_file_shows_nothing_of_what_it_holds(first: settings.Layout, backup:
 def test_a_wrong_passphrase_and_a_changed_byte_are_refused_and_leave_nothing(
     backup: pathlib.Path, tmp_path: pathlib.Path
 ) -> None:
-    layout, good = settings.Layout(tmp_path / "again"), backup.read_bytes()
+    layout, good = settings.ServerDirectoryLayout(tmp_path / "again"), backup.read_bytes()
     with pytest.raises(errors.NotAllowedError):
         key_backup.restore(layout, good, PASSPHRASE + "!")
     for place in (len(passphrases.MAGIC) + 20, len(good) // 2, len(good) - 1):
@@ -86,7 +88,7 @@ def test_a_wrong_passphrase_and_a_changed_byte_are_refused_and_leave_nothing(
 
 
 def test_it_is_never_written_over_anything_and_never_put_into_a_used_directory(
-    first: settings.Layout, backup: pathlib.Path
+    first: settings.ServerDirectoryLayout, backup: pathlib.Path
 ) -> None:
     with pytest.raises(errors.InUseError):
         key_backup.export(first, backup, PASSPHRASE, clock.SystemClock())
@@ -95,19 +97,22 @@ def test_it_is_never_written_over_anything_and_never_put_into_a_used_directory(
 
 
 def test_a_short_passphrase_and_a_server_without_the_authority_are_refused(
-    first: settings.Layout, tmp_path: pathlib.Path
+    first: settings.ServerDirectoryLayout, tmp_path: pathlib.Path
 ) -> None:
     with pytest.raises(errors.UsageError):
         key_backup.export(first, tmp_path / "short", "eleven char", clock.SystemClock())
     with pytest.raises(errors.NotFoundError):
         key_backup.export(
-            settings.Layout(tmp_path / "nobody"), tmp_path / "out", PASSPHRASE, clock.SystemClock()
+            settings.ServerDirectoryLayout(tmp_path / "nobody"),
+            tmp_path / "out",
+            PASSPHRASE,
+            clock.SystemClock(),
         )
     assert list(tmp_path.iterdir()) == []
 
 
 def test_the_passphrase_comes_from_a_file_or_standard_input_and_nobody_is_waited_for(
-    first: settings.Layout, tmp_path: pathlib.Path
+    first: settings.ServerDirectoryLayout, tmp_path: pathlib.Path
 ) -> None:
     runner, where = click.testing.CliRunner(), ["--dir", str(first.root)]
     kept = tmp_path / "passphrase"
@@ -118,7 +123,7 @@ def test_the_passphrase_comes_from_a_file_or_standard_input_and_nobody_is_waited
         done = runner.invoke(keys.export_keys, argv, input=PASSPHRASE + "\n")
         assert done.exit_code == 0, done.output
         assert PASSPHRASE not in done.output
-        back = settings.Layout(tmp_path / f"back{number}")
+        back = settings.ServerDirectoryLayout(tmp_path / f"back{number}")
         key_backup.restore(back, output.read_bytes(), PASSPHRASE)
     nobody = runner.invoke(keys.export_keys, [*where, "-o", str(tmp_path / "never")])
     assert isinstance(nobody.exception, errors.UsageError)

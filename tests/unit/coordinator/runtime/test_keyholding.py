@@ -74,7 +74,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(authority_keys, "PIN_S", 0.01)
-    world, layout = mic_world.World(), settings.Layout(tmp_path)
+    world, layout = mic_world.World(), settings.ServerDirectoryLayout(tmp_path)
     async with world.running() as (served, _tree):
         key = certificates.new_key()
         pem = certificates.signing_request(key, "c2").decode()
@@ -117,7 +117,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runtime_credentials, "POLL_INTERVAL_S", 0.01)
-    world, layout = mic_world.World(), settings.Layout(tmp_path)
+    world, layout = mic_world.World(), settings.ServerDirectoryLayout(tmp_path)
     first = world.authority
     root = disk.DirectoryDisk(layout.root)
     authority.create_identity(first, mic_world.FIRST, world.clock.wall() - 400 * 86_400).save(root)

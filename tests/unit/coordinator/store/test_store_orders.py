@@ -37,7 +37,7 @@ def test_copy_that_could_not_be_rediscovered_is_stopped(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     launcher: Any = Launcher()
-    copies = store_orders.StoreOrders(settings.Layout(tmp_path), None, launcher)  # type: ignore[arg-type]
+    copies = store_orders.StoreOrders(settings.ServerDirectoryLayout(tmp_path), None, launcher)  # type: ignore[arg-type]
     order = orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "10.1.0.1", (("10.1.0.2", 7401),))
     write = pathlib.Path.write_bytes
 
@@ -61,7 +61,7 @@ async def test_copy_resumes_after_a_machine_crash_without_a_coordinator(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     launcher: Any = Launcher()
-    copies = store_orders.StoreOrders(settings.Layout(tmp_path), None, launcher)  # type: ignore[arg-type]
+    copies = store_orders.StoreOrders(settings.ServerDirectoryLayout(tmp_path), None, launcher)  # type: ignore[arg-type]
     monkeypatch.setattr(store_orders, "AGAIN_S", 0.001)
     has_mic = [False]
     monkeypatch.setattr(copies, "_has_mic", lambda: has_mic[0])
@@ -90,7 +90,7 @@ async def test_the_store_is_not_deleted_while_the_coordinator_is_still_stopping(
     )
     shell: Any = SimpleNamespace(admission=None, expanded=None, nodes={"mic2": worker})
     launcher: Any = Launcher()
-    copies = store_orders.StoreOrders(settings.Layout(tmp_path), shell, launcher)
+    copies = store_orders.StoreOrders(settings.ServerDirectoryLayout(tmp_path), shell, launcher)
     delete = orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "", ())
     (tmp_path / "store").mkdir()
     with pytest.raises(errors.InUseError):

@@ -16,7 +16,7 @@ def test_options_and_the_document_read_the_same_durations(text, seconds):
     params = msgspec.convert({"command": ["x"], "start_timeout": text}, process_params.ProcessParams)
     assert (
         process_params.ready_timeout_s(params)
-        == durations.seconds(text)
+        == durations.parse_seconds(text)
         == leases.seconds(text, 0)
         == seconds
     )

@@ -41,7 +41,7 @@ class World:
         for folder in (booted, units, shipped, root / "c1" / "identity"):
             folder.mkdir(parents=True)
         self.machine = install_service.Systemd(booted, units, (shipped,), str(script))
-        self.layout = settings.Layout(root / "c1")
+        self.layout = settings.ServerDirectoryLayout(root / "c1")
 
     def install(self, unit: str = "tiercast", user: str | None = None, **more: bool) -> list[str]:
         wanted = install_service.InstallOptions(self.layout, systemd_unit.name(unit), **more)
@@ -161,7 +161,7 @@ def test_units_of_others_and_of_other_servers_are_left_alone(world: World) -> No
     with pytest.raises(errors.InUseError, match="already"):
         world.install("second")
     shutil.copytree(world.layout.root, other := world.layout.root.with_name("c2"))
-    world.layout = settings.Layout(other)
+    world.layout = settings.ServerDirectoryLayout(other)
     with pytest.raises(errors.InUseError, match="already runs a different server"):
         world.install("first")
     with pytest.raises(errors.InUseError, match="belongs to a different server"):

@@ -94,11 +94,11 @@ def test_a_join_killed_at_any_write_can_be_repeated_and_gives_the_same_server(
 ) -> None:
     first = Mic()
     monkeypatch.setattr(mechanics, "_obtain_grant", first.granted)
-    mechanics.join(settings.Layout(tmp_path / "whole"), WANTED, means())
+    mechanics.join(settings.ServerDirectoryLayout(tmp_path / "whole"), WANTED, means())
     points = killing.points
     assert points >= 14
     for until in range(1, points + 1):
-        mic, layout = Mic(), settings.Layout(tmp_path / str(until))
+        mic, layout = Mic(), settings.ServerDirectoryLayout(tmp_path / str(until))
         monkeypatch.setattr(mechanics, "_obtain_grant", mic.granted)
         killing.at(until)
         with pytest.raises(KilledError):
@@ -121,7 +121,7 @@ def test_an_interrupted_restore_of_keys_finishes_when_it_is_repeated(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, killing: Killing
 ) -> None:
     monkeypatch.setattr(passphrases, "COST", 2**10)
-    layout = settings.Layout(tmp_path / "old")
+    layout = settings.ServerDirectoryLayout(tmp_path / "old")
     root = disk.DirectoryDisk(layout.root)
     held = authority.create_authority(CLUSTER, WALL)
     held.save(root)
@@ -131,10 +131,10 @@ def test_an_interrupted_restore_of_keys_finishes_when_it_is_repeated(
     key_backup.export(layout, copy, PASSPHRASE, mic_world.Clock())
     killing.at(0)
     data = copy.read_bytes()
-    key_backup.restore(settings.Layout(tmp_path / "whole"), data, PASSPHRASE)
+    key_backup.restore(settings.ServerDirectoryLayout(tmp_path / "whole"), data, PASSPHRASE)
     points = killing.points
     for until in range(1, points + 1):
-        target = settings.Layout(tmp_path / f"new{until}")
+        target = settings.ServerDirectoryLayout(tmp_path / f"new{until}")
         killing.at(until)
         with pytest.raises(KilledError):
             key_backup.restore(target, data, PASSPHRASE)

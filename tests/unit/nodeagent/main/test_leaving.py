@@ -38,7 +38,7 @@ class Machine:
     """A server's directory, its ServerShell and MIC, and somebody who kills the command at point `until`."""
 
     def __init__(self, root: pathlib.Path, until: int | None = None) -> None:
-        self.layout = settings.Layout(root)
+        self.layout = settings.ServerDirectoryLayout(root)
         self.until = until
         self.points = 0
         self.runs = True
@@ -58,7 +58,9 @@ class Machine:
         if self.points == self.until:
             raise KilledError
 
-    def ask(self, _layout: settings.Layout, _cluster: str, verb: str, data: bytes = b"") -> tuple[str, bytes]:
+    def ask(
+        self, _layout: settings.ServerDirectoryLayout, _cluster: str, verb: str, data: bytes = b""
+    ) -> tuple[str, bytes]:
         self.point()
         if not self.runs:
             raise errors.UnreachableError("no ServerShell answers")
@@ -172,7 +174,9 @@ def test_one_whose_parents_are_merely_away_keeps_its_identity(
 ) -> None:
     machine = make(None)
 
-    def away(layout: settings.Layout, cluster: str, verb: str, data: bytes = b"") -> tuple[str, bytes]:
+    def away(
+        layout: settings.ServerDirectoryLayout, cluster: str, verb: str, data: bytes = b""
+    ) -> tuple[str, bytes]:
         return (
             (requests.UNREACHABLE, b"")
             if verb == join_messages.LEAVE

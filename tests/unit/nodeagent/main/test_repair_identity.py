@@ -17,7 +17,7 @@ FILES = (authority.TRUST_FILE, authority.ADMISSION_FILE, authority.JOINED_FILE)
 
 
 @pytest.fixture
-def joined_server(tmp_path: pathlib.Path) -> settings.Layout:
+def joined_server(tmp_path: pathlib.Path) -> settings.ServerDirectoryLayout:
     """A server that has joined, and was started once."""
     keys = authority.create_authority(CLUSTER, WALL)
     parents = (objects.ParentAddress(names.ServerName("c1"), "10.1.0.11", 7401),)
@@ -37,13 +37,13 @@ def joined_server(tmp_path: pathlib.Path) -> settings.Layout:
         keys.signer().sign(objects.Kind.ADMISSION, objects.encode(admission)),
         (("10.1.0.11", 7401),),
     )
-    layout = settings.Layout(str(tmp_path / "a1"))
+    layout = settings.ServerDirectoryLayout(str(tmp_path / "a1"))
     run_server.adopt(layout, bundle)
     repair(layout)
     return layout
 
 
-def repair(layout: settings.Layout) -> ledger.ConfigCache:
+def repair(layout: settings.ServerDirectoryLayout) -> ledger.ConfigCache:
     cache = shell.open_cache(layout)
     repair_identity.repair(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)), cache)
     return cache
@@ -51,7 +51,7 @@ def repair(layout: settings.Layout) -> ledger.ConfigCache:
 
 @pytest.mark.parametrize("empty", [*((one,) for one in FILES), FILES], ids=[*FILES, "all"])
 def test_an_emptied_file_is_as_it_was_after_the_next_start(
-    joined_server: settings.Layout, empty: tuple[str, ...]
+    joined_server: settings.ServerDirectoryLayout, empty: tuple[str, ...]
 ) -> None:
     before = {name: (joined_server.root / name).read_bytes() for name in FILES}
     for name in empty:
@@ -61,7 +61,7 @@ def test_an_emptied_file_is_as_it_was_after_the_next_start(
 
 
 @pytest.mark.parametrize("name", [authority.TRUST_FILE, authority.ADMISSION_FILE])
-def test_a_file_without_a_copy_is_named(joined_server: settings.Layout, name: str) -> None:
+def test_a_file_without_a_copy_is_named(joined_server: settings.ServerDirectoryLayout, name: str) -> None:
     (joined_server.root / name).write_bytes(b"")
     for one in joined_server.ledger.glob("*"):
         if one.is_file():
@@ -70,6 +70,6 @@ def test_a_file_without_a_copy_is_named(joined_server: settings.Layout, name: st
         repair(joined_server)
 
 
-def test_a_lost_ledger_is_begun_anew_from_the_identity(joined_server: settings.Layout) -> None:
+def test_a_lost_ledger_is_begun_anew_from_the_identity(joined_server: settings.ServerDirectoryLayout) -> None:
     (joined_server.ledger / ledger.HEAD).write_bytes(b"")
     assert len(repair(joined_server).load().objects) == 2

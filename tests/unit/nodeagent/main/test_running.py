@@ -28,12 +28,12 @@ FULL = OSError(errno.ENOSPC, "No space left on device")
 
 
 @pytest.fixture
-def layout(tmp_path: pathlib.Path) -> settings.Layout:
+def layout(tmp_path: pathlib.Path) -> settings.ServerDirectoryLayout:
     held = authority.create_authority(names.ClusterId("aa"), WALL)
     root = disk.DirectoryDisk(tmp_path)
     authority.create_identity(held, names.ServerId("bb"), WALL).save(root)
     root.write(authority.TRUST_FILE, held.first_trust())
-    return settings.Layout(tmp_path)
+    return settings.ServerDirectoryLayout(tmp_path)
 
 
 def played(monkeypatch: pytest.MonkeyPatch, *lives: BaseException | bool | None) -> list[int]:
@@ -56,7 +56,9 @@ def played(monkeypatch: pytest.MonkeyPatch, *lives: BaseException | bool | None)
 
 
 def test_a_disk_that_fills_up_while_it_runs_is_waited_for(
-    layout: settings.Layout, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    layout: settings.ServerDirectoryLayout,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     """It ended with nothing but the word ExceptionGroup, and nobody was left to see to its nodes."""
     group = BaseExceptionGroup("in a task", [BaseExceptionGroup("in a task", [FULL])])
@@ -69,7 +71,7 @@ def test_a_disk_that_fills_up_while_it_runs_is_waited_for(
 
 
 def test_a_disk_that_is_full_at_the_start_is_an_error_that_says_what_to_do(
-    layout: settings.Layout, monkeypatch: pytest.MonkeyPatch
+    layout: settings.ServerDirectoryLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     played(monkeypatch, FULL)
     with pytest.raises(errors.NoSpaceError, match=r"the disk that holds .* is full") as raised:
@@ -78,7 +80,9 @@ def test_a_disk_that_is_full_at_the_start_is_an_error_that_says_what_to_do(
 
 
 def test_a_disk_that_becomes_read_only_and_want_of_descriptors_are_waited_for(
-    layout: settings.Layout, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    layout: settings.ServerDirectoryLayout,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     """In a container, the end of ServerShell would end all programs."""
     read_only = OSError(errno.EROFS, "Read-only file system", "ledger/head")
@@ -92,18 +96,22 @@ def test_a_disk_that_becomes_read_only_and_want_of_descriptors_are_waited_for(
     assert str(layout.root) in captured
 
 
-def test_whatever_else_is_wrong_ends_it(layout: settings.Layout, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_whatever_else_is_wrong_ends_it(
+    layout: settings.ServerDirectoryLayout, monkeypatch: pytest.MonkeyPatch
+) -> None:
     played(monkeypatch, BaseExceptionGroup("in a task", [OSError(errno.EIO, "Input/output error")]))
     with pytest.raises(BaseExceptionGroup):
         run_server.run(layout, None, "info")
 
 
 def test_a_server_prefers_given_addresses_to_those_where_it_joined(
-    layout: settings.Layout,
+    layout: settings.ServerDirectoryLayout,
 ) -> None:
     file = layout.root / authority.JOINED_FILE
     with pytest.raises(errors.NotFoundError):
-        run_server.save_parent_addresses(settings.Layout(layout.root / "nowhere"), ("10.1.0.99",))
+        run_server.save_parent_addresses(
+            settings.ServerDirectoryLayout(layout.root / "nowhere"), ("10.1.0.99",)
+        )
     layout.identity.mkdir(parents=True, exist_ok=True)
     file.write_text('[["10.1.0.11",7401]]')
     run_server.save_parent_addresses(layout, ("10.1.0.99", "[fd00::9]:7402", "10.1.0.11:7401"))

@@ -25,7 +25,11 @@ class Instance:
         self.expects_files = False
         self.is_named = is_named
         """Whether `directory` is also the role's `data_directory`."""
-        self.layout, self.directory, self.marking = settings.Layout(root), root / "data", copies.Marking()
+        self.layout, self.directory, self.marking = (
+            settings.ServerDirectoryLayout(root),
+            root / "data",
+            copies.Marking(),
+        )
         self.state = self.layout.state / "r1"
         for folder in (self.state / "files", self.layout.nodes / "node", self.directory):
             folder.mkdir(parents=True)

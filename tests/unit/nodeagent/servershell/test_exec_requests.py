@@ -31,7 +31,10 @@ class Server:
         self.state.mkdir(parents=True)
         self.terms = exec_requests.ExecPolicy("n1", "north", CONSENT, {"backup": "backup"})
         self.requests = exec_requests.ExecRequests(
-            settings.Layout(root), launcher.LinuxLauncher(), clock.SystemRandom(), lambda: self.terms
+            settings.ServerDirectoryLayout(root),
+            launcher.LinuxLauncher(),
+            clock.SystemRandom(),
+            lambda: self.terms,
         )
 
     async def start(self, *command, ticket="", timeout_s=60, terminal=None, **more):

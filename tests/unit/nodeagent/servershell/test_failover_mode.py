@@ -47,7 +47,7 @@ class Server(application_server.Server):
 )
 async def test_the_votes_follow_mode_0_5(tmp_path, monkeypatch, mode, fields, variable, expected):
     monkeypatch.setenv("TIERCAST_COMPAT", variable)
-    agent = failover.Failover(settings.Layout(tmp_path), Server(mode, fields).shell, None, 1)
+    agent = failover.Failover(settings.ServerDirectoryLayout(tmp_path), Server(mode, fields).shell, None, 1)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(agent.run)
         await eventually(lambda: agent.votes.revision is not None)

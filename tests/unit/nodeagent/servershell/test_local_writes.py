@@ -21,7 +21,7 @@ def content(revision):
 def server(root, newest=2):
     shell = types.SimpleNamespace(content=content(newest), running=types.SimpleNamespace(content=content(2)))
     env = types.SimpleNamespace(own=None, clock=mic_world.Clock(), random=mic_world.Random())
-    writes = local_writes.LocalWrites(settings.Layout(root), shell, env)
+    writes = local_writes.LocalWrites(settings.ServerDirectoryLayout(root), shell, env)
     writes._outboxes = {b"/kv/sales/a1/": "/kv/sales/{server}/"}
     writes._reports = {b"/kv/status/a1/": "/kv/status/{server}/"}
     return writes
@@ -40,7 +40,7 @@ async def test_a_role_with_its_own_user_writes_only_under_its_prefixes(tmp_path,
     for allowed in ((), (b"/kv/flags/", b"/kv/status/a1/door")):
         with pytest.raises(errors.NotAllowedError):
             await writes.write(kind, key, b"1", allowed)
-    assert not settings.Layout(tmp_path).outbox.exists()
+    assert not settings.ServerDirectoryLayout(tmp_path).outbox.exists()
     written, _is_committed = await writes.write(kind, key, b"1", (granted,))
     assert written.key.startswith(granted.decode())
 

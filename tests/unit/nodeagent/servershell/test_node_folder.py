@@ -120,7 +120,7 @@ def test_what_is_of_no_known_program_stays_in_the_folder(tmp_path: pathlib.Path)
 def test_a_person_removes_the_data_of_one_role_that_has_gone(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    layout = settings.Layout(tmp_path)
+    layout = settings.ServerDirectoryLayout(tmp_path)
     node_folder.migrate_legacy_data(old_node(tmp_path, "redis"), layout.state)
     (layout.state / "mic1").mkdir()
     status = json.dumps({"nodes": [{"node": "web+db@10.0.0.1", "roles": [{"role": "web"}]}]}).encode()
@@ -156,7 +156,7 @@ def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Pa
 
 def shared_node(root):
     """Two programs of one node, after their files were moved as 0.2.0 moved them: all into the folder of `api`."""
-    layout = settings.Layout(root)
+    layout = settings.ServerDirectoryLayout(root)
     node_folder.migrate_legacy_data(old_node(root, "api", "db", "web"), layout.state)
     assert not (layout.state / "api" / "dump.rdb").is_symlink()
     return layout
@@ -204,7 +204,7 @@ def test_a_folder_that_a_running_role_refers_to_is_not_deleted(tmp_path, use):
 
 
 def test_in_the_compatibility_mode_shared_data_stays_in_place_until_the_node_changes(tmp_path):
-    directory, layout = old_node(tmp_path, "api", "db"), settings.Layout(tmp_path)
+    directory, layout = old_node(tmp_path, "api", "db"), settings.ServerDirectoryLayout(tmp_path)
     both = ["api", "db"]
     node_folder.prepare(directory, layout.state, both, both, both)
     assert not (directory / "dump.rdb").is_symlink()

@@ -56,7 +56,7 @@ class Stand:
     """A server in a directory, and a MIC that answers as a test wants."""
 
     def __init__(self, root: pathlib.Path) -> None:
-        self.layout = settings.Layout(root)
+        self.layout = settings.ServerDirectoryLayout(root)
         self.disk = disk.DirectoryDisk(root)
         self.made = cluster.Cluster()
         self.clock = Clock()

@@ -29,7 +29,7 @@ RECORD = records.Record("group:g", serial=3, settings=SETTINGS, holder=R1, fence
 
 def server(root: pathlib.Path, server_id: str = "id2", run: int = 1) -> votes.Votes:
     """The agent of n2."""
-    layout = settings.Layout(root)
+    layout = settings.ServerDirectoryLayout(root)
     layout.nodes.mkdir(exist_ok=True)
     return votes.Votes(
         layout, server_id, run, lambda: [active_roles.WorkerSummary("node", ("r2",), stopped=True)]

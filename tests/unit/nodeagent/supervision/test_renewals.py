@@ -19,7 +19,7 @@ class Server:
     """The agent and the role host of one instance."""
 
     def __init__(self, root):
-        self.layout = settings.Layout(root)
+        self.layout = settings.ServerDirectoryLayout(root)
         self.node = self.layout.nodes / "node"
         self.node.mkdir(parents=True)
         self.host = renewals.Channel(root, self.node)

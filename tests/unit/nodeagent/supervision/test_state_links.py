@@ -17,7 +17,7 @@ def start(state, role, identity):
 @pytest.fixture
 def layout(tmp_path):
     """The role db has been renamed to sales."""
-    result = settings.Layout(tmp_path)
+    result = settings.ServerDirectoryLayout(tmp_path)
     folder = start(result.state, "db", "db")
     (folder / "files" / "db").mkdir(parents=True)
     (folder / "data").write_text("receipts")
@@ -61,7 +61,7 @@ def test_server_clean_knows_a_renamed_role_by_both_names(layout, name):
 
 
 def test_a_role_that_an_earlier_release_has_renamed_gets_no_link_but_can_be_cleaned_by_its_name(tmp_path):
-    layout = settings.Layout(tmp_path)
+    layout = settings.ServerDirectoryLayout(tmp_path)
     (layout.state / "db" / "files" / "db").mkdir(parents=True)
     start(layout.state, "sales", "db")
     assert not (layout.state / "sales").exists()

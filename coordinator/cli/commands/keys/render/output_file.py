@@ -41,7 +41,7 @@ class OutputFile:
                     yield folder, path.name
                     return
                 target, owner = folder.read_link(path.name)
-                if any(map(safe_files.is_program_user, (owner, os.fstat(folder.descriptor).st_uid))):
+                if any(map(safe_files.is_less_privileged, (owner, os.fstat(folder.descriptor).st_uid))):
                     raise safe_files.UnsafePathError(f"{path} is a link that another user controls")
                 path = path.parent / target
         raise safe_files.UnsafePathError(f"{self._path} leads through too many links")

@@ -113,7 +113,7 @@ class Renderer:
     def _read_template(self) -> str:
         path = self._options.template
         try:
-            with safe_files.open_target(path.absolute(), None, safe_files.Links.READABLE) as file:
+            with safe_files.open_target(path.absolute(), None, safe_files.SymlinkPolicy.READABLE) as file:
                 text = decoding.document(file.read(limits.DOCUMENT_BYTES))
         except OSError as error:
             raise errors.UsageError(f"cannot read the template {path}: {redaction.reason(error)}") from error
