@@ -140,7 +140,7 @@ async def _enroll(ctx: context.RequestContext) -> list[authority.Identity]:
     for name in sorted(ctx.state.document.servers.keys() - {roster.MIC}):
         key = certificates.new_key()
         digest = certificates.key_digest(certificates.private_key(key).public_key())
-        records.append(enroll.admission(ctx, names.ServerName(name), digest))
+        records.append(enroll.new_membership_record(ctx, names.ServerName(name), digest))
         identities.append(authority.Identity(records[-1].server_id, ctx.deps.cluster, key, b"", b""))
     for start in range(0, len(records), AT_ONCE):
         async with ctx.write_lock:

@@ -557,43 +557,59 @@ BY_MODULE: dict[str, str] = {
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
         "SENDS_UNDER_WAY=SENDS_IN_FLIGHT SSO_CALLS_UNDER_WAY=SSO_CALLS_IN_FLIGHT"
     ),
-    "coordinator.mic.artifacts.catalogue": "Catalogue.depot=artifact_cache Catalogue.stored=stored_records of=from_context",
-    "coordinator.mic.artifacts.releases": "offered=get_install_release own=ensure_current_release",
-    "coordinator.mic.artifacts.site_access": "Users=ArtifactConsumers",
-    "coordinator.mic.artifacts.usage": "Use=RoleUsage",
-    "coordinator.mic.artifacts.verbs": "listed=list_artifacts",
-    "coordinator.mic.config.compatibility_mode": "settle=choose_mode",
-    "coordinator.mic.config.compiling": "checked=validate_with_limits judged=validate_files",
-    "coordinator.mic.config.document_source": (
-        "FoundError=FindingsError as_written_now=normalize_notation generated=prepare_generated "
-        "kept_revision=load_stored_revision prepared=prepare_document valid=require_valid"
+    "coordinator.mic.artifacts.catalogue": (
+        "Catalogue.depot=artifact_cache Catalogue.stored=stored_records attach=load_records of=from_context"
     ),
-    "coordinator.mic.config.kept_source": "joined=concatenate",
-    "coordinator.mic.config.known_versions": "lacking=servers_lacking older=outdated_servers",
+    "coordinator.mic.artifacts.pinning": "check=require_artifacts_stored",
+    "coordinator.mic.artifacts.releases": "index=read_release_index offered=get_install_release own=ensure_current_release",
+    "coordinator.mic.artifacts.site_access": "ArtifactConsumers.include=is_used_at_site Users=ArtifactConsumers allows=may_download",
+    "coordinator.mic.artifacts.uploads": "name_content=register_artifact_name",
+    "coordinator.mic.artifacts.usage": "Use=RoleUsage downloads=download_progress_by_site layout=references_by_server uses=role_usages",
+    "coordinator.mic.artifacts.verbs": "listed=list_artifacts",
+    "coordinator.mic.backup.export": "attach=enable_backups read=read_chunk",
+    "coordinator.mic.config.compatibility_mode": "of_system=with_system_mode_0_3 settle=choose_mode",
+    "coordinator.mic.config.compiling": "Workspace=CompilerCache checked=validate_with_limits judged=validate_files",
+    "coordinator.mic.config.document_source": (
+        "FoundError=FindingsError as_written_now=normalize_notation draft=draft_files "
+        "faults=to_api_faults generated=prepare_generated kept_revision=load_stored_revision "
+        "of_document=wrap_generated of_draft=load_draft of_revision=revalidate_revision "
+        "prepared=prepare_document read=parse_and_validate texts=stored_files valid=require_valid"
+    ),
+    "coordinator.mic.config.kept_source": (
+        "differ=contents_differ has_second_schema=uses_tiercast2_rules joined=concatenate "
+        "of_migration=migration_files of_revision=files_of_revision"
+    ),
+    "coordinator.mic.config.known_versions": (
+        "lacking=servers_lacking older=outdated_servers require=require_feature_support "
+        "warnings=outdated_offline_warnings"
+    ),
     "coordinator.mic.config.plan": (
         "absent=offline_servers beside=run_in_thread_if_large forget=clear_cache held=servers_by_revision "
-        "larger=larger_document live=live_documents once=compute_cached pause=yield_if_large "
-        "ranges=servers_by_oldest_revision"
+        "larger=larger_document live=live_documents members=store_members once=compute_cached "
+        "pause=yield_if_large ranges=servers_by_oldest_revision"
     ),
     "coordinator.mic.config.prepare_status": "LOOK_S=POLL_INTERVAL_S ask=poll_servers",
     "coordinator.mic.config.receiver_warnings": "of=for_document",
+    "coordinator.mic.config.recompiled": "warnings=rerendered_file_warnings",
     "coordinator.mic.config.returning": (
-        "LOOK_S=POLL_INTERVAL_S all_linked=are_all_connected concerns=may_resolve "
-        "present=reconnecting_servers returning=expected_servers waited=wait_for_reconnect"
+        "LOOK_S=POLL_INTERVAL_S all_linked=are_all_connected concerns=may_pass_after_reconnect "
+        "present=reconnecting_servers returning=expected_to_reconnect waited=wait_for_reconnect"
     ),
+    "coordinator.mic.config.revision_changes": "check_server=require_known_server of_revision=load_summary puts=store_operations",
     "coordinator.mic.config.revision_traces": (
         "begun=start_operation cause=trace_id_of ended=finish_operation reached_ms=time_to_ready_ms "
         "told=format_trace_id"
     ),
-    "coordinator.mic.config.running_system": "of=from_context",
-    "coordinator.mic.config.secret_pins": "pinned=pin_secrets",
+    "coordinator.mic.config.running_system": "Templates=TemplateCompatibility of=from_context",
+    "coordinator.mic.config.secret_pins": "pinned=pin_secrets root_warnings=root_access_warnings",
     "coordinator.mic.holds.freezes": "forbidden=rejection_reason indivisible=indivisible_changes reached=affected_by_site",
-    "coordinator.mic.holds.verbs": "LOOK_S=CHECK_INTERVAL_S listed=list_holds maintain=begin_maintenance",
+    "coordinator.mic.holds.verbs": "LOOK_S=CHECK_INTERVAL_S listed=list_holds maintain=begin_maintenance views=holds_in_force",
     "coordinator.mic.jobs.collector": "ASKED_AT_ONCE=MAX_POLLS_PER_TICK",
+    "coordinator.mic.jobs.history": "read=get_job_history",
     "coordinator.mic.jobs.listing": "described=describe_role listed=list_jobs",
     "coordinator.mic.jobs.receipts": "take_receipt=record_receipt take_reports=record_reports",
     "coordinator.mic.jobs.run_queue": "settle=remove_finished",
-    "coordinator.mic.jobs.servers": "known=cached_table placed=placed_jobs take=record_report",
+    "coordinator.mic.jobs.servers": "ack=last_server_ack known=cached_table placed=placed_jobs table=load_table take=record_report",
     "coordinator.mic.keyspace.ack_keys": "AckKeys.since=events_since",
     "coordinator.mic.keyspace.key_access": (
         "Rights.may_read=check_read Rights.may_write=check_write full=full_key given=decode_text "
@@ -606,47 +622,61 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.keyspace.write_lock": "WriteLock.alone=exclusive",
     "coordinator.mic.kv.leases": "listed=list_leases",
     "coordinator.mic.kv.operations": "bounded=check_leases_and_deletes",
-    "coordinator.mic.members.finish": "LOOK_S=CHECK_INTERVAL_S",
+    "coordinator.mic.members.finish": "LOOK_S=CHECK_INTERVAL_S finish=advance_cleanup",
     "coordinator.mic.members.prepare": (
-        "act=run_action decision=commit_operations fact=planner_facts followers=lagging_members "
-        "leaves=must_step_down left=retire_member order=send_copy_order ready=ready_move"
+        "act=run_action cancel=cancel_move decision=commit_operations fact=planner_facts "
+        "followers=lagging_members leaves=must_step_down left=retire_member order=send_copy_order "
+        "ready=ready_move record=move_in_progress"
     ),
     "coordinator.mic.migration.admin_endpoints": "Access=EndpointUsage fact=planner_facts followed=record_client_poll note=record_endpoint",
     "coordinator.mic.migration.free_ports": "fact=planner_facts",
-    "coordinator.mic.migration.merging": "merged=merge_change",
-    "coordinator.mic.migration.outdated": "told=describe_clients",
+    "coordinator.mic.migration.merging": "describes=source_matches_document merged=merge_change",
+    "coordinator.mic.migration.outdated": "told=describe_outdated_clients",
     "coordinator.mic.monitoring.rollout_trace": "ASKED_WITHIN_S=REQUEST_TIMEOUT_S Way=CriticalPath",
-    "coordinator.mic.outbox.backlogs": "of_removal=removal_warnings",
+    "coordinator.mic.outbox.backlogs": "fresh_warning=query_and_describe_backlog of_removal=removal_warnings",
     "coordinator.mic.passing_on": "LOOK_S=POLL_INTERVAL_S PassingOn=HandoverServer",
     "coordinator.mic.people.accounts": (
-        "check_reach=check_token_scopes domain_kept=resolve_domain domain_meant=resolve_managed_domain "
-        "drops=deletes followed=token_updates listed=list_accounts name_meant=validate_name "
-        "note_meant=validate_note proven=verify_password"
+        "account=safe_account_label check_added_rights=check_no_escalation check_reach=check_token_scopes "
+        "domain_kept=resolve_domain domain_meant=resolve_managed_domain drops=delete_operations "
+        "followed=token_updates listed=list_accounts name_meant=validate_name note_meant=validate_note "
+        "proven=verify_password puts=put_operations"
     ),
     "coordinator.mic.people.audit_query": "listed=list_entries",
     "coordinator.mic.people.domain_export": "take=import_domain",
-    "coordinator.mic.people.domains": "Kept=DomainContents kept=read_contents listed=list_domains",
+    "coordinator.mic.people.domains": (
+        "Kept=DomainContents attach=attach_entity detach=detach_entity kept=read_contents listed=list_domains"
+    ),
     "coordinator.mic.people.last_administrator": (
-        "firsts=bootstrap_tokens not_the_last=check_not_last somebody_enters=check_login_possible "
+        "firsts=bootstrap_tokens not_the_last=check_not_last_admin somebody_enters=check_login_possible "
         "still_enters=check_import"
     ),
+    "coordinator.mic.people.login": "claim=create_first_admin",
     "coordinator.mic.people.login_attempts": "recall=load",
-    "coordinator.mic.people.site_limits": "requested=parse_requested stored=to_stored",
-    "coordinator.mic.people.tokens": "Wanted=TokenOptions issued=issued_response listed=list_tokens made=build_token",
+    "coordinator.mic.people.site_limits": "check_rank=reject_limited_admin requested=parse_requested stored=to_stored suffix=format_suffix",
+    "coordinator.mic.people.tokens": "Wanted=TokenOptions issued=issued_response listed=list_tokens made=build_token ttl=validate_ttl",
+    "coordinator.mic.problems.notifying": "test=send_test_message",
+    "coordinator.mic.problems.of_sites": "SiteObservation.is_unresolved=should_stay_listed Survey=SiteObservation day=format_date",
     "coordinator.mic.problems.of_system": "found=find_problems",
     "coordinator.mic.problems.outbox": (
-        "Notice.is_news=is_update Outbox.delivered=record_delivery Outbox.failed=record_failure "
-        "Outbox.follow=update_notices"
+        "Notice.is_news=needs_sending Outbox=ReceiverOutbox ReceiverOutbox.delivered=record_delivery "
+        "ReceiverOutbox.failed=record_failure ReceiverOutbox.follow=update_notices"
     ),
-    "coordinator.mic.problems.register": "Register.listed=listed_problems",
+    "coordinator.mic.problems.register": "OpenProblemRegistry.listed=listed_problems Register=OpenProblemRegistry",
+    "coordinator.mic.problems.saving": "Records=PrefixRecordStore",
     "coordinator.mic.programs.active_roles": "ActiveRoles.turn=run_pass",
-    "coordinator.mic.programs.followers": "Followers.turn=send_updates LOOK_S=CHECK_INTERVAL_S",
+    "coordinator.mic.programs.followers": "Follower=ReferringServer Followers.turn=send_updates LOOK_S=CHECK_INTERVAL_S",
     "coordinator.mic.programs.live_groups": "LiveGroups.contests=standby_groups",
+    "coordinator.mic.programs.logs": "Followers=LogWaiterCount",
     "coordinator.mic.programs.role_lookup": "Place=RoleLocation",
+    "coordinator.mic.remote.audit_entries": "Results=PendingAuditResults write_start=audit_session_start",
     "coordinator.mic.remote.inputs": "accepted=input_status",
     "coordinator.mic.remote.pace": "Pace=PieceSizer",
-    "coordinator.mic.remote.sessions": "Group.attended=track_request Line=SiteChannel Session.has_news=has_updates",
+    "coordinator.mic.remote.sessions": (
+        "Group=SessionGroup Line=SiteChannel Session.has_news=has_updates "
+        "SessionGroup.attended=track_request Table=SessionTable"
+    ),
     "coordinator.mic.remote.transfer": "attend=run_session",
+    "coordinator.mic.remote.verbs": "read=read_sessions type_keys=send_keystrokes",
     "coordinator.mic.request.authentication": "Authenticator.known=authenticate Authenticator.refused=audit_refusal Reception=Authenticator",
     "coordinator.mic.request.context": (
         "RequestContext.act=dispatch_outputs RequestContext.compatible=is_mode_0_1 "
@@ -654,123 +684,219 @@ BY_MODULE: dict[str, str] = {
         "RequestContext.moves=mark_store_moved RequestContext.office=leadership "
         "RequestContext.publish_owed=publish_postponed RequestContext.settle=end_grace_period"
     ),
+    "coordinator.mic.request.copies": "check=reject_cloned_server",
+    "coordinator.mic.request.health": (
+        "has_revision=is_ack_current is_installed=has_ever_connected of_server=server_condition "
+        "scheduled_roles=roles_changed_by_awaited"
+    ),
     "coordinator.mic.request.idempotency": (
         "activation=earlier_activation keep_response=cache_response kept_response=cached_response "
         "preparation=earlier_preparation remembered=record_request reused=reused_key_error"
     ),
     "coordinator.mic.request.long_poll": "until_above=wait_until_above",
     "coordinator.mic.request.notifier": "Notifier.changed=wait_for_change Notifier.progressed=notify_progress",
+    "coordinator.mic.request.other_names": "hint=lookup_command_hint",
     "coordinator.mic.request.permissions": (
         "DOOR=JOIN_ENDPOINT Proven=SignedOperation least=minimum_rank over=accepted_connections "
         "proven=find_signed_operation"
     ),
     "coordinator.mic.request.rollout": (
-        "back=default_rollback_revision ended=has_unrecorded_end now=with_current_state "
-        "superseded=with_final_outcome"
+        "back=default_rollback_revision ended=is_finish_unrecorded now=with_current_state "
+        "parent=previous_revision superseded=with_final_outcome"
     ),
-    "coordinator.mic.request.server_requests": "ServerRequests.answered=on_response Shared=SharedRequest",
+    "coordinator.mic.request.server_requests": (
+        "Failure.is_unconfirmed=may_have_executed ServerRequests.answered=on_response Shared=SharedRequest"
+    ),
     "coordinator.mic.request.store_loss": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.mic.request.visibility": "serving=sites_serving within=sites_within",
     "coordinator.mic.restarts.handovers": "followers=follower_restarts",
     "coordinator.mic.restarts.pending": (
-        "Owed=OwedChange compacted=compact_changes encoded=encode_changes grouped=group_by_conditions "
-        "of=changes_of outstanding=drop_started owing=restarts_by_server runs=running_revision"
+        "Owed=PendingChange compacted=compact_changes encoded=encode_changes exists=has_pending_restarts "
+        "grouped=group_by_conditions of=changes_of outstanding=drop_started owing=restarts_by_server "
+        "runs=running_revision with_vanishing_windows=inline_removed_windows"
     ),
-    "coordinator.mic.restarts.projection": "Staged=StagedRevision",
-    "coordinator.mic.restarts.restart_status": "interrupted=interrupted_servers left_waiting=count_left_waiting scheduled=count_scheduled",
+    "coordinator.mic.restarts.projection": (
+        "Instructions=TargetInterpreter Projection=RestartPredictor "
+        "Restart.asks_programs=can_programs_postpone Staged=StagedRevision "
+        "TargetInterpreter.timing_of=simulate_timing in_first_step=mark_as_first_step "
+        "in_step=later_step_restarts programs_of=program_effects_by_server"
+    ),
+    "coordinator.mic.restarts.restart_status": (
+        "interrupted=interrupted_servers left_waiting=count_waiting_on_others "
+        "of_server=describe_for_server of_servers=describe_for_site "
+        "only_windows_remain=all_wait_for_windows scheduled=count_scheduled"
+    ),
     "coordinator.mic.rollout.actions.controller": "carry_out=commit_decision",
-    "coordinator.mic.rollout.actions.engine": "pass_rollout=overtake_rollout way_to=plan_migration",
-    "coordinator.mic.rollout.actions.transaction": "Transaction.change_window=change_restart_policy Transaction.set_window=set_restart_policy",
-    "coordinator.mic.rollout.planning.conditions": (
-        "activated=restart_policy_for_activation opened=without_windows prepared=restart_policy_for_prepare"
+    "coordinator.mic.rollout.actions.engine": (
+        "activate_alone=activate_without_rollout exempt=exempt_from_keep open_window=bypass_windows "
+        "pass_rollout=overtake_rollout way_to=plan_migration"
     ),
-    "coordinator.mic.rollout.planning.replicas": "announced=announced_last_replicas census=list_replicas down=unready_roles",
-    "coordinator.mic.rollout.planning.restart_queue": "remark=replica_note updated=update_restart_policy",
-    "coordinator.mic.rollout.planning.strategy": "affected=affected_servers",
-    "coordinator.mic.rollout.planning.windows": "awaited=awaited_window left_over=servers_still_waiting promoted=promoted_servers",
+    "coordinator.mic.rollout.actions.transaction": (
+        "Revision=NewRevision Transaction.announce=add_event "
+        "Transaction.change_window=change_restart_policy Transaction.delay_restarts=update_restart_delays "
+        "Transaction.release_newer_sites=unprotect_newer_sites Transaction.retarget=sign_new_target "
+        "Transaction.set_window=set_restart_policy Transaction.summarise=update_legacy_summaries"
+    ),
+    "coordinator.mic.rollout.planning.conditions": (
+        "activated=restart_policy_for_activation kind_of=restart_kind_of opened=without_windows "
+        "prepared=restart_policy_for_prepare"
+    ),
+    "coordinator.mic.rollout.planning.guards": "check=run_all conflict=rollout_conflict_error warnings=run_as_warnings",
+    "coordinator.mic.rollout.planning.observation": "is_released=is_released_to_server needs_checks=needs_server_checks",
+    "coordinator.mic.rollout.planning.replicas": (
+        "announced=keep_breaches_of_change budget=restart_budget census=list_replicas down=unready_roles "
+        "last_replicas=servers_breaching_keep with_announced=with_keep_breaches"
+    ),
+    "coordinator.mic.rollout.planning.restart_queue": "remark=describe_replica_wait updated=update_restart_policy",
+    "coordinator.mic.rollout.planning.strategy": "affected=affected_servers rollout_id=new_rollout_id",
+    "coordinator.mic.rollout.planning.windows": (
+        "awaited=awaited_window check=check_can_wait is_scheduled=only_waits_for_windows "
+        "left_over=servers_still_waiting promoted=promoted_servers refusal=not_gradual_error"
+    ),
     "coordinator.mic.rollout.planning.withdrawn_changes": "by=undone_conditions restored=restore_conditions",
     "coordinator.mic.rollout.reports.forecast": "of=predict_restarts",
     "coordinator.mic.rollout.reports.forecast_notes": "of=for_restarts",
     "coordinator.mic.rollout.reports.views": (
         "look=poll_rollout look_at_migration=poll_migration look_at_prepared=describe_prepared "
-        "selected=select_rollout"
+        "selected=select_rollout view=describe_rollout"
     ),
-    "coordinator.mic.rollout.rules.cohorts": "early=encode_early_servers",
+    "coordinator.mic.rollout.rules.cohorts": (
+        "Layout=StageLayout Member=AffectedServer divide=assign_to_stages "
+        "divide_upgrade=assign_upgrade_stages early=encode_early_servers fits=fits_in_target"
+    ),
     "coordinator.mic.rollout.rules.decide": "early=encode_early_servers",
-    "coordinator.mic.rollout.rules.recovered_limits": "window=restart_policy_of with_way_back=with_return_conditions",
-    "coordinator.mic.rollout.starting": "Built=BuiltChange",
-    "coordinator.mic.rollout.tracks.overtaking": "passes=overtakes separated=separate_from_rollout",
-    "coordinator.mic.rollout.tracks.request": "RuledOutError=RuleViolationError",
-    "coordinator.mic.secrets.delivery": "release=payload_for_server",
+    "coordinator.mic.rollout.rules.policy": "warnings=unused_setting_warnings",
+    "coordinator.mic.rollout.rules.recovered_limits": (
+        "all_holds=recovered_holds freezes=freezes_in_target window=reissued_restart_policy "
+        "with_way_back=with_return_conditions"
+    ),
+    "coordinator.mic.rollout.starting": "Built=BuiltChange build=build_transaction",
+    "coordinator.mic.rollout.tracks.overtaking": (
+        "in_one_step=with_former_site_names passes=bypasses_running_rollout "
+        "separated=separate_from_rollout without_rollout=document_undoing_rollout"
+    ),
+    "coordinator.mic.rollout.tracks.request": "Proposal.repeats_running=repeats_staged_rollout RuledOutError=RuleViolationError",
+    "coordinator.mic.secrets.access": "check=check_may_change_secret check_overrides=check_may_override_rollout",
+    "coordinator.mic.secrets.delivery": "known_to=secrets_delivered_to release=payload_for_server",
+    "coordinator.mic.secrets.records": "payload=read_decrypted_payload",
     "coordinator.mic.secrets.revisions": "distributed=distributed_documents live=live_documents",
-    "coordinator.mic.secrets.upkeep": "encrypt_again=reencrypt",
+    "coordinator.mic.secrets.upkeep": "encrypt_again=reencrypt on_activation=last_used_version_writes",
     "coordinator.mic.secrets.usage": "listed=list_secrets",
-    "coordinator.mic.secrets.versions": "described=index_entry generated=generate_first",
-    "coordinator.mic.servers.admissions": "name_is_taken=name_taken_error signed=sign_all",
+    "coordinator.mic.secrets.versions": (
+        "Rotation=VersionToRollOut check_count=check_fits_transaction current_of=effective_version "
+        "described=index_entry generated=generate_first with_value=version_for_value"
+    ),
+    "coordinator.mic.servers.admissions": "name_is_taken=name_taken_error puts=put_operations signed=sign_all",
+    "coordinator.mic.servers.bundle_secrets": "collect=encrypt_secrets_for_servers",
     "coordinator.mic.servers.bundles": "take_acks=record_acks",
-    "coordinator.mic.servers.enroll": "proven_key=verified_key requested=parse_csr",
-    "coordinator.mic.servers.join": "lines=list_tokens written=format_address",
-    "coordinator.mic.servers.rotate_keys": "Waited=LaggingServer publics=fetch_public_keys sign_anew=sign_with_current_key",
+    "coordinator.mic.servers.enroll": "admission=new_membership_record proven_key=verified_key requested=parse_csr",
+    "coordinator.mic.servers.join": "accept=name_unnamed_server lines=list_tokens written=format_address",
+    "coordinator.mic.servers.revoke": "puts=put_operations trust=sign_trust_bundle",
+    "coordinator.mic.servers.rotate_keys": (
+        "Progress=RotationProgress Waited=LaggingServer publics=fetch_public_keys "
+        "rotate_keys=rotate_signing_key sign_anew=sign_with_current_key"
+    ),
     "coordinator.mic.servers.unplaced": "away_s=offline_s place=describe_connection",
     "coordinator.mic.servers.ws_certificate": "Wanted=CertificateRequest",
     "coordinator.mic.service": (
         "Mic.answered=handle_request Mic.fallen=step_down_reason Mic.on_behalf=run_authorized "
         "RETIRE_LOOK_S=RETIRE_CHECK_S SETTLE_LOOK_S=SETTLE_POLL_S"
     ),
+    "coordinator.mic.sso.access": "missing_secret=missing_secret_error provider=connect_to_provider",
+    "coordinator.mic.sso.identities": "is_complete=has_required_claims",
+    "coordinator.mic.sso.login": "offer=get_login_offer",
+    "coordinator.mic.sso.provider": "Provider.login_page=login_page_url",
     "coordinator.mic.sso.settings": "required=require_settings",
+    "coordinator.mic.sso.tickets": "Pending=PendingLogin",
     "coordinator.mic.sso.transport": "unavailable=unavailable_error",
     "coordinator.mic.startup": "Memory=LocalState",
     "coordinator.mic.state.audit_log": "Index.displaced=displaced_by Index.written=record_write",
-    "coordinator.mic.state.bootstrap": "First=FirstServer",
-    "coordinator.mic.state.chunks": "joined=join",
+    "coordinator.mic.state.bootstrap": "First=FirstServer content=verify_seed first_objects=create_signed_seed",
+    "coordinator.mic.state.chunks": "joined=join split=chunk_write_operations",
     "coordinator.mic.state.consistency_check": "Inspected=CheckResult",
     "coordinator.mic.state.event_log": "Book=JournalState Journal.look=record_snapshot Look=Snapshot",
-    "coordinator.mic.state.failover": "Board=FailoverState Pending=PendingSwitchover",
-    "coordinator.mic.state.high_water_mark": "Sound=UpToDate judge=evaluate_store outdated=outdated_mark refuse=recovery_error",
-    "coordinator.mic.state.holds": "maintained=servers_in_maintenance over=maintenance_of renamed=rename_sites told=format_hold",
+    "coordinator.mic.state.failover": (
+        "Board=FailoverState FailoverState.dependent_groups=coordinator_dependent_groups "
+        "Pending=PendingSwitchover"
+    ),
+    "coordinator.mic.state.high_water_mark": (
+        "Sound=UpToDate Staging=StagingDisk judge=evaluate_store outdated=outdated_mark refuse=recovery_error"
+    ),
+    "coordinator.mic.state.holds": (
+        "for_target=freezes_for_target in_force=unexpired_holds maintained=servers_in_maintenance "
+        "over=maintenance_of renamed=rename_sites told=format_hold"
+    ),
     "coordinator.mic.state.job_history": "merged=merge_runs past=to_past_run",
     "coordinator.mic.state.job_table": (
-        "Queued=QueuedRequest Table.asking=record_poll Table.expect=schedule_early_poll "
-        "Table.failed=failed_jobs Table.news=pending_events Table.take=record_report"
+        "JobReportTable.asking=record_poll JobReportTable.expect=schedule_early_poll "
+        "JobReportTable.failed=failed_jobs JobReportTable.news=pending_events "
+        "JobReportTable.request_for=next_report_request JobReportTable.take=record_report "
+        "Queued=QueuedRequest Table=JobReportTable"
     ),
     "coordinator.mic.state.join_tokens": "Join=JoinToken pruned=prune_operations",
     "coordinator.mic.state.kept_events": (
         "Log.expired=expired_batches Log.look=events_for_snapshot Log.take=add_batch "
         "Log.unwell=unconverged_servers"
     ),
-    "coordinator.mic.state.keys": "TRIAL=UNCONFIRMED",
-    "coordinator.mic.state.leadership": "Leadership.take=acquire Means=LeadershipEnv Office=Leadership replaced=deposed_error",
-    "coordinator.mic.state.machine_table": "Table.asked=record_poll Table.of=reading_of Table.take=record_response",
+    "coordinator.mic.state.keys": (
+        "TRIAL=UNCONFIRMED body=document_body_prefix changes=change_summary_prefix events=event_batch_key "
+        "record=revision_record_key sealed=encrypted_ca_keys_key seen=last_seen_key"
+    ),
+    "coordinator.mic.state.leadership": (
+        "HeldError=LeadershipHeldError Leadership.take=acquire Means=LeadershipEnv Office=Leadership "
+        "holder=other_leader_id name_of=server_display_name replaced=deposed_error"
+    ),
+    "coordinator.mic.state.machine_table": (
+        "MachineFactsTable.asked=record_poll MachineFactsTable.of=reading_of "
+        "MachineFactsTable.take=record_response Table=MachineFactsTable"
+    ),
     "coordinator.mic.state.membership": (
         "LastAsked=TargetsCache TargetsCache.of=get asked=target_servers enrolled=is_enrolled "
-        "expelled=mark_expelled numbered=assign_serials parked=mark_parked readmitted=restore_record "
+        "expelled=mark_expelled is_successor=received_name_after numbered=assign_serials "
+        "parked=mark_parked placeholder=placeholder_id readmitted=restore_record "
         "replaced=replaced_servers seated=updates_on_activation unnamed=provisional_name"
     ),
     "coordinator.mic.state.migrations": "Documents.named_in=update_record",
     "coordinator.mic.state.moves": (
-        "Copies.answer_knocks=accept_probes Copies.taking=progress_of Move.begun=has_begun "
-        "Move.seats=new_members"
+        "Copies.answer_knocks=accept_probes Copies.taking=progress_of Move=StoreMove "
+        "Progress=CopyProgress StoreMove.begun=has_begun StoreMove.seats=new_members"
     ),
     "coordinator.mic.state.prepare_answers": "Looks=PrepareResponses PrepareResponses.of=select_revision",
-    "coordinator.mic.state.records": "TRIAL=UNCONFIRMED Trial=UnconfirmedRevision Tried=LoginAttempts",
-    "coordinator.mic.state.rollout_progress": "Progress.replica_remarks=replica_notes",
-    "coordinator.mic.state.rollout_record": "aborted=mark_aborted advanced=advance_step",
-    "coordinator.mic.state.rollout_summaries": "from_trial=from_unconfirmed imported=rebuild_record updated=update_from_record",
+    "coordinator.mic.state.records": (
+        "Holder=ActiveInstance Migration=LegacyMigration SiteSeen=LastKnownSiteState "
+        "Staged=LegacyStagedRollout TRIAL=UNCONFIRMED Trial=UnconfirmedRevision Tried=LoginAttempts"
+    ),
+    "coordinator.mic.state.rollout_progress": "Progress.replica_remarks=replica_notes Waiting=WaitReason",
+    "coordinator.mic.state.rollout_record": (
+        "Origin=PolicyValueSource aborted=mark_aborted advanced=advance_step "
+        "has_arrived=is_final_document_active"
+    ),
+    "coordinator.mic.state.rollout_summaries": (
+        "Summaries=LegacySummaries from_trial=from_unconfirmed imported=rebuild_record "
+        "updated=update_from_record"
+    ),
     "coordinator.mic.state.secret_index": "Secret.pinned=version_by_pin",
     "coordinator.mic.state.server_counts": "Totals.due=due_servers Totals.missed=record_miss Totals.take=record_counts",
-    "coordinator.mic.state.state": "expanded=expand_document unloaded=from_content",
-    "coordinator.mic.state.takeover": "until_change=wait_for_change",
-    "coordinator.mic.views.events": "LOOK_S=POLL_INTERVAL_S differ=diff_documents",
-    "coordinator.mic.views.histories": "asked=fetch",
+    "coordinator.mic.state.state": (
+        "expanded=expand_document forget_unused=delete_withdrawn_revisions prune=prune_old_revisions "
+        "unloaded=from_content"
+    ),
+    "coordinator.mic.state.takeover": "until_change=wait_for_lease_change",
+    "coordinator.mic.upgrades.downgrade": "check=find_obstacles",
+    "coordinator.mic.views.events": "LOOK_S=POLL_INTERVAL_S differ=diff_documents events=wait_for_events observe=take_snapshot",
+    "coordinator.mic.views.histories": "asked=fetch_exit_history brief=summarize_history",
     "coordinator.mic.views.last_known_roles": "of=for_server",
     "coordinator.mic.views.last_seen": (
         "Places=ServersBySite Watcher.has_news=has_changes picture=take_snapshot remembered=load_states "
         "rest_s=save_delay_s"
     ),
-    "coordinator.mic.views.past_events": "past=list_events",
-    "coordinator.mic.views.placement_index": "Laid=ServerLayout of=all_servers on=for_server",
+    "coordinator.mic.views.past_events": "log=load_event_log past=list_events",
+    "coordinator.mic.views.placement_index": "Laid=ServerLayout of=all_servers on=for_server update=refresh_index",
     "coordinator.mic.views.site_details": "of=for_sites",
-    "coordinator.mic.views.status": "good=is_good",
+    "coordinator.mic.views.status": (
+        "blocking=blocking_server_view confirmation=confirmation_view good=is_converged_without_warning "
+        "view=rollout_view"
+    ),
     "coordinator.propagation.bundles": "is_taken=is_processed",
     "coordinator.propagation.child.freshness": "Freshness.heard=on_heartbeat",
     "coordinator.propagation.child.handshake": "Dialled=DialledPeer Me=ChildIdentity mistrust=rejection_reason",

@@ -173,7 +173,9 @@ async def running_mic(active: model.Document) -> AsyncIterator[Stand]:
     """Start a coordinator that has this document as its active revision."""
     issuer = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)
-    first = bootstrap.first_objects(issuer, bootstrap.FirstServer(FIRST, C1), active, token, CLOCK.wall())
+    first = bootstrap.create_signed_seed(
+        issuer, bootstrap.FirstServer(FIRST, C1), active, token, CLOCK.wall()
+    )
     deps = context.Dependencies(CLUSTER, FIRST, C1, issuer, role_types.load, CLOCK, RANDOM)
     remembered = startup.LocalState(high_water_mark.HighWater(Disk()), first, None)
     opened = await startup.open_mic(deps, memory.MemoryStore(CLOCK), remembered)

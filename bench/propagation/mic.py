@@ -169,15 +169,15 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         records={**current.records, version.revision: record},
         rollouts={**current.rollouts, rollout_id: rollout},
     )
-    pruned, after = state.prune(after, frozenset())
+    pruned, after = state.prune_old_revisions(after, frozenset())
     ctx.rollout_progress.activated_at[rollout_id] = ctx.clock.monotonic()
     operations = (
-        *chunks.split(keys.body(digest), body),
-        commands.put(keys.record(version.revision), _raw(content.record)),
+        *chunks.chunk_write_operations(keys.document_body_prefix(digest), body),
+        commands.put(keys.revision_record_key(version.revision), _raw(content.record)),
         commands.put(keys.TARGET, _raw(content.target)),
         commands.put(keys.rollout(rollout_id), records.encode(rollout)),
         *pruned,
-        *revision_changes.puts(version.revision, _CHANGES),
+        *revision_changes.store_operations(version.revision, _CHANGES),
         revision_traces.start_operation(
             version.revision, _CALLER, ctx.rollout_progress.activated_at[rollout_id]
         ),

@@ -107,7 +107,7 @@ def make(*, sites: int, agents: int, tls: bool, wall: float, token: tokens.Token
     document = initial_document.basic_document(
         server=MIC, address=ADDRESS, site=_CENTRE, master_domain="bench", fqdn="bench.invalid"
     )
-    seed = bootstrap.first_objects(keys, bootstrap.FirstServer(MIC_ID, MIC), document, token, wall)
+    seed = bootstrap.create_signed_seed(keys, bootstrap.FirstServer(MIC_ID, MIC), document, token, wall)
     return Roster(keys, seed, sites, agents, tls)
 
 

@@ -171,7 +171,7 @@ def next_restarts(
 ) -> Iterator[str]:
     """Yield the lines that say when each site restarts next. An empty string in `windows` stands for no window."""
     wall, by_time = ctx.clock.wall(), dict[tuple[float, str], set[str]]()
-    thaws = {hold.site: hold.until for hold in holds.in_force(ctx.state.holds, wall, holds.FREEZE)}
+    thaws = {hold.site: hold.until for hold in holds.unexpired_holds(ctx.state.holds, wall, holds.FREEZE)}
     for site, period in ((site, period) for site, periods in windows.items() for period in periods):
         known = document if site in document.sites else ctx.state.document
         zone, earliest = rollout_settings.timezone(known, site), max(wall, thaws.get(site, wall))

@@ -47,12 +47,12 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
     """Load the store and return a coordinator that is the leader. If the store needs recovery, return a coordinator
     that serves read-only instead.
 
-    Raises `HeldError` if another coordinator is the leader, `NoSpaceError` if the disk cannot be written,
+    Raises `LeadershipHeldError` if another coordinator is the leader, `NoSpaceError` if the disk cannot be written,
     `DamagedError` or `SignatureError` if the store's content is invalid, `DeposedError` if the leadership is lost
     during the start, or any error of the store.
     """
     stored_state = await state.load(store, means.cluster)
-    first = None if memory.seed is None else bootstrap.content(memory.seed, means.cluster)
+    first = None if memory.seed is None else bootstrap.verify_seed(memory.seed, means.cluster)
     verdict = high_water_mark.evaluate_store(
         None if stored_state is None else stored_state.content, memory.mark, memory.ledger, first
     )
@@ -65,7 +65,7 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
         if isinstance(verdict, high_water_mark.TakeSeed):
             assert memory.seed is not None
             assert first is not None
-            await _write_seed(leader, memory.seed, first, means.clock.wall())
+            await _write_first_revision(leader, memory.seed, first, means.clock.wall())
             _LOG.info("seed taken", version=str(first.version))
         stored_state = await state.load(
             store, means.cluster
@@ -73,17 +73,17 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
         assert stored_state is not None
         await _record_high_water_mark(memory.mark, stored_state.content, leader)
         ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
-        _check_key(ctx)
+        _check_signing_key_trusted(ctx)
         await compatibility_mode.choose_mode(ctx)
         await login_attempts.load(ctx)
         await merging.adopt_older_changes(ctx)
-        await _serve_previous(ctx)
+        await _cache_previous_documents(ctx)
     await _renew_lease(leader)
     _LOG.info("in office", term=leader.term, version=str(stored_state.version))
     return service.Mic(ctx)
 
 
-async def _serve_previous(ctx: context.RequestContext) -> None:
+async def _cache_previous_documents(ctx: context.RequestContext) -> None:
     """Load the earlier documents that the target names into the cache. Servers need such a document to revert an
     unconfirmed revision or to start an urgent fix, and will request it if they lack it.
     """
@@ -124,7 +124,7 @@ async def _renew_lease(leader: leadership.Leadership) -> None:
             await leader.renew()  # the running coordinator tries again
 
 
-def _check_key(ctx: context.RequestContext) -> None:
+def _check_signing_key_trusted(ctx: context.RequestContext) -> None:
     """Raise `IdentityError` if the servers would not trust this server's signing key."""
     body = ctx.state.content.trust.content
     if ctx.signer.key_id not in {key.id for key in body.keys}.difference(body.retired):
@@ -151,7 +151,7 @@ def _open_read_only(
     ):
         stored_state = state.from_content(known, memory.ledger_body)
     if stored_state is None and memory.seed is not None:
-        content = bootstrap.content(memory.seed, deps.cluster)
+        content = bootstrap.verify_seed(memory.seed, deps.cluster)
         stored_state = state.from_content(mirror.Content(content.trust), None)
     if stored_state is None:
         raise errors.NeedsRecoveryError(reason, hint="recover the store with `tiercast store recover`")
@@ -160,7 +160,7 @@ def _open_read_only(
     return service.Mic(ctx)
 
 
-async def _write_seed(
+async def _write_first_revision(
     leader: leadership.Leadership, first: bootstrap.Seed, content: mirror.Content, wall: float
 ) -> None:
     """Write the first revision in one transaction, unless the store already has one."""
@@ -182,10 +182,10 @@ async def _write_seed(
     puts = [
         commands.put(keys.TARGET, first.target),
         commands.put(keys.TRUST, first.trust),
-        commands.put(keys.record(record.revision), first.record),
+        commands.put(keys.revision_record_key(record.revision), first.record),
         commands.put(first.token.key, records.encode(first.token)),
         commands.put(keys.rollout(rollout.id), records.encode(rollout)),
-        *chunks.split(keys.body(content.digest), first.body),
+        *chunks.chunk_write_operations(keys.document_body_prefix(content.digest), first.body),
     ]
     puts += [
         commands.put(keys.admission(server), admission.raw)

@@ -39,7 +39,7 @@ async def load_newest(
     server's directory was restored from a backup. The `leadership` module then decides whether the local keys are
     still valid. Store errors are propagated.
     """
-    item = await store.get(keys.sealed(identity.server_id))
+    item = await store.get(keys.encrypted_ca_keys_key(identity.server_id))
     if item is None:
         return held
     try:
@@ -77,7 +77,7 @@ async def refresh_pinned_keys(here: server_state.ServerState, store: port.Store)
 
 async def start_rotation(
     ctx: context.RequestContext, what: str, store: port.Store, identity: authority.Identity
-) -> rotate_keys.Progress:
+) -> rotate_keys.RotationProgress:
     """Start a rotation of the CA (`what` is `rotate-ca`) or of the signing key (`rotate-keys`), and return the
     rotation's progress. If `what` is `rotation`, start nothing and only return the progress.
     """
@@ -90,6 +90,6 @@ async def start_rotation(
     coordinator_names = (parent.server for parent in topology.services(ctx.state.expanded, core_params.MIC))
     members += [admissions[name].server_id for name in coordinator_names if name in admissions]
     publics = await rotate_keys.fetch_public_keys(ctx, members, certificates.public_pem(identity.key_pem))
-    act = rotate_keys.rotate_ca if what == "rotate-ca" else rotate_keys.rotate_keys
+    act = rotate_keys.rotate_ca if what == "rotate-ca" else rotate_keys.rotate_signing_key
     await act(ctx, publics, caller)
     return rotate_keys.progress(ctx)

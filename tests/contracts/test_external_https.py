@@ -22,7 +22,7 @@ TCP_ESTABLISHED = 1
 async def test_a_cancelled_or_finished_request_closes_its_connection_although_the_service_hangs(sent):
     authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(tls)
-    route = https.Route(authority.cert_pem.bytes().decode())
+    route = https.ConnectionOptions(authority.cert_pem.bytes().decode())
 
     def respond_and_hang():
         connection = sockets.enter_context(tls.wrap_socket(listener.accept()[0], server_side=True))

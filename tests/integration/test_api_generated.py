@@ -91,7 +91,9 @@ async def serving() -> AsyncIterator[Running]:
     world = mic_world.World()
     async with world.running() as (served, _), anyio.TemporaryDirectory() as folder:
         root = pathlib.Path(folder)
-        await export.attach(served.ctx, export.Source(disk.DirectoryDisk(root), root / "backups", snapshot))
+        await export.enable_backups(
+            served.ctx, export.Source(disk.DirectoryDisk(root), root / "backups", snapshot)
+        )
         app = server.application(Link(served), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
         runner = await server.serve(app, "127.0.0.1", 0, None)
         try:

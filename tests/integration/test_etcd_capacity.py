@@ -84,7 +84,7 @@ async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_whe
     with etcd_with_quota(tmp_path, 8 * MIB) as cluster:
         first = cluster.ask("e0", "/v3/kv/put", key=b"/other", value=b"1")["header"]["revision"]
         async with coordinator_on(cluster) as (world, served):
-            await export.attach(
+            await export.enable_backups(
                 served.ctx, export.Source(world.disk, tmp_path / "backups", world.store.snapshot)
             )
             seen = []

@@ -111,9 +111,9 @@ def _store_keys() -> dict[str, Any]:
         if isinstance(one, bytes)
     ]
     made = (
-        state_keys.record(7), state_keys.body("digest"), state_keys.admission(SERVER), state_keys.rollout(names.RolloutId("rollout")),
-        state_keys.seen("site"), state_keys.seen(""), state_keys.document(7), state_keys.draft("draft"), state_keys.draft_text("draft"),
-        state_keys.draft_body("draft"), state_keys.kv_lease(7), state_keys.kv_request("digest"), state_keys.member(SERVER), state_keys.sealed(SERVER),
+        state_keys.revision_record_key(7), state_keys.document_body_prefix("digest"), state_keys.admission(SERVER), state_keys.rollout(names.RolloutId("rollout")),
+        state_keys.last_seen_key("site"), state_keys.last_seen_key(""), state_keys.document(7), state_keys.draft("draft"), state_keys.draft_text("draft"),
+        state_keys.draft_body("draft"), state_keys.kv_lease(7), state_keys.kv_request("digest"), state_keys.member(SERVER), state_keys.encrypted_ca_keys_key(SERVER),
         state_keys.audit(7), accounts.person_key("domain", "name"), accounts.token_key("id"), accounts.entities_prefix("domain"),
     )  # fmt: skip
     return {
@@ -197,7 +197,7 @@ def random() -> dict[str, bytes]:
         + issuer.ca_pem,
         "body": encoding.encode(BODY * 99, None),
         "body delta": encoding.encode(BODY + b"more", BODY),
-        "store pieces": b"".join(one.value for one in chunks.split(b"", BODY)),
+        "store pieces": b"".join(one.value for one in chunks.chunk_write_operations(b"", BODY)),
     }
 
 

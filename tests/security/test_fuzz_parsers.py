@@ -251,7 +251,7 @@ def test_bombs_are_findings_within_moments(data: bytes) -> None:
 @given(
     garbage(
         bootstrap.encode(
-            bootstrap.first_objects(
+            bootstrap.create_signed_seed(
                 MADE.authority,
                 bootstrap.FirstServer(cluster.sid("c1"), names.ServerName("c1")),
                 cluster.document(),
@@ -263,4 +263,4 @@ def test_bombs_are_findings_within_moments(data: bytes) -> None:
 )
 def test_a_seed_is_read_or_damaged(data: bytes) -> None:
     with contextlib.suppress(errors.DamagedError, errors.SignatureError):
-        bootstrap.content(bootstrap.decode(data), cluster.CLUSTER)
+        bootstrap.verify_seed(bootstrap.decode(data), cluster.CLUSTER)

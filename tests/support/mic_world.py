@@ -108,7 +108,7 @@ class Store(memory.MemoryStore):
         held = await self.get(keys.TARGET)
         if held is not None:
             target = objects.decode_target(signing.decode_envelope(held.value).payload)
-            record = await self.get(keys.record(target.active.revision))
+            record = await self.get(keys.revision_record_key(target.active.revision))
             assert record is not None
             assert target.record == hashlib.sha256(record.value).digest()
 
@@ -218,7 +218,7 @@ class World:
         self.store = Store(self.clock)
         self.authority = authority.create_authority(CLUSTER, self.clock.wall())
         self.token = tokens.new_token(self.random)
-        self.seed: bootstrap.Seed | None = bootstrap.first_objects(
+        self.seed: bootstrap.Seed | None = bootstrap.create_signed_seed(
             self.authority,
             bootstrap.FirstServer(FIRST, C1),
             document or basic(),

@@ -109,7 +109,7 @@ def _migrate_record(record: Record) -> Record:
     return msgspec.structs.replace(record, is_release=release.is_name(record.name))
 
 
-async def attach(ctx: context.RequestContext, content: artifact_cache.ArtifactCache) -> None:
+async def load_records(ctx: context.RequestContext, content: artifact_cache.ArtifactCache) -> None:
     """Load the artifact records into a coordinator that is about to serve requests."""
     from_context(ctx).records, from_context(ctx).attached = await read(ctx.store), content
 

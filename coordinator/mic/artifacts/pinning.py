@@ -22,7 +22,7 @@ async def resolve(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> document_source.Prepared:
     """Return the document with a digest added to each reference to a known artifact. References to unknown
-    artifacts are left for `check` to report.
+    artifacts are left for `require_artifacts_stored` to report.
     """
     if not artifact_references.may_be_in(document.body):
         return document
@@ -37,7 +37,7 @@ async def resolve(
     return await anyio.to_thread.run_sync(pin)
 
 
-def check(ctx: context.RequestContext, document: document_source.Prepared) -> None:
+def require_artifacts_stored(ctx: context.RequestContext, document: document_source.Prepared) -> None:
     """Raise `NotFoundError` or `RefusedError` unless every artifact that a role uses is stored and has the digest
     that the document specifies.
     """

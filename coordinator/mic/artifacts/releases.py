@@ -33,7 +33,7 @@ async def ensure_current_release(ctx: context.RequestContext, caller: context.Ca
         request = artifacts.Put(
             name=description.name, digest=manifest.digest(manifest.encode(source.entries))
         )
-        while (await uploads.name_content(ctx, caller, request)).state not in {
+        while (await uploads.register_artifact_name(ctx, caller, request)).state not in {
             artifacts.STORED,
             artifacts.MISSING,
         }:
@@ -60,7 +60,9 @@ async def get_install_release(
     return upgrades.Release(release_labels.version(reference), reference.name, reference.digest)
 
 
-async def index(ctx: context.RequestContext, reference: Reference) -> tuple[bytes, release.Description]:
+async def read_release_index(
+    ctx: context.RequestContext, reference: Reference
+) -> tuple[bytes, release.Description]:
     """Return the index of a stored release. Raises `NotFoundError` if this coordinator lacks the release, and
     `UsageError` if the artifact is not a release.
     """

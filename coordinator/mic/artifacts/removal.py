@@ -18,7 +18,7 @@ from coordinator.support import wording
 _PIN = re.compile(re.escape(artifact_references.PINNED.encode()) + rb"([0-9a-f]{64})")
 
 
-async def obstacles(ctx: context.RequestContext) -> dict[Reference, str]:
+async def unremovable_artifacts(ctx: context.RequestContext) -> dict[Reference, str]:
     """Return the artifacts that cannot be removed, each with the most important reason."""
     reasons: dict[Reference, str] = {}
     for revision, purpose in _needed_revisions(ctx):
@@ -28,14 +28,14 @@ async def obstacles(ctx: context.RequestContext) -> dict[Reference, str]:
         for reference in await anyio.to_thread.run_sync(artifact_references.first_users, document):
             reasons.setdefault(reference, "the migration in progress uses it")
     servers: dict[Reference, set[str]] = collections.defaultdict(set)
-    for use in await usage.uses(ctx):
+    for use in await usage.role_usages(ctx):
         for reference in use.runs:
             servers[reference].add(use.server)
     for reference, running in servers.items():
         reasons.setdefault(reference, f"it still runs on {wording.listing(sorted(running), 3)}")
     # A server that awaits its new machine has no ack.
-    for revision, waiting in pending.still_running(ctx).items():
-        layout, targets = await usage.layout(ctx, revision), ctx.convergence.targets
+    for revision, waiting in pending.earlier_running_revisions(ctx).items():
+        layout, targets = await usage.references_by_server(ctx, revision), ctx.convergence.targets
         for name in sorted(targets[server].name for server in waiting if server in targets):
             for reference in (one for used in layout.get(name, {}).values() for one in used):
                 reasons.setdefault(reference, f"{name} needs it until it has started the active revision")
@@ -44,7 +44,7 @@ async def obstacles(ctx: context.RequestContext) -> dict[Reference, str]:
 
 async def _needed_by(ctx: context.RequestContext, revision: int, subject: str) -> dict[Reference, str]:
     roles: dict[Reference, list[str]] = collections.defaultdict(list)
-    for by_role in (await usage.layout(ctx, revision)).values():
+    for by_role in (await usage.references_by_server(ctx, revision)).values():
         for role, used in by_role.items():
             for reference in used:
                 roles[reference].append(role)
@@ -85,5 +85,5 @@ async def unused_artifacts(ctx: context.RequestContext) -> tuple[str, ...]:
         for one in catalogue.from_context(ctx).stored_records
     ]
     newest_release = [reference for reference, is_release in stored if is_release][-1:]
-    needed = {*await obstacles(ctx), *newest_release, releases.find(ctx, program.VERSION)}
+    needed = {*await unremovable_artifacts(ctx), *newest_release, releases.find(ctx, program.VERSION)}
     return tuple(one.name for one, _ in stored if one not in needed and one.digest.encode() not in mentioned)

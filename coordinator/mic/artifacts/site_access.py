@@ -28,7 +28,7 @@ class ArtifactConsumers:
                     self._sites[reference.digest] |= _site_names(document, places[server])
                     self._servers[reference.digest].add(server)
 
-    def include(self, digest: str, active: model.Document, site: names.SiteName) -> bool:
+    def is_used_at_site(self, digest: str, active: model.Document, site: names.SiteName) -> bool:
         """Return whether the artifact is named for a site, or for a server that the active document places there."""
         if digest in self._releases or not _site_names(active, site).isdisjoint(self._sites.get(digest, ())):
             return True
@@ -45,7 +45,7 @@ class _Cache:
         self.by_digest: dict[names.Digest, ArtifactConsumers | None] = {}
 
 
-async def allows(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
+async def may_download(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
     """Return whether a site may download an artifact."""
     if any(one.is_release and one.digest == digest for one in catalogue.from_context(ctx).records.values()):
         return True
@@ -67,9 +67,9 @@ async def is_named(ctx: context.RequestContext, revision: int, site: names.SiteN
     if record.digest not in cache.by_digest:
         async with cache.lock:
             if record.digest not in cache.by_digest:
-                cache.by_digest[record.digest] = await _users(ctx, revision)
+                cache.by_digest[record.digest] = await _load_consumers(ctx, revision)
     users = cache.by_digest[record.digest]
-    return users is not None and users.include(digest, ctx.state.document, site)
+    return users is not None and users.is_used_at_site(digest, ctx.state.document, site)
 
 
 def is_active(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
@@ -85,7 +85,7 @@ def is_active(ctx: context.RequestContext, site: names.SiteName, digest: str) ->
     return any(reference.digest == digest for references in used for reference in references)
 
 
-async def _users(ctx: context.RequestContext, revision: int) -> ArtifactConsumers | None:
+async def _load_consumers(ctx: context.RequestContext, revision: int) -> ArtifactConsumers | None:
     body = await ctx.body(revision) or b""
     if not (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
         return None

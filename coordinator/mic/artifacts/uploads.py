@@ -85,7 +85,7 @@ async def put(
     ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
 ) -> artifacts.Stored:
     """Store uploaded content under its name. Raises `NotAllowedError` if the name is reserved for releases and the
-    caller may not upgrade Tiercast, and the errors of `name_content`.
+    caller may not upgrade Tiercast, and the errors of `register_artifact_name`.
     """
     is_reserved = release.FAMILY in {retention.unversioned_name(request.name), request.name.partition("/")[0]}
     if is_reserved and not permissions.allows(
@@ -95,10 +95,10 @@ async def put(
             f"the name {request.name[:140]} is reserved for releases of Tiercast, and storing one requires the right to upgrade",
             hint="choose another name, or use an administrator's token that has no scopes or the scope cfg",
         )
-    return await name_content(ctx, caller, request)
+    return await register_artifact_name(ctx, caller, request)
 
 
-async def name_content(
+async def register_artifact_name(
     ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
 ) -> artifacts.Stored:
     """Record the name of content, after the content has been verified and replicated. A release that is stored under

@@ -40,7 +40,7 @@ class RoleUsage(msgspec.Struct, frozen=True, gc=False):
     detail: str = ""
 
 
-class _Layouts:
+class _ReferenceCache:
     """Caches the artifact references of each document, keyed by the document's digest."""
 
     def __init__(self) -> None:
@@ -49,11 +49,11 @@ class _Layouts:
         """The application of each role that has artifacts, if the document has applications."""
 
 
-async def layout(ctx: context.RequestContext, revision: int) -> Layout:
+async def references_by_server(ctx: context.RequestContext, revision: int) -> Layout:
     """Return the artifacts that a revision refers to, by server and role. The result is empty if the revision has
     been pruned.
     """
-    record, layouts = ctx.state.records.get(revision), ctx.component(_Layouts)
+    record, layouts = ctx.state.records.get(revision), ctx.component(_ReferenceCache)
     if record is None:
         return {}
     if record.digest not in layouts.by_digest:
@@ -79,13 +79,13 @@ def _layout(document: model.Document) -> tuple[Layout, Mapping[names.RoleName, s
     return by_server, {role: applications.of_role(document, role) for role in listed}
 
 
-async def uses(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[RoleUsage]:
+async def role_usages(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[RoleUsage]:
     """Return all roles that run an artifact or should run one, or only those at `sites`."""
     if not catalogue.from_context(ctx).records and not artifact_references.may_be_in(ctx.state.body):
         return []
     view, active, result = (
         ctx.convergence,
-        await layout(ctx, ctx.state.version.revision),
+        await references_by_server(ctx, ctx.state.version.revision),
         list[RoleUsage](),
     )
     for entry, facts in [
@@ -104,23 +104,23 @@ async def uses(ctx: context.RequestContext, sites: Container[str] | None = None)
             found = await _of_server(
                 ctx, entry, dataclasses.replace(facts, ack=ack, before_stop=before), active
             )
-            result += (use for use in found if _belongs_to(ctx, use.role, part, facts.ack))
+            result += (use for use in found if _ack_describes_role(ctx, use.role, part, facts.ack))
     return result
 
 
 async def _of_server(
     ctx: context.RequestContext, entry: convergence.TargetServer, facts: convergence.Facts, active: Layout
 ) -> Iterator[RoleUsage]:
-    acked = (await layout(ctx, _running_revision(facts))).get(entry.name, {})
+    acked = (await references_by_server(ctx, _running_revision(facts))).get(entry.name, {})
     is_ahead = facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
     return _on_server(entry, facts, acked if is_ahead else active.get(entry.name, {}), acked)
 
 
-def _belongs_to(
+def _ack_describes_role(
     ctx: context.RequestContext, role: names.RoleName, part: messages.ApplicationAck, ack: messages.AckState
 ) -> bool:
     """Return whether this part of a server's ack describes a role."""
-    owner = ctx.component(_Layouts).owners.get(part.digest, {}).get(role, applications.DEFAULT)
+    owner = ctx.component(_ReferenceCache).owners.get(part.digest, {}).get(role, applications.DEFAULT)
     if role in ctx.state.document.roles:
         owner = applications.of_role(ctx.state.document, role)
     if part.applications:
@@ -191,7 +191,9 @@ is reported only for the artifact that is being replaced, and the role's remaini
 """
 
 
-def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> dict[str, str]:
+def download_progress_by_site(
+    ctx: context.RequestContext, servers: Iterable[names.ServerId]
+) -> dict[str, str]:
     """Return the progress of artifact downloads at each site, as one of the site's servers reports it. One server
     is enough, because all servers of a site wait for the same relay.
     """

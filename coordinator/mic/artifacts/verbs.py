@@ -21,7 +21,7 @@ async def list_artifacts(
     ctx: context.RequestContext, _caller: context.Caller, request: artifacts.ListArtifacts
 ) -> artifacts.Artifacts:
     unused = await removal.unused_artifacts(ctx) if request.find_unused else None
-    known, counts = catalogue.from_context(ctx), usage.versions(await usage.uses(ctx))
+    known, counts = catalogue.from_context(ctx), usage.versions(await usage.role_usages(ctx))
     return artifacts.Artifacts(
         tuple(known.view(one, sum(counts.get(one.name, {}).values())) for one in known.stored_records), unused
     )
@@ -34,7 +34,7 @@ async def status(
     if the artifact does not exist.
     """
     record = catalogue.from_context(ctx).find(request.name)
-    reference, uses = Reference(record.name, record.digest), await usage.uses(ctx)
+    reference, uses = Reference(record.name, record.digest), await usage.role_usages(ctx)
     running: dict[str, list[usage.RoleUsage]] = collections.defaultdict(list)
     for use in uses:
         if reference in use.runs:
@@ -45,7 +45,7 @@ async def status(
     }
     waiting: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     details: dict[str, str] = {}
-    for site, state, detail in sorted([*pending, *await _waiting_for_prepared(ctx, reference, counted)]):
+    for site, state, detail in sorted([*pending, *await _prepared_download_states(ctx, reference, counted)]):
         waiting[site][state] += 1
         details[site] = details.get(site) or detail
     sites = tuple(
@@ -70,7 +70,7 @@ def _pending(use: usage.RoleUsage) -> _Waiting:
     return use.site, use.state, ""
 
 
-async def _waiting_for_prepared(
+async def _prepared_download_states(
     ctx: context.RequestContext, reference: Reference, counted: set[tuple[str, str]]
 ) -> list[_Waiting]:
     """Return the download state of the roles that will use an artifact once the prepared revision is active. The
@@ -81,7 +81,7 @@ async def _waiting_for_prepared(
         return []
     roles = collections.Counter[str](
         server
-        for server, by_role in (await usage.layout(ctx, prepared.record.revision)).items()
+        for server, by_role in (await usage.references_by_server(ctx, prepared.record.revision)).items()
         for role, references in by_role.items()
         if reference in references and (server, role) not in counted
     )
@@ -144,7 +144,7 @@ async def remove(
     async with ctx.write_lock:
         ctx.require_writable()
         record = catalogue.from_context(ctx).find(request.name)
-        if reason := (await removal.obstacles(ctx)).get(Reference(record.name, record.digest)):
+        if reason := (await removal.unremovable_artifacts(ctx)).get(Reference(record.name, record.digest)):
             raise errors.RefusedError(
                 f"the artifact {record.name} is in use: {reason}",
                 hint=f"run `tiercast artifact status {record.name}` to see which sites run the artifact or are waiting for it",

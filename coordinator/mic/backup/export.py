@@ -93,7 +93,7 @@ class Backups:
                 self.end(backup_id)
 
 
-async def attach(ctx: context.RequestContext, source: Source) -> None:
+async def enable_backups(ctx: context.RequestContext, source: Source) -> None:
     """Enable backups on a coordinator that is about to serve requests."""
     state, stored = ctx.component(Backups), await ctx.store.get(keys.LAST_BACKUP)
     state.source = source
@@ -157,7 +157,9 @@ async def begin(
     )
 
 
-async def read(ctx: context.RequestContext, caller: context.Caller, request: backups.Read) -> backups.Chunk:
+async def read_chunk(
+    ctx: context.RequestContext, caller: context.Caller, request: backups.Read
+) -> backups.Chunk:
     """Return one chunk of the snapshot or of a packed artifact. Raises `NotFoundError` if the backup or the part
     does not exist, and `UsageError` if the offset or length is invalid.
     """
@@ -173,7 +175,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: bac
         if request.part == backups.SNAPSHOT:
             return await anyio.to_thread.run_sync(_read, backup.snapshot, request)
         if request.part == digest:
-            return await _read_whole(catalogue.from_context(ctx).artifact_cache, request)
+            return await _read_full_pack_chunk(catalogue.from_context(ctx).artifact_cache, request)
         return await _read_increment(ctx, backup, backup.increments / digest, request)
     except OSError as error:
         raise errors.NotFoundError(
@@ -182,7 +184,9 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: bac
         ) from error
 
 
-async def _read_whole(content: artifact_cache.ArtifactCache, request: backups.Read) -> backups.Chunk:
+async def _read_full_pack_chunk(
+    content: artifact_cache.ArtifactCache, request: backups.Read
+) -> backups.Chunk:
     path = content.store.pack(request.part)
     store.touch(path)  # an earlier reader may have retired the pack
     if (request.offset == 0 or not path.exists()) and not await content.wait_for_pack(
@@ -204,7 +208,7 @@ async def _read_increment(
     if backup.packing is None:
         backup.increments.mkdir(mode=0o700, exist_ok=True)
         backup.packing = catalogue.from_context(ctx).artifact_cache.start(
-            backup.increments, functools.partial(_pack, ctx, backup)
+            backup.increments, functools.partial(_write_increments, ctx, backup)
         )
     with anyio.move_on_after(uploads.ANSWER_S) as waiting:
         while not await anyio.Path(path).exists() and not await backup.packing.wait(POLL_S):
@@ -217,7 +221,7 @@ async def _read_increment(
     return chunk if chunk.size else backups.Chunk(backups.MISSING)
 
 
-async def _pack(ctx: context.RequestContext, backup: _Backup, _job: artifact_cache.Job) -> None:
+async def _write_increments(ctx: context.RequestContext, backup: _Backup, _job: artifact_cache.Job) -> None:
     task = worker.Task(
         "back up", "", series=tuple(backup.artifacts.items()), folder=os.fsencode(backup.increments)
     )

@@ -46,21 +46,23 @@ async def choose_mode(ctx: context.RequestContext) -> None:
     elif (
         published == compatibility.MODE_0_2
         and not target.compatible_0_2
-        and await _has_any(ctx.store, _OF_0_3)
+        and await _has_keys_under(ctx.store, _OF_0_3)
     ):
         mode = compatibility.OFF  # 0.3.0 has run, but has not replaced the last target of 0.2.0
     elif published is not None:
         mode = published
     else:  # 0.2.0 writes its first key only after some seconds, so this server's own files count as well
-        from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _has_any(ctx.store, _OF_0_2)
+        from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _has_keys_under(
+            ctx.store, _OF_0_2
+        )
         mode = compatibility.MODE if from_0_1 else compatibility.MODE_0_2
     is_unmarked = not target.second_schema and bool(await kept_source.last_source_revision(ctx))
     if is_unmarked and not mode and ctx.state.content.target.is_from_0_3 and await _has_file_templates(ctx):
         mode = compatibility.MODE_0_3
-    ctx.component(running_system.Templates).is_mode_0_3 = mode == compatibility.MODE_0_3
+    ctx.component(running_system.TemplateCompatibility).is_mode_0_3 = mode == compatibility.MODE_0_3
     stored_recent = await ctx.store.get(keys.RECENT_MODE)
     if stored_recent is None:
-        recent = await _first_recent_mode(ctx, published_recent)
+        recent = await _initial_recent_mode(ctx, published_recent)
     else:
         recent = compatibility.combined_recent_mode(stored_recent.value.decode(errors="replace"))
     is_published = (
@@ -72,14 +74,14 @@ async def choose_mode(ctx: context.RequestContext) -> None:
             await ctx.commit(_change(ctx, None, _Modes(mode, recent), marked))
 
 
-async def _first_recent_mode(ctx: context.RequestContext, published: str) -> str:
+async def _initial_recent_mode(ctx: context.RequestContext, published: str) -> str:
     """Return the recent mode that keeps the behaviour of the release that the system has run last."""
     entries = sorted(ctx.state.rollouts.values(), key=lambda entry: entry.version)
     # Release 0.6.0 kept one rule of 0.5.0 for the systems that had run it, and recorded that in the history.
     if recorded := [entry.implies_keep for entry in entries if entry.implies_keep is not None]:
         return compatibility.MODE_0_6 if recorded[-1] else compatibility.OFF
     # A release may have run without changing the target or the history, but it has stored the servers' acks.
-    fields = await _stored_ack_fields(ctx.store)
+    fields = await _max_stored_ack_fields(ctx.store)
     if fields == _ACK_FIELDS_OF_0_5 or (fields < _ACK_FIELDS_OF_0_5 and published == compatibility.MODE_0_5):
         return compatibility.MODE_0_5
     if published == compatibility.MODE_0_6 or any(entry.was_scheduled is not None for entry in entries):
@@ -87,32 +89,34 @@ async def _first_recent_mode(ctx: context.RequestContext, published: str) -> str
     return compatibility.OFF
 
 
-async def _stored_ack_fields(store: port.Store) -> int:
+async def _max_stored_ack_fields(store: port.Store) -> int:
     """Return the highest number of fields in a stored ack, which shows the newest release that has led the system."""
     sites = (msgspec.msgpack.decode(item.value)[0] for item in (await store.scan(keys.SEEN)).items)
     return max((len(seen[0] or ()) for servers in sites for seen in servers.values()), default=0)
 
 
 async def _has_file_templates(ctx: context.RequestContext) -> bool:
-    texts = await kept_source.of_revision(ctx, await kept_source.last_source_revision(ctx))
+    texts = await kept_source.files_of_revision(ctx, await kept_source.last_source_revision(ctx))
     return compiling.may_have_templates([(one.name, one.text.encode(errors="replace")) for one in texts])
 
 
-def of_system(ctx: context.RequestContext, mode: str) -> str:
+def with_system_mode_0_3(ctx: context.RequestContext, mode: str) -> str:
     """Return mode 0.3 if the system is in it, unless `mode` is one of the other modes."""
-    return mode or (compatibility.MODE_0_3 if ctx.component(running_system.Templates).is_mode_0_3 else "")
+    return mode or (
+        compatibility.MODE_0_3 if ctx.component(running_system.TemplateCompatibility).is_mode_0_3 else ""
+    )
 
 
-def in_force(ctx: context.RequestContext) -> tuple[str, ...]:
+def active_modes(ctx: context.RequestContext) -> tuple[str, ...]:
     """Return the modes that are on, the earlier one first."""
     target = ctx.state.content.target
     recent = compatibility.combined_recent_mode(
         "" if target is None else target.content.recent_mode, ctx.deps.server_mode()
     )
-    return tuple(filter(None, (of_system(ctx, ctx.mode()), recent)))
+    return tuple(filter(None, (with_system_mode_0_3(ctx, ctx.mode()), recent)))
 
 
-async def _has_any(store: port.Store, prefixes: tuple[bytes, ...]) -> bool:
+async def _has_keys_under(store: port.Store, prefixes: tuple[bytes, ...]) -> bool:
     for prefix in prefixes:
         if (await store.scan(prefix)).items:
             return True
@@ -171,7 +175,7 @@ async def switch(
             modes = _Modes(mode, target.recent_mode)
         else:
             modes = _Modes(compatibility.OFF, mode)
-        earlier = of_system(ctx, current.content.target.published_mode or compatibility.OFF)
+        earlier = with_system_mode_0_3(ctx, current.content.target.published_mode or compatibility.OFF)
         changed = modes != _Modes(earlier, target.recent_mode)
         restarts = target.compatible != (mode == compatibility.MODE)
         if restarts and not target.compatible:
@@ -184,7 +188,7 @@ async def switch(
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})
             await ctx.commit(_change(ctx, caller, modes, target.second_schema))
-            ctx.component(running_system.Templates).is_mode_0_3 = mode == compatibility.MODE_0_3
+            ctx.component(running_system.TemplateCompatibility).is_mode_0_3 = mode == compatibility.MODE_0_3
     return apitypes.CompatibilitySet(
         request.enabled, changed, tuple(sorted({role.name for role in affected})), mode
     )
@@ -195,9 +199,9 @@ async def _check_schema(ctx: context.RequestContext) -> None:
     document or is about to run one.
     """
     prepared = ctx.state.prepared
-    upcoming = [*await kept_source.of_migration(ctx)]
+    upcoming = [*await kept_source.migration_files(ctx)]
     if prepared is not None:
-        upcoming.append(await kept_source.of_revision(ctx, prepared.record.revision))
+        upcoming.append(await kept_source.files_of_revision(ctx, prepared.record.revision))
     if await kept_source.last_source_revision(ctx) or any(map(kept_source.is_source, upcoming)):
         raise errors.RefusedError(
             f"the compatibility mode 0.1 cannot be turned on, because the system uses a {model.SOURCE_SCHEMA} document",
@@ -206,7 +210,7 @@ async def _check_schema(ctx: context.RequestContext) -> None:
 
 
 def _check_freezes(ctx: context.RequestContext, sites: set[str]) -> None:
-    for freeze in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE):
+    for freeze in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE):
         if not freeze.site or freeze.site in sites:
             raise errors.RefusedError(
                 f"the compatibility mode cannot be switched while {f'site {freeze.site}' if freeze.site else 'the system'} is frozen",

@@ -34,7 +34,7 @@ def may_have_templates(files: Files) -> bool:
     return any(_JINJA_TAG.search(data) for _name, data in files)
 
 
-class Workspace:
+class CompilerCache:
     """What a coordinator keeps from one document to the next."""
 
     def __init__(self) -> None:
@@ -66,10 +66,10 @@ async def validate_with_limits(
     files: Files,
     catalogues: Catalogues,
     basis: running.RunningSystem = running.NONE,
-    workspace: Workspace | None = None,
+    workspace: CompilerCache | None = None,
 ) -> reading.Reading:
     """Read and validate the files of a document. If the work exceeds a limit, the result is a validation error."""
-    workspace = workspace or Workspace()
+    workspace = workspace or CompilerCache()
     size_bytes = sum(len(data) for _name, data in files)
     if size_bytes < INLINE_BYTES and not may_have_templates(files):
         workspace.received = None

@@ -60,14 +60,14 @@ class Prepared(msgspec.Struct, frozen=True):
     """Whether the uploaded files differ from the stored `tiercast/2` source, although they describe the same
     document as the active revision. Such files still need a new revision.
     """
-    generated: tuple[versions.Rotation, ...] = ()
+    generated: tuple[versions.VersionToRollOut, ...] = ()
     """The secrets that were generated for the document. They are stored by the transaction that commits it."""
     former: site_renames.Former | None = None
     """What a `tiercast/2` source states about the previous names of its sites."""
     inferred: renames.InferredRenames = renames.InferredRenames()
 
 
-def faults(
+def to_api_faults(
     items: Sequence[findings.Finding], texts: Mapping[str, str] | None = None
 ) -> tuple[base.Fault, ...]:
     """Convert validation results to API faults, adding the source line if the text is available."""
@@ -101,7 +101,7 @@ class _LastRead:
     reading: "reading.Reading | None" = None
 
 
-async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> reading.Reading:
+async def parse_and_validate(ctx: context.RequestContext, files: Sequence[base.File]) -> reading.Reading:
     """Parse the files of a document and validate the document. Raises `UsageError` if the file names are not unique
     or not printable.
     """
@@ -113,7 +113,7 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
     if last.reading is not None and is_known:
         return last.reading
     result = await compiling.validate_with_limits(
-        data, ctx.deps.catalogues, basis, ctx.component(compiling.Workspace)
+        data, ctx.deps.catalogues, basis, ctx.component(compiling.CompilerCache)
     )
     # Free memory or a newly installed role type (rule S18) can change the result for the same files.
     if result.valid and all(finding.rule != "S18" for finding in result.findings):
@@ -159,7 +159,7 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
         ready = msgspec.structs.replace(ready, inferred=inferred)
         if document is not ready.document:
             ready = await anyio.to_thread.run_sync(_with_document, ctx, ready, document)
-    compare = normalize_notation if source.revision else _like_active
+    compare = normalize_notation if source.revision else _align_with_active
     if max(len(ready.body), len(ctx.state.body)) < context.LARGE_BYTES:
         ready = compare(ctx, ready)
     else:
@@ -170,9 +170,11 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
     if not source.revision and kept_source.is_source(ready.texts):  # a stored revision always remains valid
         message = f"a {model.SOURCE_SCHEMA} document cannot be used while the compatibility mode 0.1 is on"
         hint = "review the switch with `tiercast compat off --dry-run`, and then run `tiercast compat off` or `tiercast compat 0.2`"
-        raise InvalidError(message, faults([findings.Finding("S01", "error", ("schema",), message, hint)]))
+        raise InvalidError(
+            message, to_api_faults([findings.Finding("S01", "error", ("schema",), message, hint)])
+        )
     warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
-    return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(warnings)))
+    return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults(warnings)))
 
 
 async def _compare_with_source(
@@ -191,13 +193,13 @@ async def _compare_with_source(
             f"to keep the templates and variables of that source, edit the output of `tiercast show {replaced} --document` instead",
         )
     if is_source and not is_revision and ready.digest != ctx.state.content.digest:
-        explained = await recompiled.warnings(ctx, ready.document, ready.digest)
-        return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(explained)))
+        explained = await recompiled.rerendered_file_warnings(ctx, ready.document, ready.digest)
+        return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults(explained)))
     may_replace = is_source or (replaced and is_revision and ready.texts)
     if (
         not may_replace
         or ready.digest != ctx.state.content.digest
-        or not kept_source.differ(await kept_source.current(ctx), ready.texts)
+        or not kept_source.contents_differ(await kept_source.current(ctx), ready.texts)
     ):
         return ready
     if ctx.root.state.rollouts_in_progress:
@@ -210,7 +212,7 @@ async def _compare_with_source(
 def with_warning(ready: Prepared, message: str, hint: str) -> Prepared:
     """Return the document with an added warning about its source files."""
     warning = findings.Finding("S01", "warning", ("schema",), message, hint)
-    return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults([warning])))
+    return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults([warning])))
 
 
 def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
@@ -235,7 +237,7 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
     ]
 
 
-def _like_active(ctx: context.RequestContext, ready: Prepared) -> Prepared:
+def _align_with_active(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     expansion.expand(ready.document, earlier=ctx.state.document)
     if any(kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)):
         ready = _with_active_pins(ctx, ready)
@@ -297,7 +299,7 @@ async def files_of(ctx: context.RequestContext, source: base.Source) -> tuple[re
     _check_source(source)
     if source.revision:
         return (await load_stored_revision(ctx, source.revision)).texts
-    files = await draft(ctx, source.draft) if source.draft else source.files
+    files = await draft_files(ctx, source.draft) if source.draft else source.files
     _check_names([file.name for file in files])
     return tuple(records.Text(file.name, file.text) for file in files)
 
@@ -305,49 +307,51 @@ async def files_of(ctx: context.RequestContext, source: base.Source) -> tuple[re
 async def _load_source(ctx: context.RequestContext, source: base.Source) -> Prepared:
     _check_source(source)
     if source.revision:
-        return await of_revision(ctx, source.revision)
+        return await revalidate_revision(ctx, source.revision)
     if source.draft:
-        return await of_draft(ctx, source.draft)
-    return require_valid(await read(ctx, source.files))
+        return await load_draft(ctx, source.draft)
+    return require_valid(await parse_and_validate(ctx, source.files))
 
 
-async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
+async def load_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     """Load a draft. Raises `NotFoundError` if it does not exist, and `InvalidError` if it has errors.
 
     The canonical form is used if possible, because it is much faster to read. A draft with errors or warnings is
     read from its text. So is a draft that adds a site, because only the text shows whether a rename is stated.
     """
-    files = await draft(ctx, draft_id)
+    files = await draft_files(ctx, draft_id)
     record = ctx.state.drafts[draft_id]
     body = await chunks.read(ctx.store, keys.draft_body(draft_id)) if record.valid else None
     if body is None or model.digest(body) != record.digest:
-        return require_valid(await read(ctx, files))
+        return require_valid(await parse_and_validate(ctx, files))
     document = await ctx.decode_document(body)
-    if document.sites.keys() - ctx.state.document.sites.keys() or await findings_of(ctx, document):
-        return require_valid(await read(ctx, files))
+    if document.sites.keys() - ctx.state.document.sites.keys() or await validate_flat_document(ctx, document):
+        return require_valid(await parse_and_validate(ctx, files))
     uploaded_files = tuple(records.Text(file.name, file.text) for file in files)
     return Prepared(document, body, record.digest, (), uploaded_files)
 
 
-async def findings_of(ctx: context.RequestContext, document: model.Document) -> tuple[findings.Finding, ...]:
+async def validate_flat_document(
+    ctx: context.RequestContext, document: model.Document
+) -> tuple[findings.Finding, ...]:
     """Validate a flat document without blocking the event loop."""
-    memo = ctx.component(compiling.Workspace).memo.validated
+    memo = ctx.component(compiling.CompilerCache).memo.validated
     return await anyio.to_thread.run_sync(
         functools.partial(validation.validate, document, ctx.catalogue, memo=memo)
     )
 
 
-async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
+async def draft_files(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
     """Return the files of a draft. Raises `NotFoundError` if the draft does not exist."""
     if draft_id not in ctx.state.drafts:
         raise errors.NotFoundError(
             f"there is no draft {draft_id[:64]}",
             hint="upload the document again; only the most recent drafts are kept",
         )
-    return await texts(ctx, keys.draft_text(draft_id))
+    return await stored_files(ctx, keys.draft_text(draft_id))
 
 
-async def texts(ctx: context.RequestContext, prefix: bytes) -> tuple[base.File, ...]:
+async def stored_files(ctx: context.RequestContext, prefix: bytes) -> tuple[base.File, ...]:
     """Return the uploaded files that are stored under a key prefix, or an empty tuple if there are none."""
     data = await chunks.read(ctx.store, prefix)
     result = () if data is None else records.TEXTS.decode(data)
@@ -365,10 +369,12 @@ async def load_stored_revision(ctx: context.RequestContext, revision: int) -> Pr
             hint="run `tiercast history` to see the stored revisions",
         )
     document = await ctx.decode_document(body)
-    return Prepared(document, body, model.digest(body), (), await kept_source.of_revision(ctx, revision))
+    return Prepared(
+        document, body, model.digest(body), (), await kept_source.files_of_revision(ctx, revision)
+    )
 
 
-async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
+async def revalidate_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     """Return the document of a revision after validating it again, because role types may have changed.
 
     Raises `NotFoundError` if the revision is not stored, and `InvalidError` if it is no longer valid.
@@ -389,15 +395,19 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             hint="apply the document of that revision again",
         )
     document = await ctx.decode_document(body)
-    result = await findings_of(ctx, document)
+    result = await validate_flat_document(ctx, document)
     if findings.has_errors(result):
-        raise InvalidError(f"revision {revision} is no longer valid", faults(result))
+        raise InvalidError(f"revision {revision} is no longer valid", to_api_faults(result))
     return Prepared(
-        document, body, model.digest(body), faults(result), await kept_source.of_revision(ctx, revision)
+        document,
+        body,
+        model.digest(body),
+        to_api_faults(result),
+        await kept_source.files_of_revision(ctx, revision),
     )
 
 
-def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) -> Prepared:
+def wrap_generated(document: model.Document, files: tuple[records.Text, ...] = ()) -> Prepared:
     """Wrap a document that the coordinator generated, such as a step of a migration, so that the document can be
     planned like an uploaded one.
     """
@@ -408,14 +418,14 @@ def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) 
 async def prepare_generated(
     ctx: context.RequestContext, document: model.Document, files: tuple[records.Text, ...]
 ) -> Prepared:
-    """Do what `of_document` does without blocking the event loop. The result shares its unchanged parts with the active
+    """Do what `wrap_generated` does without blocking the event loop. The result shares its unchanged parts with the active
     document.
     """
     active = ctx.state.document
 
     def prepare() -> Prepared:
         expanded = expansion.expand(model.normalise(document, active), earlier=active)
-        return of_document(expanded.document, files)
+        return wrap_generated(expanded.document, files)
 
     return prepare() if len(ctx.state.body) < context.LARGE_BYTES else await anyio.to_thread.run_sync(prepare)
 
@@ -428,9 +438,9 @@ def require_valid(read_: reading.Reading) -> Prepared:
         error_count = sum(finding.severity == "error" for finding in read_.findings)
         raise InvalidError(
             f"the document is invalid ({error_count} error{'' if error_count == 1 else 's'})",
-            faults(read_.findings, read_.texts),
+            to_api_faults(read_.findings, read_.texts),
         )
     body = model.canonical(read_.document)
     uploaded_files = tuple(records.Text(name, text) for name, text in read_.texts.items())
-    warned = faults(read_.findings, read_.texts)
+    warned = to_api_faults(read_.findings, read_.texts)
     return Prepared(read_.document, body, model.digest(body), warned, uploaded_files, former=read_.former)

@@ -27,8 +27,8 @@ async def upload(
     failed commit.
     """
     ctx.require_writable()
-    read = await document_source.read(ctx, arguments.files)
-    result = document_source.faults(read.findings, read.texts)
+    read = await document_source.parse_and_validate(ctx, arguments.files)
+    result = document_source.to_api_faults(read.findings, read.texts)
     if read.document is None:
         raise document_source.InvalidError("the upload contains no document that could be saved", result)
     body = model.canonical(read.document)
@@ -88,8 +88,8 @@ def _build_save_change(
     evicted_ids = [item.id for item in oldest[: max(0, len(drafts) - DRAFTS_KEPT)]]
     operations: list[commands.Operation] = [
         commands.put(keys.draft(draft.id), records.encode(draft)),
-        *chunks.split(keys.draft_text(draft.id), msgspec.msgpack.encode(texts)),
-        *(chunks.split(keys.draft_body(draft.id), body) if draft.valid and body else ()),
+        *chunks.chunk_write_operations(keys.draft_text(draft.id), msgspec.msgpack.encode(texts)),
+        *(chunks.chunk_write_operations(keys.draft_body(draft.id), body) if draft.valid and body else ()),
     ]
     for old in evicted_ids:
         operations += [
@@ -105,8 +105,8 @@ def _build_save_change(
 async def validate(
     ctx: context.RequestContext, _caller: context.Caller, request: base.Validate
 ) -> base.Validated:
-    read = await document_source.read(ctx, request.files)
-    return base.Validated(read.valid, document_source.faults(read.findings, read.texts))
+    read = await document_source.parse_and_validate(ctx, request.files)
+    return base.Validated(read.valid, document_source.to_api_faults(read.findings, read.texts))
 
 
 async def history(
@@ -119,7 +119,7 @@ async def history(
     limit = min(max(request.limit, 1), PAGE)
     result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
     if request.application:
-        ctx = tracks.view_by_name(ctx, request.application)
+        ctx = tracks.context_for_application(ctx, request.application)
         entries = ctx.state.rollouts.values()
         carriers = {one.version.revision for one in entries if one.is_step and one.state == "aborted"}
         result = [number for number in result if number not in carriers]
@@ -129,7 +129,7 @@ async def history(
             if request.application in (_applications(ctx, number) or (request.application,))
         ]
     if request.server not in {"", "*"}:
-        return await _history_of(ctx, request.server, result, limit)
+        return await _server_history(ctx, request.server, result, limit)
     page = result[:limit]
     next_cursor = page[-1] if len(result) > limit else 0
     revisions = [_revision(ctx, ctx.state.records[n]) for n in page]
@@ -151,11 +151,11 @@ async def _rollback_revision(ctx: context.RequestContext) -> int:
 
 
 async def _with_summary(ctx: context.RequestContext, revision: base.RevisionView) -> base.RevisionView:
-    changes = await revision_changes.of_revision(ctx, revision.version.revision)
+    changes = await revision_changes.load_summary(ctx, revision.version.revision)
     return msgspec.structs.replace(revision, changed="" if changes is None else changes.line)
 
 
-async def _history_of(
+async def _server_history(
     ctx: context.RequestContext, server: str, revisions: Sequence[int], limit: int
 ) -> base.HistoryView:
     """Return the revisions that changed something on a server. Raises `NotFoundError` if no server has ever had
@@ -164,7 +164,7 @@ async def _history_of(
     entries: list[base.RevisionView] = []
     next_cursor = 0
     for number in revisions:
-        changes = await revision_changes.of_revision(ctx, number)
+        changes = await revision_changes.load_summary(ctx, number)
         changed = "" if changes is None else changes.for_server(server)
         if not changed:
             continue
@@ -174,7 +174,7 @@ async def _history_of(
         view = _revision(ctx, ctx.state.records[number])
         entries.append(msgspec.structs.replace(view, changed=changed))
     for name in name_lists.split(server):
-        await revision_changes.check_server(ctx, name, revisions)
+        await revision_changes.require_known_server(ctx, name, revisions)
     return base.HistoryView(tuple(entries), next_cursor, await _rollback_revision(ctx), long_poll.index(ctx))
 
 
@@ -189,13 +189,13 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
         message=record.message,
         issued=record.issued,
         outcome=rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
-        parent=rollout.parent(ctx, record.revision),
+        parent=rollout.previous_revision(ctx, record.revision),
         applications=_applications(ctx, record.revision),
-        continues_in=_continuation(ctx, version),
+        continues_in=_continuing_rollout_revision(ctx, version),
     )
 
 
-def _continuation(ctx: context.RequestContext, version: names.Version) -> int:
+def _continuing_rollout_revision(ctx: context.RequestContext, version: names.Version) -> int:
     """Return the revision under which the staged rollout of an earlier revision is still in progress, or 0."""
     staged = (one for one in ctx.root.state.rollouts_in_progress if one.is_staged and not one.activated)
     return next((one.version.revision for one in staged if one.first_version == version != one.version), 0)
@@ -247,7 +247,7 @@ async def show(ctx: context.RequestContext, _caller: context.Caller, request: ba
     stored.
     """
     if request.draft:
-        files = await document_source.draft(ctx, request.draft)
+        files = await document_source.draft_files(ctx, request.draft)
         return base.Shown(None, files if request.document else (), _draft(ctx.state.drafts[request.draft]))
     number = request.revision or ctx.state.version.revision
     record = ctx.state.records.get(number)
@@ -271,7 +271,7 @@ async def _files(ctx: context.RequestContext, revision: int) -> tuple[base.File,
     document as one file of canonical JSON.
     """
     is_active = revision == ctx.state.version.revision
-    files = await (kept_source.current(ctx) if is_active else kept_source.of_revision(ctx, revision))
+    files = await (kept_source.current(ctx) if is_active else kept_source.files_of_revision(ctx, revision))
     if files:
         return tuple(base.File(file.name, file.text) for file in files)
     body = await ctx.body(revision)

@@ -108,7 +108,7 @@ async def data_set_histories(
         for number, one in (await _revisions(ctx)).items()
         if number <= ctx.state.version.revision and not rollout.was_never_active(ctx, number)
     }
-    copies, holders, result = _Copies(ctx, revisions), await _last_holders(ctx), []
+    copies, holders, result = _DataSetTracer(ctx, revisions), await _last_active_instances(ctx), []
     for members in started:
         instances = frozenset(standby.Instance(one.server, one.identity) for one in members if one.server)
         is_grouped = members[0].group or members[0].lease
@@ -118,7 +118,7 @@ async def data_set_histories(
     return tuple(result)
 
 
-class _Copies:
+class _DataSetTracer:
     """Follows data sets through the stored revisions, and decodes each revision at most once."""
 
     def __init__(self, ctx: context.RequestContext, revisions: Mapping[int, _Names]) -> None:
@@ -146,7 +146,7 @@ class _Copies:
         return self._decoded[number]
 
 
-async def _last_holders(ctx: context.RequestContext) -> dict[str, standby.Instance]:
+async def _last_active_instances(ctx: context.RequestContext) -> dict[str, standby.Instance]:
     """Return the last active instance of each standby set, by the identity of the set."""
     return {
         item.key.removeprefix(prefix).decode(): records.HOLDER.decode(item.value).instance

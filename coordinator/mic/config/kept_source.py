@@ -19,7 +19,7 @@ def is_source(texts: Sequence[records.Text]) -> bool:
     return equivalence.is_source(file.text for file in texts)
 
 
-def has_second_schema(ctx: context.RequestContext, texts: Sequence[records.Text]) -> bool:
+def uses_tiercast2_rules(ctx: context.RequestContext, texts: Sequence[records.Text]) -> bool:
     """Return whether the rules of `tiercast/2` apply to a new revision with these files. A revision without files,
     such as a step of a migration, follows the active revision.
     """
@@ -29,7 +29,7 @@ def has_second_schema(ctx: context.RequestContext, texts: Sequence[records.Text]
     return target.content.active.revision in target.content.second_schema
 
 
-def differ(old: Sequence[records.Text], new: Sequence[records.Text]) -> bool:
+def contents_differ(old: Sequence[records.Text], new: Sequence[records.Text]) -> bool:
     """Return whether the contents of two sets of files differ. File names are ignored, because they depend on the
     working directory of the command.
     """
@@ -48,7 +48,7 @@ async def _stored(ctx: context.RequestContext, revision: int) -> Texts:
     return () if data is None else records.TEXTS.decode(data)
 
 
-async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
+async def files_of_revision(ctx: context.RequestContext, revision: int) -> Texts:
     """Return the files that were uploaded for a revision.
 
     If the revision has no files, look for the newest earlier revision that has files and the same document. Return
@@ -64,7 +64,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
     return ()
 
 
-async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
+async def migration_files(ctx: context.RequestContext) -> tuple[Texts, Texts]:
     """Return the source files of the current migration's origin document and of its destination document. Both are
     empty if no migration is in progress.
     """
@@ -75,7 +75,7 @@ async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
     goal, base = latest.documents.texts, latest.documents.base_texts
     start = ctx.state.records.get(record.base.revision)
     if not base and start is not None and start.digest == record.migration.before:
-        base = await of_revision(ctx, record.base.revision)
+        base = await files_of_revision(ctx, record.base.revision)
     return (goal, base) if record.migration.back else (base, goal)
 
 
@@ -83,8 +83,8 @@ async def current(ctx: context.RequestContext) -> Texts:
     """Return the source files that a user should edit to make the next change. These are normally the files of the
     active revision. During a migration to a `tiercast/2` document, they are the files of that document.
     """
-    _origin, destination = await of_migration(ctx)
-    return destination if is_source(destination) else await of_revision(ctx, ctx.state.version.revision)
+    _origin, destination = await migration_files(ctx)
+    return destination if is_source(destination) else await files_of_revision(ctx, ctx.state.version.revision)
 
 
 async def last_source_revision(ctx: context.RequestContext) -> int:

@@ -53,7 +53,7 @@ def servers_lacking(
     return versions.outdated_servers(feature, servers, ctx.state.expanded, outdated_servers(ctx))
 
 
-def require(
+def require_feature_support(
     ctx: context.RequestContext,
     feature: features.Feature,
     servers: Collection[names.ServerName],
@@ -66,23 +66,23 @@ def require(
     too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     if blocking := [server for server in too_old if known[server].connected]:
         raise errors.RefusedError(
-            f"{_needs(feature)}, but an older version runs on {versions.format_servers(blocking, known)}",
+            f"{_format_version_requirement(feature)}, but an older version runs on {versions.format_servers(blocking, known)}",
             hint=f"{versions.upgrade_advice(blocking, known)}; or {otherwise}",
         )
 
 
-def warnings(
+def outdated_offline_warnings(
     ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
 ) -> tuple[transition.RuleWarning, ...]:
     """Return a warning if an offline server is too old for `servers` to use a feature."""
     known = outdated_servers(ctx)
     too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     offline = [server for server in too_old if not known[server].connected]
-    message = f"{_needs(feature)}, so it has no effect on {versions.format_servers(offline, known)}"
+    message = f"{_format_version_requirement(feature)}, so it has no effect on {versions.format_servers(offline, known)}"
     return (transition.RuleWarning("D13", message),) if offline else ()
 
 
-def _needs(feature: features.Feature) -> str:
+def _format_version_requirement(feature: features.Feature) -> str:
     return f"{feature.name} needs version {features.RELEASES[feature.since]}"
 
 
@@ -90,19 +90,23 @@ def check_rollout(
     ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
 ) -> None:
     """Raise `RefusedError` if a connected server is too old for the options of a rollout."""
-    for feature, servers, otherwise in _of_rollout(ctx, policy, difference):
-        require(ctx, feature, servers, otherwise)
+    for feature, servers, otherwise in _rollout_feature_uses(ctx, policy, difference):
+        require_feature_support(ctx, feature, servers, otherwise)
 
 
 def rollout_warnings(
     ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
 ) -> list[transition.RuleWarning]:
     """Return a warning for each option of a rollout that an offline server is too old for."""
-    needed = _of_rollout(ctx, policy, difference)
-    return [warning for feature, servers, _ in needed for warning in warnings(ctx, feature, servers)]
+    needed = _rollout_feature_uses(ctx, policy, difference)
+    return [
+        warning
+        for feature, servers, _ in needed
+        for warning in outdated_offline_warnings(ctx, feature, servers)
+    ]
 
 
-def _of_rollout(
+def _rollout_feature_uses(
     ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
 ) -> Iterator[tuple[features.Feature, Collection[names.ServerName], str]]:
     """Yield each feature that a rollout uses, the servers that need it, and how the user can do without it."""

@@ -47,7 +47,7 @@ LARGE_BYTES = context.LARGE_BYTES
 PAUSE_S = 0.001  # a request needs several turns of the event loop
 
 
-class _Outlines(dict[names.Digest, names.Digest]):
+class _RuleDigestCache(dict[names.Digest, names.Digest]):
     """Maps the digest of a document to the digest of its outline. The outline is the part of a document that the
     change rules read.
     """
@@ -102,7 +102,9 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
     return oldest.revision if oldest.generation == ctx.state.version.generation else 0
 
 
-def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[names.ServerName]]:
+def _servers_by_revision_range(
+    ctx: context.RequestContext,
+) -> dict[tuple[int, int], frozenset[names.ServerName]]:
     """Group the servers by the oldest revision that they may run, and by the first revision that they may start."""
     view, target = ctx.convergence, ctx.state.content.target
     assert target is not None
@@ -147,24 +149,24 @@ async def servers_by_revision(
         stored_revisions = [
             n for n in stored_revisions if n >= restored and not rollout.was_never_active(ctx, n)
         ]
-    for (oldest, following), servers in _candidates(ctx).items():
+    for (oldest, following), servers in _servers_by_revision_range(ctx).items():
         outlines: set[names.Digest] = set()
         for revision in [
             n for n in stored_revisions if n == min(oldest, active) or max(oldest, following) <= n <= active
         ]:
-            outline_digest = await _outline(ctx, revision)
+            outline_digest = await _rule_relevant_digest(ctx, revision)
             if outline_digest is not None and outline_digest not in outlines:
                 outlines.add(outline_digest)
                 result[revision] = result.get(revision, frozenset()) | servers
     return result
 
 
-async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest | None:
+async def _rule_relevant_digest(ctx: context.RequestContext, revision: int) -> names.Digest | None:
     """Return the digest of those parts of a revision's document that the change rules read (the outline). Return
     None if the document has been pruned.
     """
     digest = ctx.state.records[revision].digest
-    outlines = ctx.component(_Outlines)
+    outlines = ctx.component(_RuleDigestCache)
     if digest not in outlines:
         document = await ctx.document(revision)
         if document is None:
@@ -182,12 +184,12 @@ async def live_documents(
     the documents is returned.
     """
     current = ctx.state
-    active = await _outline(ctx, current.version.revision)
+    active = await _rule_relevant_digest(ctx, current.version.revision)
     assert active is not None
     revisions, servers = {active: current.version.revision}, {active: frozenset[names.ServerName]()}
     holders = await servers_by_revision(ctx, restored)
     for revision in sorted(holders, reverse=True):
-        outline_digest = await _outline(ctx, revision)
+        outline_digest = await _rule_relevant_digest(ctx, revision)
         if outline_digest is not None:
             revisions.setdefault(outline_digest, revision)
             servers[outline_digest] = servers.get(outline_digest, frozenset()) | holders[revision]
@@ -223,7 +225,7 @@ def offline_servers(ctx: context.RequestContext, target: model.Document) -> froz
     )
 
 
-async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
+async def store_members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     """Return the servers that are members of the store, or the future members if a move of the store is ready to
     commit.
 
@@ -281,7 +283,7 @@ async def plan(
         ctx.catalogue,
         absent=offline,
         unenrolled=offline.difference(state_membership.by_name(ctx.state.content)),
-        members=await members(ctx),
+        members=await store_members(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.RequestOrigin(),
         older=known_versions.outdated_servers(ctx),
@@ -292,12 +294,18 @@ async def plan(
         ctx, "plan", inputs, lambda: run_in_thread_if_large(larger_document(ctx, prepared_document), compute)
     )
     await run_in_thread_if_large(
-        larger_document(ctx, prepared_document), _derive, ctx.state.document, prepared_document, result
+        larger_document(ctx, prepared_document),
+        _warm_derived_caches,
+        ctx.state.document,
+        prepared_document,
+        result,
     )
     return result
 
 
-def _derive(active: model.Document, target: document_source.Prepared, result: transition.Plan) -> None:
+def _warm_derived_caches(
+    active: model.Document, target: document_source.Prepared, result: transition.Plan
+) -> None:
     """Compute the values that the documents and the difference keep, so that the checks of a change find them ready
     and do not block the event loop.
     """

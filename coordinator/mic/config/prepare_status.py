@@ -45,13 +45,13 @@ async def poll_servers(ctx: context.RequestContext, prepared: state_state.Prepar
         responses = await ctx.servers.call_each(operations.CHECK, {peer: (peer, None) for peer in peers})
         for peer, response in responses.items():
             if isinstance(peer, str):
-                known.servers[peer] = _latest(known.servers.get(peer), response)
+                known.servers[peer] = _merge_poll_response(known.servers.get(peer), response)
             else:
-                known.relays[peer] = _latest(known.relays.get(peer), response)
+                known.relays[peer] = _merge_poll_response(known.relays.get(peer), response)
         known.time = ctx.clock.monotonic()  # the requests that waited for this lock need not repeat it
 
 
-def _latest(
+def _merge_poll_response(
     before: prepared_body.PrepareStatus | str | None,
     response: prepared_body.PrepareStatus | server_requests.Failure,
 ) -> prepared_body.PrepareStatus | str:
@@ -109,7 +109,7 @@ def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare
         counts=counts,
         servers=tuple(worst[:NAMED]),
         left_out=max(0, len(worst) - NAMED),
-        relays=tuple(_relays(ctx, digest)[:NAMED]),
+        relays=tuple(_pending_relays(ctx, digest)[:NAMED]),
     )
 
 
@@ -118,7 +118,10 @@ def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list
     far.
     """
     failing_relays = _failing_relays(ctx, prepared.record.digest)
-    return [_server(ctx, server, prepared.record.digest, failing_relays) for server in _enrolled_servers(ctx)]
+    return [
+        _server_status(ctx, server, prepared.record.digest, failing_relays)
+        for server in _enrolled_servers(ctx)
+    ]
 
 
 def _failing_relays(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
@@ -127,7 +130,7 @@ def _failing_relays(ctx: context.RequestContext, digest: str) -> Mapping[names.L
     return {relay.link: relay for relay in relays if _state(values.get(relay.link), digest) == "refused"}
 
 
-def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
+def _pending_relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
     """Return the site relays that have not stored the prepared revision yet."""
     result = []
     for relay in ctx.master.relays:
@@ -141,7 +144,7 @@ def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
     return sorted(result, key=lambda relayed: (states.index(relayed.state), relayed.site, relayed.role))
 
 
-def _server(
+def _server_status(
     ctx: context.RequestContext,
     server: names.ServerId,
     digest: str,

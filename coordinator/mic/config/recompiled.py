@@ -26,7 +26,7 @@ class _Differences(dict[names.Digest, tuple[_File, ...]]):
     """The files that a source now renders differently, for the active revision and the last planned document."""
 
 
-async def warnings(
+async def rerendered_file_warnings(
     ctx: context.RequestContext, target: model.Document, target_digest: names.Digest
 ) -> list[findings.Finding]:
     """Return a warning if `target` changes files that the active revision's own source now renders differently."""
@@ -38,7 +38,7 @@ async def warnings(
         files = await _rendered_differently(ctx, active)
     known.clear()
     known |= {digest: files, target_digest: ()}  # this version has compiled the target
-    changed = await anyio.to_thread.run_sync(_differing, active, target) if files else ()
+    changed = await anyio.to_thread.run_sync(_differing_files, active, target) if files else ()
     listed = [f"{name} of {role}" for role, name in sorted(set(files).intersection(changed))]
     if not listed:
         return []
@@ -47,7 +47,7 @@ async def warnings(
 
 
 async def _rendered_differently(ctx: context.RequestContext, active: expansion.Expanded) -> tuple[_File, ...]:
-    texts = await kept_source.of_revision(ctx, ctx.state.version.revision)
+    texts = await kept_source.files_of_revision(ctx, ctx.state.version.revision)
     files = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in texts)
     if not kept_source.is_source(texts) or not compiling.may_have_templates(files):
         return ()
@@ -56,13 +56,13 @@ async def _rendered_differently(ctx: context.RequestContext, active: expansion.E
             files,
             ctx.deps.catalogues,
             await running_system.from_context(ctx),
-            ctx.component(compiling.Workspace),
+            ctx.component(compiling.CompilerCache),
         )
     ).document
-    return () if document is None else await anyio.to_thread.run_sync(_differing, active, document)
+    return () if document is None else await anyio.to_thread.run_sync(_differing_files, active, document)
 
 
-def _differing(active: expansion.Expanded, other: model.Document) -> tuple[_File, ...]:
+def _differing_files(active: expansion.Expanded, other: model.Document) -> tuple[_File, ...]:
     new = dict(_files(expansion.expand(other)))
     return tuple(file for file, content in _files(active) if new.get(file, content) != content)
 

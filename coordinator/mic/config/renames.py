@@ -98,7 +98,7 @@ def add_to_plan(
 
 def check_ambiguities(found: InferredRenames) -> None:
     """Raise `RefusedError` if a change can be read in several ways, and data or secrets depend on the reading."""
-    _reject([one for one in found.ambiguities if one.forbids])
+    _reject_ambiguities([one for one in found.ambiguities if one.forbids])
 
 
 def check_removals(found: InferredRenames, removals: removal_guard.Removals, allowed: int) -> None:
@@ -106,7 +106,9 @@ def check_removals(found: InferredRenames, removals: removal_guard.Removals, all
     site may only be renamed.
     """
     if allowed in {removal_guard.UNSAID, removal_guard.NO_SITE} or 0 <= allowed < removals.count:
-        _reject(found.sites.replacements, f"to remove {removals}, add --allow-removals {removals.count}")
+        _reject_ambiguities(
+            found.sites.replacements, f"to remove {removals}, add --allow-removals {removals.count}"
+        )
     if allowed > removals.count:
         evidence = f"--allow-removals {allowed} may confirm its removal"
         of_roles = (
@@ -120,13 +122,13 @@ def check_removals(found: InferredRenames, removals: removal_guard.Removals, all
             for one in found.roles
         )
         of_sites = (site_renames.ambiguity(one, evidence) for one in found.sites.guessed)
-        _reject(
+        _reject_ambiguities(
             [*of_sites, *of_roles],
             f"to confirm only the other removals, use --allow-removals {removals.count}",
         )
 
 
-def _reject(ambiguities: Sequence[identities.Ambiguity], *other_readings: str) -> None:
+def _reject_ambiguities(ambiguities: Sequence[identities.Ambiguity], *other_readings: str) -> None:
     if ambiguities:
         messages = wording.listing((one.message for one in ambiguities), LISTED, separator="; ")
         readings = (reading for one in ambiguities[:LISTED] for reading in one.readings)
@@ -140,7 +142,7 @@ async def inherited_secrets(
     document: model.Document,
     stored: Mapping[str, secret_index.Secret],
     author: str,
-) -> tuple[versions.Rotation, ...]:
+) -> tuple[versions.VersionToRollOut, ...]:
     """Return the versions that give renamed secrets their current values. A secret that an operator maintains is left
     alone, unless a stored revision returns to it.
     """
@@ -151,7 +153,7 @@ async def inherited_secrets(
     active, result = revisions.active_pins(ctx), []
     for name, former in sorted(renamed.items()):
         payload = (
-            await records.payload(ctx, active[former].pin)
+            await records.read_decrypted_payload(ctx, active[former].pin)
             if former in active and name not in active
             else None
         )
@@ -159,9 +161,11 @@ async def inherited_secrets(
             secret = stored.get(name, secret_index.Secret(name, 0, ()))
             in_use = [version.pin for version in secret.versions]
             result.append(
-                await versions.with_value(ctx, author, secret, secret_values.value_of(payload), None, in_use)
+                await versions.version_for_value(
+                    ctx, author, secret, secret_values.value_of(payload), None, in_use
+                )
             )
-    versions.check_count(len(result), "rename the sites in several changes")
+    versions.check_fits_transaction(len(result), "rename the sites in several changes")
     return tuple(result)
 
 

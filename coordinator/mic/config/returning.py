@@ -25,7 +25,7 @@ POLL_INTERVAL_S = 0.5
 _Servers = frozenset[names.ServerName]
 
 
-def expected_servers(
+def expected_to_reconnect(
     asked: Mapping[names.ServerId, server_facts.TargetServer],
     facts: Mapping[names.ServerId, server_facts.Facts],
     now: float,
@@ -55,10 +55,10 @@ def are_all_connected(view: convergence.Convergence) -> bool:
 def reconnecting_servers(ctx: context.RequestContext) -> _Servers:
     """Return the servers that are reconnecting now."""
     view = ctx.convergence
-    return expected_servers(view.targets, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
+    return expected_to_reconnect(view.targets, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
 
 
-def may_resolve(refusals: Collection[transition.Refusal]) -> bool:
+def may_pass_after_reconnect(refusals: Collection[transition.Refusal]) -> bool:
     """Return whether a rejected change might be accepted once more servers are connected."""
     return any(refusal.rule in change_rules.BY_ABSENCE for refusal in refusals)
 

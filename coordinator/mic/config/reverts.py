@@ -100,7 +100,7 @@ async def record_operation(
     return _put((*await _load(ctx), revert)[-KEPT:])
 
 
-async def settle_operations(
+async def mark_settled_operations(
     ctx: context.RequestContext, application: str = ""
 ) -> tuple[commands.Operation, ...]:
     """Return the writes that settle the reverts, because the user has applied a document or an application's section."""
@@ -114,7 +114,7 @@ async def settle_operations(
     return () if settled == reverts else (_put(settled),)
 
 
-async def warnings(
+async def repeated_failure_warnings(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> list[transition.RuleWarning]:
     """Return a warning about the latest revert whose failed change a new document repeats."""

@@ -15,7 +15,7 @@ REQUESTED_MODE = contextvars.ContextVar("requested_mode", default=compatibility.
 """The compatibility mode that the current request asks for."""
 
 
-class Templates:
+class TemplateCompatibility:
     """The part of the system's compatibility mode that only the coordinator needs to know."""
 
     is_mode_0_3 = False
@@ -38,7 +38,7 @@ async def from_context(ctx: context.RequestContext) -> running.RunningSystem:
     members = membership.by_name(state.content)
     joined = {name for name, admission in members.items() if membership.is_enrolled(admission.server_id)}
     is_requested = compatibility.MODE_0_3 in {REQUESTED_MODE.get(), ctx.deps.server_mode()}
-    is_mode_0_3 = is_requested or ctx.component(Templates).is_mode_0_3
+    is_mode_0_3 = is_requested or ctx.component(TemplateCompatibility).is_mode_0_3
     is_mode_0_5 = recent_mode(ctx) == compatibility.MODE_0_5
     return running.RunningSystem(body, frozenset(document.servers.keys() - joined), is_mode_0_3, is_mode_0_5)
 

@@ -30,14 +30,14 @@ async def active_document(ctx: context.RequestContext) -> document_source.Prepar
     revision's uploaded files. Those files contain no secret versions, so they are still valid after the rotation.
     """
     state = ctx.state
-    texts = await kept_source.of_revision(ctx, state.version.revision)
+    texts = await kept_source.files_of_revision(ctx, state.version.revision)
     return document_source.Prepared(state.document, state.body, state.content.digest, (), texts)
 
 
 async def pin_secrets(
     ctx: context.RequestContext,
     ready: document_source.Prepared,
-    rotations: tuple[versions.Rotation, ...],
+    rotations: tuple[versions.VersionToRollOut, ...],
     author: str = "",
 ) -> document_source.Prepared:
     """Return the document with the current version of each secret filled in. A missing secret with `generate` is
@@ -51,11 +51,11 @@ async def pin_secrets(
     return msgspec.structs.replace(ready, generated=(*inherited, *ready.generated))
 
 
-def with_pins_of(
+def pin_from_origins(
     ctx: context.RequestContext,
     ready: document_source.Prepared,
     origins: tuple[model.Document, ...],
-    rotations: tuple[versions.Rotation, ...],
+    rotations: tuple[versions.VersionToRollOut, ...],
 ) -> document_source.Prepared:
     """Pin each secret to its rotated version, or else to its version in the last of `origins` that uses the secret."""
     if not secret_references.may_be_in(ready.body):
@@ -67,14 +67,14 @@ def with_pins_of(
     }
     pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
     document = secret_references.pin_versions(expansion.expand(ready.document), pins, ctx.catalogue)
-    return document_source.of_document(document, ready.texts)
+    return document_source.wrap_generated(document, ready.texts)
 
 
 def _pin_versions(
     ctx: context.RequestContext,
     ready: document_source.Prepared,
     stored: dict[str, secret_index.Secret],
-    new_versions: tuple[tuple[versions.Rotation, ...], tuple[versions.Rotation, ...]],
+    new_versions: tuple[tuple[versions.VersionToRollOut, ...], tuple[versions.VersionToRollOut, ...]],
     author: str,
 ) -> document_source.Prepared:
     """Pin the versions. `new_versions` holds the rotations of the request, and the secrets that follow a rename."""
@@ -95,27 +95,33 @@ def _pin_versions(
     missing = sorted(
         secret_references.to_generate(distinct) - pins.keys() - {one.secret.name for one in rotations}
     )
-    versions.check_count(len(missing), "add the roles in several changes")
+    versions.check_fits_transaction(len(missing), "add the roles in several changes")
     generated = tuple(versions.generate_first(ctx, author, name) for name in missing)
     versions.check_quota(stored, (*new_versions[1], *generated))
     for rotation in (*rotations, *generated):
         stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
-    problems = tuple(_problems(roles, stored, pins)) if any(_problems(distinct, stored, pins)) else ()
+    problems = (
+        tuple(_unusable_secret_findings(roles, stored, pins))
+        if any(_unusable_secret_findings(distinct, stored, pins))
+        else ()
+    )
     if errors := [problem for problem in problems if problem.severity == "error"]:
         message = wording.listing((error.message for error in errors), separator="; ")
-        raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
+        raise document_source.InvalidError(
+            message, document_source.to_api_faults(errors), hint=errors[0].hint
+        )
     ready = document_source.with_pins(
         ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue)
     )
-    problems += () if rotations else tuple(_newer_than_written(distinct, pins))
+    problems += () if rotations else tuple(_newer_version_warnings(distinct, pins))
     if missing:
         message = f"this change generates {wording.count(len(missing), 'missing secret')}: {wording.listing(missing)}"
         problems += (findings.Finding(rule=RULE, severity="warning", path=(), message=message),)
-    warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.faults(problems))
+    warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.to_api_faults(problems))
     return msgspec.structs.replace(ready, warnings=warnings, generated=generated)
 
 
-def _problems(
+def _unusable_secret_findings(
     roles: list[expansion.PlacedRole], stored: Mapping[str, secret_index.Secret], pins: Mapping[str, str]
 ) -> Iterator[findings.Finding]:
     """Report the secrets that roles need but that are missing, lost or unsuitable for an environment variable. Each
@@ -153,7 +159,7 @@ def _problems(
         yield msgspec.structs.replace(finding, severity="warning")
 
 
-def _newer_than_written(
+def _newer_version_warnings(
     roles: list[expansion.PlacedRole], pins: Mapping[str, str]
 ) -> Iterator[findings.Finding]:
     """Warn that restoring an earlier revision does not restore the earlier values of its secrets."""
@@ -188,7 +194,9 @@ def _finding(
     return findings.Finding(rule=RULE, severity="error", path=path, message=message, hint=hint)
 
 
-def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.RuleWarning, ...]:
+def root_access_warnings(
+    before: expansion.Expanded, document: model.Document
+) -> tuple[transition.RuleWarning, ...]:
     """Warn if the change gives a program that may run as root new access to private keys or to the secrets of other
     roles.
     """
@@ -196,7 +204,9 @@ def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple
         map(_may_be_root, document.roles.values())
     ):
         return ()
-    exposed = sorted(set(_exposures(expansion.expand(document))) - set(_exposures(before)))
+    exposed = sorted(
+        set(_root_readable_secrets(expansion.expand(document))) - set(_root_readable_secrets(before))
+    )
     warnings = []
     for subject in dict.fromkeys(subject for subject, _name in exposed):
         programs = wording.listing(name for other, name in exposed if other == subject)
@@ -214,7 +224,7 @@ def _is_root(user: object) -> bool:
     return user == "root" or (str(user).isdecimal() and not any(map(int, str(user))))
 
 
-def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleName]]:
+def _root_readable_secrets(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleName]]:
     """Yield each program that may run as root, together with a description of the keys and secrets that it could
     read. A program without a `user` parameter runs as the server agent's user, which may be root.
     """

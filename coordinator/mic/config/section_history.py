@@ -12,7 +12,7 @@ from coordinator.mic.request import rollout as history
 
 async def differing_sections(one: kept_source.Texts, other: kept_source.Texts) -> frozenset[str]:
     """Return the sections in which two sources differ. `default` stands for everything outside `applications`."""
-    if not kept_source.differ(one, other):
+    if not kept_source.contents_differ(one, other):
         return frozenset()
     old, new = (tuple((file.name, file.text) for file in texts) for texts in (one, other))
     return await anyio.to_thread.run_sync(application_sections.changed_applications, old, new)
@@ -22,7 +22,10 @@ async def edited_sections(ctx: context.RequestContext, old: int, new: int) -> fr
     """Return the sections in which two stored revisions differ. If either has lost its source, return the applications
     whose compiled parts differ.
     """
-    before, after = await kept_source.of_revision(ctx, old), await kept_source.of_revision(ctx, new)
+    before, after = (
+        await kept_source.files_of_revision(ctx, old),
+        await kept_source.files_of_revision(ctx, new),
+    )
     if kept_source.is_source(before) and kept_source.is_source(after):
         return await differing_sections(before, after)
     first, second = await ctx.document(old), await ctx.document(new)
@@ -35,9 +38,9 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     """Return the revision whose section undoes an application's last release, whatever else has changed since. Raises
     `NotFoundError` if there is none, and `RefusedError` if that release lies outside the section.
     """
-    own, active = tracks.view_by_name(ctx, application), ctx.state.version.revision
+    own, active = tracks.context_for_application(ctx, application), ctx.state.version.revision
     await _check_last_release(ctx, application)
-    for revision in history.earlier_revisions(own):
+    for revision in history.rollback_candidates(own):
         if application in await edited_sections(ctx, revision, active):
             document = await ctx.document(revision)
             if document is not None and application in applications.of_document(document):
@@ -50,9 +53,9 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
 
 async def _check_last_release(ctx: context.RequestContext, application: str) -> None:
     """Reject the rollback of a section if the application's own last release has edited only the shared part."""
-    for entry in tracks.changes(ctx.state, (application,)):
+    for entry in tracks.history_of_applications(ctx.state, (application,)):
         revision = entry.version.revision
-        parent = history.parent(ctx, revision) if revision in ctx.state.records else 0
+        parent = history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
         if not parent or application in (edited := await edited_sections(ctx, parent, revision)):
             return
         if (

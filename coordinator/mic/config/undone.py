@@ -56,12 +56,12 @@ async def _warnings(
 ) -> tuple[transition.RuleWarning, ...]:
     found: dict[int, tuple[undone.Place, ...]] = {}
     for application in await _edited_applications(ctx, document) or ("",):
-        searched = await _search(ctx, document, application)
+        searched = await _find_undone_changes(ctx, document, application)
         found |= {number: one.undone for number, one in searched.items() if one.undone}
     roles = renames.merge_renames(difference).roles if found and difference else ()
     renamed, result = set(map(renames.former_name, roles)), []
     for number, places in sorted(found.items(), reverse=True):
-        before, after = await ctx.body(request_rollout.parent(ctx, number)), await ctx.body(number)
+        before, after = await ctx.body(request_rollout.previous_revision(ctx, number)), await ctx.body(number)
         if before is None or after is None:
             continue  # pruned during the search
         bodies = (before, after, ctx.state.body, document.body)
@@ -76,7 +76,7 @@ async def _edited_applications(ctx: context.RequestContext, document: document_s
     """Return the applications whose sections the new document changes, or nothing if the system has no applications."""
     if not (known := tracks.application_names(ctx.root.state)):
         return []
-    active = await kept_source.of_revision(ctx, ctx.state.version.revision)
+    active = await kept_source.files_of_revision(ctx, ctx.state.version.revision)
     if not (kept_source.is_source(active) and kept_source.is_source(document.texts)):
         return []
     return sorted((await section_history.differing_sections(active, document.texts)).intersection(known))
@@ -88,16 +88,18 @@ def _revisions(ctx: context.RequestContext, application: str) -> Iterator[int]:
         "",
         applications.DEFAULT,
     }:  # the shared part can change the roles of any application
-        yield from (entry.version.revision for entry in tracks.changes(ctx.root.state, (application,)))
+        yield from (
+            entry.version.revision for entry in tracks.history_of_applications(ctx.root.state, (application,))
+        )
         return
     number = ctx.state.version.revision
     while number in ctx.state.records:
-        parent = request_rollout.parent(ctx, number)
+        parent = request_rollout.previous_revision(ctx, number)
         yield number
         number = parent
 
 
-async def _search(
+async def _find_undone_changes(
     ctx: context.RequestContext, document: document_source.Prepared, application: str
 ) -> dict[int, undone.UndonePaths]:
     by_revision: dict[int, undone.UndonePaths] = {}
@@ -117,23 +119,27 @@ async def _search(
         return narrowed.setdefault(record.digest, result)
 
     for number in itertools.islice(_revisions(ctx, application), LOOKED_AT + PASSED):
-        parent = request_rollout.parent(ctx, number) if number in ctx.state.records else 0
+        parent = request_rollout.previous_revision(ctx, number) if number in ctx.state.records else 0
         if (before := await narrow(parent)) is None or (after := await narrow(number)) is None:
             break
         bodies = (before, after, change.active, change.target)
         by_revision = await plan.run_in_thread_if_large(larger, _add_revision, by_revision, number, bodies)
         if len(by_revision) == LOOKED_AT or not (
-            number in by_revision or await _keeps_files(ctx, number, parent, application)
+            number in by_revision or await _has_same_files_as_parent(ctx, number, parent, application)
         ):
             break
     return by_revision
 
 
-async def _keeps_files(ctx: context.RequestContext, number: int, parent: int, application: str) -> bool:
+async def _has_same_files_as_parent(
+    ctx: context.RequestContext, number: int, parent: int, application: str
+) -> bool:
     if application:
         return application not in await section_history.edited_sections(ctx, parent, number)
-    files = await kept_source.of_revision(ctx, number)
-    return bool(files) and not kept_source.differ(await kept_source.of_revision(ctx, parent), files)
+    files = await kept_source.files_of_revision(ctx, number)
+    return bool(files) and not kept_source.contents_differ(
+        await kept_source.files_of_revision(ctx, parent), files
+    )
 
 
 def _add_revision(

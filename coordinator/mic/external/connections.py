@@ -10,7 +10,7 @@ import ssl
 _WRONG_NAME = frozenset({62, 64})  # OpenSSL's messages for these verification errors quote the host
 
 
-class FailedError(Exception):
+class ServiceRequestError(Exception):
     """A service has not given a valid response."""
 
     def __init__(self, cause: str) -> None:
@@ -18,11 +18,11 @@ class FailedError(Exception):
         self.cause = cause
 
 
-class UntrustedError(FailedError):
+class UntrustedCertificateError(ServiceRequestError):
     """A service's certificate has failed verification. `cause` says why."""
 
 
-class InvalidCaError(FailedError):
+class InvalidCaError(ServiceRequestError):
     """The configured CA is not a certificate."""
 
 
@@ -41,18 +41,18 @@ def tls_context(ca_pem: str) -> ssl.SSLContext:
     return context
 
 
-def failure(error: BaseException) -> FailedError:
+def translate_error(error: BaseException) -> ServiceRequestError:
     """Translate the exception of a socket or of a protocol library."""
     match error:
         case ssl.SSLCertVerificationError() if error.verify_code in _WRONG_NAME:
-            return UntrustedError("it was issued for another host")
+            return UntrustedCertificateError("it was issued for another host")
         case ssl.SSLCertVerificationError():
-            return UntrustedError(error.verify_message.rstrip("."))
+            return UntrustedCertificateError(error.verify_message.rstrip("."))
         case ssl.SSLError():
-            return FailedError("the TLS connection failed")
+            return ServiceRequestError("the TLS connection failed")
         case socket.gaierror():
-            return FailedError("the host name cannot be resolved")
+            return ServiceRequestError("the host name cannot be resolved")
         case OSError(errno=int(number)):
-            return FailedError(f"the connection failed ({os.strerror(number)})")
+            return ServiceRequestError(f"the connection failed ({os.strerror(number)})")
         case _:
-            return FailedError("the connection ended without a valid response")
+            return ServiceRequestError("the connection ended without a valid response")

@@ -16,7 +16,7 @@ from coordinator.mic.external import connections
 CLOSE_S = 0.5
 
 
-class Route(msgspec.Struct, frozen=True):
+class ConnectionOptions(msgspec.Struct, frozen=True):
     """How to reach a service."""
 
     ca_pem: str = ""
@@ -71,10 +71,14 @@ class _ClosingResponse(aiohttp.ClientResponse):
 
 
 async def request(
-    url: str, route: Route, headers: Mapping[str, str], body: bytes | None = None, read_bytes: int = 0
+    url: str,
+    route: ConnectionOptions,
+    headers: Mapping[str, str],
+    body: bytes | None = None,
+    read_bytes: int = 0,
 ) -> Response:
     """Send a POST if `body` is given, and a GET otherwise. Read at most `read_bytes` of the response's body. Raises
-    `connections.FailedError`.
+    `connections.ServiceRequestError`.
     """
     needs_tls = route.ca_pem or url.lower().startswith("https:")
     tls = await anyio.to_thread.run_sync(connections.tls_context, route.ca_pem) if needs_tls else True
@@ -102,13 +106,15 @@ async def request(
                 content += part
             return Response(response.status, response.headers, content)
     except aiohttp.ClientHttpProxyError as error:
-        raise connections.FailedError(f"the proxy responded with HTTP status {error.status}") from None
+        raise connections.ServiceRequestError(
+            f"the proxy responded with HTTP status {error.status}"
+        ) from None
     except aiohttp.ClientProxyConnectionError as error:
-        cause = connections.failure(error.os_error).cause
-        raise connections.FailedError(f"the proxy cannot be reached: {cause}") from None
+        cause = connections.translate_error(error.os_error).cause
+        raise connections.ServiceRequestError(f"the proxy cannot be reached: {cause}") from None
     except aiohttp.ClientConnectorCertificateError as error:
-        raise connections.failure(error.certificate_error) from None
+        raise connections.translate_error(error.certificate_error) from None
     except aiohttp.ClientConnectorError as error:
-        raise connections.failure(error.os_error) from None
+        raise connections.translate_error(error.os_error) from None
     except (aiohttp.ClientError, OSError, ValueError) as error:
-        raise connections.failure(error) from None
+        raise connections.translate_error(error) from None

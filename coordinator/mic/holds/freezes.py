@@ -26,14 +26,14 @@ def check(
     """Raise `RefusedError` if a freeze forbids the change. With `skips_sites`, a frozen site forbids the change only
     if the site cannot start it later than the other sites.
     """
-    difference = _unskippable(ctx, plan.difference) if skips_sites else plan.difference
+    difference = _changes_not_deferrable(ctx, plan.difference) if skips_sites else plan.difference
     reason, site = _find_blocking_freeze(ctx, difference, document)
     if reason:
         hint = f"wait until the freeze ends, or run `tiercast thaw{site and f' --site {site}'}`"
         if (
             site
             and not plan.refusals
-            and not rejection_reason(ctx, _unskippable(ctx, plan.difference), document)
+            and not rejection_reason(ctx, _changes_not_deferrable(ctx, plan.difference), document)
         ):
             hint += "; to change the other sites first, add `--skip-frozen`"
         raise errors.RefusedError(reason, hint=hint)
@@ -50,7 +50,7 @@ def indivisible_changes(ctx: context.RequestContext, difference: diff.Difference
     return diff.Difference(roles=tuple(roles))
 
 
-def _unskippable(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
+def _changes_not_deferrable(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
     """Return the parts of a change that a frozen site cannot start later. A server that moves to another site follows
     the freezes of that site as soon as the revision is active.
     """
@@ -66,7 +66,9 @@ def _unskippable(ctx: context.RequestContext, difference: diff.Difference) -> di
 def frozen_sites(ctx: context.RequestContext) -> frozenset[str]:
     """Return the sites that have a freeze of their own."""
     return frozenset(
-        hold.site for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if hold.site
+        hold.site
+        for hold in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
+        if hold.site
     )
 
 
@@ -84,7 +86,7 @@ def _find_blocking_freeze(
 
     The site's name is empty for a system-wide freeze. Both strings are empty if no freeze forbids the change.
     """
-    current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
+    current = holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
     for freeze in current:
         if not freeze.site:
             return f"all changes are frozen {holds.format_hold(freeze)}", ""

@@ -27,12 +27,12 @@ async def list_holds(
     ctx: context.RequestContext, _caller: context.Caller, _request: apitypes_holds.ListHolds
 ) -> apitypes_holds.Holds:
     """Return all maintenance periods and freezes that are in force."""
-    return apitypes_holds.Holds(views(ctx))
+    return apitypes_holds.Holds(holds_in_force(ctx))
 
 
-def views(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
+def holds_in_force(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
     """Return the maintenance periods and freezes that are in force, ordered by end time."""
-    current = sorted(holds.in_force(ctx.state.holds, ctx.clock.wall()), key=lambda item: item.until)
+    current = sorted(holds.unexpired_holds(ctx.state.holds, ctx.clock.wall()), key=lambda item: item.until)
     return tuple(msgspec.convert(msgspec.structs.asdict(item), apitypes_holds.Hold) for item in current)
 
 
@@ -58,7 +58,7 @@ async def begin_maintenance(
         await _commit(
             ctx, caller, new, f"maintenance of {_format_subjects(subjects)} {holds.format_hold(new[0])}"
         )
-    return apitypes_holds.Holds(views(ctx))
+    return apitypes_holds.Holds(holds_in_force(ctx))
 
 
 async def end_maintenance(
@@ -71,7 +71,7 @@ async def end_maintenance(
         ctx.require_writable()
         current = {
             (item.server, item.site)
-            for item in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
+            for item in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
         }
         subjects = [_find_in_maintenance(name, current) for name in dict.fromkeys(request.names)]
         if not subjects:
@@ -80,7 +80,7 @@ async def end_maintenance(
             )
         ended = [(holds.MAINTENANCE, *subject) for subject in subjects]
         await _commit(ctx, caller, (), f"maintenance of {_format_subjects(subjects)} ended", ended)
-    return apitypes_holds.Holds(views(ctx))
+    return apitypes_holds.Holds(holds_in_force(ctx))
 
 
 def _find_in_maintenance(name: str, current: Iterable[_Subject]) -> _Subject:
@@ -162,16 +162,20 @@ async def freeze(
             records.Hold(holds.FREEZE, "", site, until, ctx.clock.wall(), caller.name, message=message)
             for site in sites or ("",)
         ]
-        await _commit(ctx, caller, new, f"{_subject(request.site)} frozen {holds.format_hold(new[0])}")
+        await _commit(
+            ctx, caller, new, f"{_describe_freeze_scope(request.site)} frozen {holds.format_hold(new[0])}"
+        )
     return apitypes_holds.Holds(
-        views(ctx), tuple(site for site in _offline_sites(ctx) if site in (sites or (site,)))
+        holds_in_force(ctx), tuple(site for site in _offline_sites(ctx) if site in (sites or (site,)))
     )
 
 
 def _offline_sites(ctx: context.RequestContext) -> list[str]:
     view = ctx.convergence
     offline = (
-        server for server in view.targets if not view.facts[server].links and health.is_installed(ctx, server)
+        server
+        for server in view.targets
+        if not view.facts[server].links and health.has_ever_connected(ctx, server)
     )
     return sorted({view.targets[server].site for server in offline})
 
@@ -182,7 +186,7 @@ async def thaw(
     """End a freeze early. Raises `NotFoundError` if the site or the system is not frozen."""
     async with ctx.write_lock:
         ctx.require_writable()
-        current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
+        current = holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
         wanted = name_lists.split(request.site) or ("",)
         if not_frozen := [site for site in wanted if not any(item.site == site for item in current)]:
             sites = [item.site for item in current if item.site]
@@ -191,11 +195,17 @@ async def thaw(
                 if sites
                 else "run `tiercast freeze` to see the current freezes"
             )
-            raise errors.NotFoundError(f"{_subject(not_frozen[0][:64])} is not frozen", hint=hint)
+            raise errors.NotFoundError(
+                f"{_describe_freeze_scope(not_frozen[0][:64])} is not frozen", hint=hint
+            )
         await _commit(
-            ctx, caller, (), f"{_subject(request.site)} thawed", [(holds.FREEZE, "", site) for site in wanted]
+            ctx,
+            caller,
+            (),
+            f"{_describe_freeze_scope(request.site)} thawed",
+            [(holds.FREEZE, "", site) for site in wanted],
         )
-    return apitypes_holds.Holds(views(ctx))
+    return apitypes_holds.Holds(holds_in_force(ctx))
 
 
 async def restore(ctx: context.RequestContext, found: Iterable[records.Hold]) -> None:
@@ -206,7 +216,7 @@ async def restore(ctx: context.RequestContext, found: Iterable[records.Hold]) ->
             await _commit(ctx, None, lost, "")
 
 
-def _subject(site: str) -> str:
+def _describe_freeze_scope(site: str) -> str:
     return f"site{'s' * (',' in site)} {site}" if site else "the whole system"
 
 
@@ -250,7 +260,7 @@ async def _commit(
     """
     added = tuple(new)
     replaced = {*ended, *(item.subject for item in added)}
-    current = holds.in_force(ctx.state.holds, ctx.clock.wall())
+    current = holds.unexpired_holds(ctx.state.holds, ctx.clock.wall())
     remaining = (*(item for item in current if item.subject not in replaced), *added)
     if len(remaining) > limits.HOLDS:
         raise errors.NoSpaceError(
@@ -281,8 +291,8 @@ def _target_with_freezes(
     """
     content, wall = ctx.state.content, ctx.clock.wall()
     assert content.target is not None
-    listed, current = holds.for_target(remaining, wall), content.target.content
-    if listed == holds.for_target(ctx.state.holds, wall):
+    listed, current = holds.freezes_for_target(remaining, wall), content.target.content
+    if listed == holds.freezes_for_target(ctx.state.holds, wall):
         return None
     target = msgspec.structs.replace(
         current, seq=current.seq + 1, term=ctx.require_writable().term, freezes=listed
@@ -292,13 +302,13 @@ def _target_with_freezes(
 
 def _describe_start(item: records.Hold) -> str:
     if item.kind == holds.FREEZE:
-        return f"{_subject(item.site)} frozen"
+        return f"{_describe_freeze_scope(item.site)} frozen"
     return f"maintenance of {_format_subjects([(item.server, item.site)])}"
 
 
 def _describe_end(kind: str, server: str, site: str) -> str:
     return (
-        f"{_subject(site)} thawed"
+        f"{_describe_freeze_scope(site)} thawed"
         if kind == holds.FREEZE
         else f"maintenance of {_format_subjects([(server, site)])} ended"
     )
@@ -319,7 +329,7 @@ async def expire(ctx: context.RequestContext) -> float:
     """Remove the maintenance periods and freezes that have expired, so that their servers are treated normally
     again.
     """
-    if len(holds.in_force(ctx.state.holds, ctx.clock.wall())) != len(ctx.state.holds):
+    if len(holds.unexpired_holds(ctx.state.holds, ctx.clock.wall())) != len(ctx.state.holds):
         async with ctx.write_lock:
             await _commit(ctx, None, (), "")
     return CHECK_INTERVAL_S

@@ -35,7 +35,7 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     """Poll the servers for job results and store the results. Return the seconds until the next pass, or None if
     there are no jobs.
     """
-    await servers.table(ctx)
+    await servers.load_table(ctx)
     collector = _Collector(ctx)
     async with anyio.create_task_group() as tasks:
         collector.start_polls(tasks)
@@ -56,7 +56,7 @@ class _Collector:
         table, jobs, now = servers.cached_table(ctx), servers.placed_jobs(ctx), ctx.clock.monotonic()
         due: list[servers.Job] = []
         for job in {job.server: job for job in jobs}.values():
-            ack = servers.ack(ctx, job)
+            ack = servers.last_server_ack(ctx, job)
             connection = ack and (ack.epoch, tuple(ctx.convergence.facts[job.server_id].links))
             if (
                 ack is not None

@@ -17,7 +17,7 @@ from coordinator.support import job_messages
 JOBS_AT_ONCE = 50  # in one transaction or scan; a history usually has less than 40 KB
 
 
-async def read(
+async def get_job_history(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.ReadHistory
 ) -> jobs.JobHistory:
     """Return the past runs of a job. Raises `NotFoundError` if there is no such job."""
@@ -37,7 +37,7 @@ async def newest_first(
     ctx: context.RequestContext, role: str, server: names.ServerName | None
 ) -> job_history.Runs:
     """Return the history of a job, beginning with the run that was in progress at the server's last report."""
-    table = await servers.table(ctx)
+    table = await servers.load_table(ctx)
     unsaved = table.new_runs.get(role, ())
     runs = job_history.merge_runs(await _stored(ctx, role), unsaved)
     status = table.status(server, role) or job_messages.Status()

@@ -21,7 +21,7 @@ async def commit(
     """Commit the operations, together with one event for each combination of server, state and reason. If `caller`
     is given, the change is audited with `detail`. The write lock must be held.
     """
-    log, wall, version = await past_events.log(ctx), ctx.clock.wall(), ctx.state.version
+    log, wall, version = await past_events.load_event_log(ctx), ctx.clock.wall(), ctx.state.version
     sites = topology.site_by_server(ctx.state.document) if event_fields else {}
     events = tuple(
         records.Event(wall, "job", version, sites.get(server, ""), server, now=state, reason=reason)

@@ -35,7 +35,7 @@ async def list_jobs(
         ),
         key=_cursor,
     )
-    page, table = matching[: min(max(request.limit, 1), PAGE)], await servers.table(ctx)
+    page, table = matching[: min(max(request.limit, 1), PAGE)], await servers.load_table(ctx)
     await servers.refresh(ctx, page, REFRESH_S)
     queued = _queued(table)
     rows = tuple(_row(ctx, job, tuple(queued.get(job.role, ()))) for job in page)
@@ -50,7 +50,7 @@ async def describe_role(
     placed = role_lookup.role(ctx, caller, request.role)
     view = await describe.describe(ctx, caller, request)
     for job in servers.placed_jobs(ctx, (placed,)):
-        table = await servers.table(ctx)
+        table = await servers.load_table(ctx)
         await servers.refresh(ctx, (job,), REFRESH_S)
         runs = await history.newest_first(ctx, job.role, job.server)
         failed_run = table.failed_run(job.server, job.role)
@@ -63,7 +63,7 @@ async def describe_role(
     return view
 
 
-def _queued(table: job_table.Table) -> dict[str, list[jobs.QueuedRun]]:
+def _queued(table: job_table.JobReportTable) -> dict[str, list[jobs.QueuedRun]]:
     queued: dict[str, list[jobs.QueuedRun]] = {}
     for run in sorted(table.queue.values(), key=lambda waiting: waiting.until):
         for role in run.servers:
@@ -84,7 +84,7 @@ def _row(ctx: context.RequestContext, job: servers.Job, queued: tuple[jobs.Queue
         job.server,
         job.site,
         job.schedule,
-        online=servers.ack(ctx, job) is not None,
+        online=servers.last_server_ack(ctx, job) is not None,
         reported=reported is not None,
         last_run=status.runs[-1] if status.runs else None,
         last_success=status.last_success,
@@ -98,7 +98,7 @@ def _row(ctx: context.RequestContext, job: servers.Job, queued: tuple[jobs.Queue
     )
 
 
-def _task(ctx: context.RequestContext, job: servers.Job) -> object:
+def _shared_task_key(ctx: context.RequestContext, job: servers.Job) -> object:
     """Return a key that is equal for the copies of a job that follow one standby group. Only one of the copies runs,
     so its success counts for all of them.
     """
@@ -120,11 +120,13 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
         return
     successes: dict[object, float] = {}
     for job, status in reported.items():
-        successes[_task(ctx, job)] = max(successes.get(_task(ctx, job), 0.0), status.last_success)
+        successes[_shared_task_key(ctx, job)] = max(
+            successes.get(_shared_task_key(ctx, job), 0.0), status.last_success
+        )
     known = [
         (
             {"site": str(job.site), "role": str(job.role)},
-            msgspec.structs.replace(status, last_success=successes[_task(ctx, job)]),
+            msgspec.structs.replace(status, last_success=successes[_shared_task_key(ctx, job)]),
         )
         for job, status in reported.items()
     ]

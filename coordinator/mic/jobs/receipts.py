@@ -27,9 +27,11 @@ async def record_reports(
 
     A receipt may be submitted after a newer one, so a job's state is replaced only by a report with a later run.
     """
-    table = await servers.table(ctx)
+    table = await servers.load_table(ctx)
     for server, report in reports.items():
-        jobs = {role: _newer(table.status(server, role), status) for role, status in report.jobs.items()}
+        jobs = {
+            role: _newer_status(table.status(server, role), status) for role, status in report.jobs.items()
+        }
         servers.record_report(ctx, server, msgspec.structs.replace(report, jobs=jobs))
     await history.save(ctx)
     return tuple(
@@ -42,7 +44,7 @@ async def record_reports(
     )
 
 
-def _newer(known: job_messages.Status | None, reported: job_messages.Status) -> job_messages.Status:
+def _newer_status(known: job_messages.Status | None, reported: job_messages.Status) -> job_messages.Status:
     def progress(status: job_messages.Status) -> tuple[float, bool, float]:
         last = status.runs[-1] if status.runs else job_messages.Run("", "", 0.0)
         return last.started, last.result != job_messages.RUNNING, status.next_run

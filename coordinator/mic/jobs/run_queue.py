@@ -34,7 +34,7 @@ class _Deliveries:
         self.denied: dict[tuple[str, str], str] = {}
         """The runs that must not start, each with the reason."""
 
-    def forget(self, key: tuple[str, str]) -> None:
+    def forget_run(self, key: tuple[str, str]) -> None:
         self.next_attempt.pop(key, None)
         self.denied.pop(key, None)
         for keys in (self.sent, self.confirmed):
@@ -81,7 +81,7 @@ def _deliver_run(
         for job in placed
         if queued.servers.get(job.role) == job.server
         and now >= deliveries.next_attempt.get((queued.run, job.role), now)
-        and _has_caught_up(ctx, job)
+        and _has_active_revision(ctx, job)
     ]
 
     async def send() -> None:
@@ -107,11 +107,11 @@ def _deliver_run(
         tasks.start_soon(send)
 
 
-def _has_caught_up(ctx: context.RequestContext, job: servers.Job) -> bool:
+def _has_active_revision(ctx: context.RequestContext, job: servers.Job) -> bool:
     """Return whether the job's server is connected, and the job's application has processed the active revision. A
     queued run waits for this, because the job must run with the active revision's parameters.
     """
-    ack = servers.ack(ctx, job)
+    ack = servers.last_server_ack(ctx, job)
     ack = ack and by_application.ack_of(ack, (applications.of_role(ctx.state.document, job.role),))
     if ack is None or ack.version < ctx.state.version:
         return False
@@ -140,12 +140,12 @@ async def remove_finished(ctx: context.RequestContext) -> None:
     for run in [run for run in queue if run in finished or ctx.clock.wall() >= queue[run].until]:
         async with ctx.write_lock:
             if run in queue:
-                await _remove(ctx, queue[run], _outcomes(ctx, queue[run]))
+                await _remove(ctx, queue[run], _dequeue_outcomes(ctx, queue[run]))
     for key in deliveries.confirmed - {(run, role) for run in queue for role in queue[run].servers}:
-        deliveries.forget(key)  # confirmed after it was cancelled
+        deliveries.forget_run(key)  # confirmed after it was cancelled
 
 
-def _outcomes(
+def _dequeue_outcomes(
     ctx: context.RequestContext, queued: job_table.QueuedRequest
 ) -> dict[names.RoleName, tuple[str, str]]:
     """Return the state and the reason of each job that leaves the queue. Both are empty for a job that started."""
@@ -165,7 +165,7 @@ async def cancel(
 ) -> jobs.RunsView:
     """Remove the queued runs of the given jobs, and return those runs. Raises `NotFoundError` for an unknown role."""
     sites = {name: role_lookup.role(ctx, caller, name).site or "" for name in request.roles}
-    queue, deliveries = (await servers.table(ctx)).queue, ctx.component(_Deliveries)
+    queue, deliveries = (await servers.load_table(ctx)).queue, ctx.component(_Deliveries)
     cancelled = []
     async with ctx.write_lock:
         for queued in [queued for queued in queue.values() if request.id in {"", queued.run}]:
@@ -206,7 +206,7 @@ async def _remove(
     else:
         del queue[queued.run]
     for role in outcomes:
-        ctx.component(_Deliveries).forget((queued.run, role))
+        ctx.component(_Deliveries).forget_run((queued.run, role))
 
 
 def _without(queued: job_table.QueuedRequest, roles: Collection[names.RoleName]) -> job_table.QueuedRequest:

@@ -46,14 +46,14 @@ async def start(
     """Tell the servers to run each job once. Raises `NotFoundError` for an unknown role, and `RefusedError` if a
     role is not a job that can run or the parameters do not fit a job. In both cases, no job is started.
     """
-    selected = _jobs(ctx, caller, request.roles)
+    selected = _resolve_jobs(ctx, caller, request.roles)
     for job in selected:
         _check_parameters(ctx, job, request.parameters)
     key = caller.request or ctx.deps.random.token(16)
     run = hashlib.sha256(f"{caller.name}\0{key}".encode()).hexdigest()[:16]
-    await _record(ctx, caller, run, selected, request)
+    await _audit_run_request(ctx, caller, run, selected, request)
     failures = await servers.start(ctx, selected, run, request.parameters, WITHIN_S)
-    states = {job.role: _state(failure) for job, failure in failures.items()}
+    states = {job.role: _start_result_state(failure) for job, failure in failures.items()}
     if request.when_back_s:
         missed = [job for job, failure in failures.items() if failure is not None and failure.is_temporary]
         await run_queue.add(ctx, caller, run, missed, request)
@@ -73,20 +73,22 @@ def _check_parameters(ctx: context.RequestContext, job: servers.Job, values: Map
         ) from error
 
 
-def _state(failure: server_requests.Failure | None) -> tuple[str, str]:
+def _start_result_state(failure: server_requests.Failure | None) -> tuple[str, str]:
     """Convert the result of a request to start a job into the state and the detail text of the run."""
     if failure is None:
         return job_messages.WAITING, ""
     if failure.code == requests.UNREACHABLE:
         return jobs.OFFLINE, ""
-    if failure.is_unconfirmed:
+    if failure.may_have_executed:
         return jobs.UNKNOWN, "the server did not confirm the request"
     if failure.code == job_messages.BAD_PARAMETERS:
         return jobs.REJECTED, f"the server rejected the parameters: {failure.detail}"
     return jobs.REJECTED, _REJECTIONS.get(failure.code, f"the server rejected the request ({failure.code})")
 
 
-def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[str]) -> list[servers.Job]:
+def _resolve_jobs(
+    ctx: context.RequestContext, caller: context.Caller, names: Iterable[str]
+) -> list[servers.Job]:
     roles = [role_lookup.role(ctx, caller, name) for name in dict.fromkeys(names)]
     selected = servers.placed_jobs(ctx, roles)
     runnable = {job.role for job in selected}
@@ -104,7 +106,7 @@ def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[s
     return selected
 
 
-async def _record(
+async def _audit_run_request(
     ctx: context.RequestContext,
     caller: context.Caller,
     run: str,
@@ -114,7 +116,7 @@ async def _record(
     """Record in the audit log that the caller asked to run jobs. Raises `RefusedError` if `when_back_s` is set and
     the queue for offline servers is full.
     """
-    table, when_back_s = await servers.table(ctx), request.when_back_s
+    table, when_back_s = await servers.load_table(ctx), request.when_back_s
     if when_back_s and len(table.queue) >= QUEUED_MAX:
         raise errors.RefusedError(
             f"too many requests are queued for offline servers: {len(table.queue)} (limit {QUEUED_MAX})",
@@ -135,7 +137,7 @@ async def results(
     """Ask the servers for the current state and the output of the given job runs. Raises `NotFoundError` for an
     unknown role, and `RefusedError` if a role is not a job that can run.
     """
-    selected = _jobs(ctx, caller, request.runs)
+    selected = _resolve_jobs(ctx, caller, request.runs)
     wait_s = min(max(request.wait_s, 0.0), WAIT_S)
     per_site = collections.Counter(job.site for job in selected)
 

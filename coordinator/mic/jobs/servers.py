@@ -42,20 +42,20 @@ def placed_jobs(
     ]
 
 
-def ack(ctx: context.RequestContext, job: Job) -> messages.AckState | None:
+def last_server_ack(ctx: context.RequestContext, job: Job) -> messages.AckState | None:
     """Return the last ack of the job's server, or None if the server is not connected."""
     facts = ctx.convergence.facts.get(job.server_id)
     return facts.ack if facts is not None and facts.links else None
 
 
-def cached_table(ctx: context.RequestContext) -> job_table.Table:
+def cached_table(ctx: context.RequestContext) -> job_table.JobReportTable:
     """Return the in-memory table of job reports and queued runs, without reading the store. The table is empty
-    until the function `table` has loaded it.
+    until the function `load_table` has loaded it.
     """
-    return ctx.component(job_table.Table)
+    return ctx.component(job_table.JobReportTable)
 
 
-async def table(ctx: context.RequestContext) -> job_table.Table:
+async def load_table(ctx: context.RequestContext) -> job_table.JobReportTable:
     """Return the table of job reports and queued runs. Each leader reads the table from the store on first use."""
     jobs = cached_table(ctx)
     if not jobs.loaded:
@@ -69,9 +69,9 @@ async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: fl
     state is kept.
     """
     targets = {
-        job.server: (job.server_id, cached_table(ctx).request_for(job.server))
+        job.server: (job.server_id, cached_table(ctx).next_report_request(job.server))
         for job in jobs
-        if (state := ack(ctx, job)) is not None and state.speaks >= operations.JOBS.since
+        if (state := last_server_ack(ctx, job)) is not None and state.speaks >= operations.JOBS.since
     }
     for server, report in (await ctx.servers.call_each(operations.JOBS, targets, within_s)).items():
         if not isinstance(report, server_requests.Failure):

@@ -18,7 +18,7 @@ LATE_S = 10.0  # a new member that has everything runs within seconds
 _LOG = logs.Log("mic")
 
 
-class _Wait:
+class _CleanupTimer:
     """Tracks how long the cleanup after a move of the store has been waiting. The cleanup counts as late after
     `LATE_S` seconds.
     """
@@ -32,24 +32,24 @@ async def reconcile(ctx: context.RequestContext) -> float:
 
     If the move was committed, complete it. If the migration has ended without committing the move, cancel the move.
     """
-    latest, wait = ctx.state.latest_rollout, ctx.component(_Wait)
+    latest, wait = ctx.state.latest_rollout, ctx.component(_CleanupTimer)
     if latest.summaries.migration is not None and latest.migration is None:
-        await prepare.cancel(ctx)
+        await prepare.cancel_move(ctx)
     now = ctx.clock.monotonic()
-    waits = await finish(ctx, late=wait.is_late)
+    waits = await advance_cleanup(ctx, late=wait.is_late)
     wait.since = (now if wait.since is None else wait.since) if waits else None
     wait.is_late = wait.since is not None and now - wait.since >= LATE_S
     return SOON_S if waits and not wait.is_late else CHECK_INTERVAL_S
 
 
-async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[str, ...]:
+async def advance_cleanup(ctx: context.RequestContext, *, late: bool = False) -> tuple[str, ...]:
     """Advance the cleanup after the store has moved to other servers. Return descriptions of what the cleanup is
     still waiting for, or an empty tuple if it is done.
 
     If `late` is set, new members that are not running yet are instructed to start. Raises the error of the store if the
     commit fails.
     """
-    move = await prepare.record(ctx)
+    move = await prepare.move_in_progress(ctx)
     if move is None or not move.decided:
         return ()
     waits = await prepare.lagging_members(ctx, move, late=late)
@@ -61,7 +61,7 @@ async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[st
             waits = (*waits, problem)
     if waits:
         return waits
-    deletes = [commands.delete(keys.sealed(server)) for server in move.former]
+    deletes = [commands.delete(keys.encrypted_ca_keys_key(server)) for server in move.former]
     deletes += [commands.delete(keys.member(server)) for server in move.former if move.external]
     async with ctx.write_lock:
         await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.state))

@@ -48,7 +48,7 @@ class _CurrentMembers(msgspec.Struct, frozen=True):
     status: port.StoreStatus
 
 
-async def record(ctx: context.RequestContext) -> moves.Move | None:
+async def move_in_progress(ctx: context.RequestContext) -> moves.StoreMove | None:
     """Return the record of the store move that is in progress, or None. Errors of the store are passed on to the
     caller.
     """
@@ -75,37 +75,39 @@ async def prepare(
     present = await _current_members(ctx)
     if _has_members(present, by_id):
         return ()
-    move = await record(ctx)
+    move = await move_in_progress(ctx)
     if move is not None and move.decided:
         return (
             "the previous move of the store is not complete, because its former members still have keys and data",
         )
-    if move is None or not _leads_to(move, by_id):
-        move = await _begin_move(ctx, by_id, present, caller, abandoned=_non_members(move, present))
+    if move is None or not _move_matches_members(move, by_id):
+        move = await _begin_move(
+            ctx, by_id, present, caller, abandoned=_servers_with_leftover_copy(move, present)
+        )
     return await _pending_reasons(ctx, move, present)
 
 
-async def cancel(ctx: context.RequestContext) -> None:
+async def cancel_move(ctx: context.RequestContext) -> None:
     """Cancel a prepared move of the store. Do nothing if there is no move or if the move is already committed.
 
     Call this function repeatedly. The move's record is deleted only after every future member, including any that
     is offline, has deleted its copy of the store.
     """
-    move = await record(ctx)
+    move = await move_in_progress(ctx)
     if move is None or move.decided:
         return
-    servers = _non_members(move, await _current_members(ctx))
+    servers = _servers_with_leftover_copy(move, await _current_members(ctx))
     if any([await retire_member(ctx, server) for server in servers]):
         return
-    deletes = [commands.delete(keys.sealed(server)) for server in servers]
+    deletes = [commands.delete(keys.encrypted_ca_keys_key(server)) for server in servers]
     async with ctx.write_lock:
-        if await record(ctx) == move:  # it may have been decided meanwhile
+        if await move_in_progress(ctx) == move:  # it may have been decided meanwhile
             await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.state))
 
 
-async def ready_move(ctx: context.RequestContext) -> moves.Move | None:
+async def ready_move(ctx: context.RequestContext) -> moves.StoreMove | None:
     """Return the prepared move of the store if the move can be committed now, and None otherwise."""
-    move = await record(ctx)
+    move = await move_in_progress(ctx)
     if move is None or move.decided or await _pending_reasons(ctx, move, await _current_members(ctx)):
         return None
     return move
@@ -127,7 +129,7 @@ async def commit_operations(
     if _has_members(present, by_id):
         return ()
     move = await ready_move(ctx)
-    if move is None or not _leads_to(move, by_id):
+    if move is None or not _move_matches_members(move, by_id):
         _check_quorum(present, by_id)
         return ()
     new = [
@@ -206,7 +208,9 @@ def _has_members(present: _CurrentMembers, wanted: Mapping[names.ServerId, str])
     return dict(present.addresses) == dict(wanted)
 
 
-def _non_members(move: moves.Move | None, present: _CurrentMembers) -> tuple[names.ServerId, ...]:
+def _servers_with_leftover_copy(
+    move: moves.StoreMove | None, present: _CurrentMembers
+) -> tuple[names.ServerId, ...]:
     """Return the servers that may still have a copy of the store from an uncommitted move. The store's current
     members are excluded.
     """
@@ -216,7 +220,7 @@ def _non_members(move: moves.Move | None, present: _CurrentMembers) -> tuple[nam
     return tuple(server for server in dict.fromkeys(servers) if server not in present.addresses)
 
 
-def _leads_to(move: moves.Move, wanted: Mapping[names.ServerId, str]) -> bool:
+def _move_matches_members(move: moves.StoreMove, wanted: Mapping[names.ServerId, str]) -> bool:
     return {store_member.server: store_member.address for store_member in move.new_members} == dict(wanted)
 
 
@@ -227,7 +231,10 @@ async def _encrypt_keys_for(
     does not respond, and `IdentityError` if its public key is not the expected one.
     """
     publics, data = await rotate_keys.fetch_public_keys(ctx, servers, b""), ctx.deps.authority.encode()
-    return tuple(commands.put(keys.sealed(one), sealing.encrypt(publics[one], data, one)) for one in servers)
+    return tuple(
+        commands.put(keys.encrypted_ca_keys_key(one), sealing.encrypt(publics[one], data, one))
+        for one in servers
+    )
 
 
 async def _begin_move(
@@ -237,7 +244,7 @@ async def _begin_move(
     caller: context.Caller | None,
     *,
     abandoned: tuple[names.ServerId, ...],
-) -> moves.Move:
+) -> moves.StoreMove:
     """Record the start of a move of the store to the servers in `wanted`.
 
     The servers in `abandoned` still have data from an earlier move. They are recorded as former members, so that
@@ -248,7 +255,7 @@ async def _begin_move(
         for server, address in sorted(wanted.items())
     ]
     former = tuple(server for server in (*present.addresses, *abandoned) if server not in wanted)
-    move = moves.Move(
+    move = moves.StoreMove(
         tuple(store_member.member for store_member in new_members), former, external=present.status.shared
     )
     puts: tuple[commands.Put, ...] = (commands.put(keys.MOVE, msgspec.msgpack.encode(move)),)
@@ -265,7 +272,7 @@ async def _begin_move(
 
 
 async def _pending_reasons(
-    ctx: context.RequestContext, move: moves.Move, present: _CurrentMembers
+    ctx: context.RequestContext, move: moves.StoreMove, present: _CurrentMembers
 ) -> tuple[str, ...]:
     """Describe what still prevents each future member of the store from starting. The result is empty if all are
     ready.
@@ -280,7 +287,7 @@ async def _pending_reasons(
         ):
             problem = await _advance_copy(ctx, store_member)
         elif store_member.server == ctx.deps.server_id:
-            problem = await _check_own_member(ctx, move, store_member)
+            problem = await _prepare_local_member(ctx, move, store_member)
         else:
             problem = (
                 ""
@@ -292,7 +299,9 @@ async def _pending_reasons(
     return tuple(result)
 
 
-async def lagging_members(ctx: context.RequestContext, move: moves.Move, *, late: bool) -> tuple[str, ...]:
+async def lagging_members(
+    ctx: context.RequestContext, move: moves.StoreMove, *, late: bool
+) -> tuple[str, ...]:
     """Describe the new store members that are not following the store's leader yet.
 
     If `late` is set, also tell those members to start now, because they may have missed the start of the new Raft
@@ -330,8 +339,8 @@ def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
     )
 
 
-async def _check_own_member(
-    ctx: context.RequestContext, move: moves.Move, store_member: store_membership.MemberId
+async def _prepare_local_member(
+    ctx: context.RequestContext, move: moves.StoreMove, store_member: store_membership.MemberId
 ) -> str:
     if len(move.members) == 1 or ctx.deps.copies is None or move.external:
         return ""

@@ -22,7 +22,7 @@ async def planner_facts(ctx: context.RequestContext, goal: model.Document) -> Ma
     """Return the ports that are in use, each with the program that uses it. The ports of a server that does not
     respond are omitted.
     """
-    places = await plan.run_in_thread_if_large(ctx.state, _needed, ctx, goal)
+    places = await plan.run_in_thread_if_large(ctx.state, _needed_ports, ctx, goal)
     known = membership.by_name(ctx.state.content)
     targets = {
         server: (
@@ -39,7 +39,7 @@ async def planner_facts(ctx: context.RequestContext, goal: model.Document) -> Ma
     }
 
 
-def _needed(ctx: context.RequestContext, goal: model.Document) -> free_ports.Places:
+def _needed_ports(ctx: context.RequestContext, goal: model.Document) -> free_ports.Places:
     active = ctx.state.document
     left_out = reduction.find_omittable_parts((active, goal))
     before, after = (expansion.expand(left_out.reduce(one)) for one in (active, goal))

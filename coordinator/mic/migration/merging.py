@@ -54,7 +54,9 @@ async def merge_change(
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
     await check_groups(ctx, result.active, result.goal)
-    origin_texts, destination_texts, warning = await _sources(ctx, requested, (origin, destination), result)
+    origin_texts, destination_texts, warning = await _merged_source_files(
+        ctx, requested, (origin, destination), result
+    )
     if warning:
         requested = document_source.with_warning(
             requested, warning, "apply your complete source again when the migration has ended"
@@ -78,7 +80,7 @@ async def check_groups(ctx: context.RequestContext, active: model.Document, goal
         )
 
 
-async def _sources(
+async def _merged_source_files(
     ctx: context.RequestContext,
     requested: document_source.Prepared,
     ends: tuple[model.Document, model.Document],
@@ -89,9 +91,9 @@ async def _sources(
     Return three values: the files of the start document, the files of the goal document, and a warning. The warning
     is empty unless one of the documents loses its source files.
     """
-    old_origin, old_destination = await kept_source.of_migration(ctx)
+    old_origin, old_destination = await kept_source.migration_files(ctx)
     origin = old_origin if result.base == ends[0] else ()
-    if not await describes(requested, result.goal):
+    if not await source_matches_document(requested, result.goal):
         destination = old_destination if result.goal == ends[1] else ()
         is_lost = kept_source.is_source(requested.texts) and not kept_source.is_source(destination)
         return origin, destination, _NO_SOURCE_AT_END if is_lost else ""
@@ -103,12 +105,12 @@ async def _sources(
     with contextlib.suppress(document_source.InvalidError):
         if candidate:
             ready = await document_source.prepare_document(ctx, base.Source(files=candidate))
-            if await describes(ready, result.base):
+            if await source_matches_document(ready, result.base):
                 return ready.texts, requested.texts, ""
     return (), requested.texts, _NO_SOURCE_AFTER_ABORT
 
 
-async def describes(ready: document_source.Prepared, document: model.Document) -> bool:
+async def source_matches_document(ready: document_source.Prepared, document: model.Document) -> bool:
     """Return whether the source files in `ready` describe the same system as `document`."""
     return document == ready.document or (
         kept_source.is_source(ready.texts)
@@ -189,7 +191,10 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
     record, migration, documents = before.in_progress, before.migration, before.documents
     if record is None or migration is None or documents is None:
         return
-    active, known = ctx.state.version.revision, await _last_known(ctx, record.base.revision)
+    active, known = (
+        ctx.state.version.revision,
+        await _last_migration_aware_revision(ctx, record.base.revision),
+    )
     previous = None if known == active else await ctx.document(known)
     if previous is None:
         return
@@ -207,7 +212,7 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
         await ctx.commit(context.Change(rollout_store.writes(before, after), state))
 
 
-async def _last_known(ctx: context.RequestContext, start: int) -> int:
+async def _last_migration_aware_revision(ctx: context.RequestContext, start: int) -> int:
     """Return the newest revision whose coordinator supported migrations. The search goes back no further than
     revision `start`.
 

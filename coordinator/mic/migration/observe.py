@@ -25,7 +25,7 @@ observation, as in `stateful.redis1`.
 """
 
 
-async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
+async def _standby_group_facts(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
     """Report the state of the standby groups to the migration planner, as named observations.
 
     For example, the observation `stateful.redis1@n2` has the value `synced` if the instance of redis1 on n2 is in
@@ -48,7 +48,7 @@ async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapp
 
 
 FACTS: tuple[Fact, ...] = (
-    _instances,
+    _standby_group_facts,
     prepare.planner_facts,
     admin_endpoints.planner_facts,
     free_ports.planner_facts,
@@ -74,8 +74,8 @@ async def observe(
         live=tuple(_live_without(stranded, live)),
         absent=offline,
         unenrolled=offline.difference(membership.by_name(ctx.state.content)),
-        unready={name: reason for name, reason in _unready(ctx).items() if name not in stranded},
-        members=await plan.members(ctx),
+        unready={name: reason for name, reason in _unconverged_servers(ctx).items() if name not in stranded},
+        members=await plan.store_members(ctx),
         stranded=stranded,
         abandoned=tuple(_live_only_on(stranded & offline, live)),
         skipped=tuple(_live_only_on(stranded, live[1:])),
@@ -106,7 +106,7 @@ def _live_only_on(
             yield msgspec.structs.replace(item, servers=item.servers & stranded)
 
 
-def _unready(ctx: context.RequestContext) -> dict[names.ServerName, str]:
+def _unconverged_servers(ctx: context.RequestContext) -> dict[names.ServerName, str]:
     """Return the connected servers that have not converged on the active revision."""
     view = ctx.convergence
     result = {}

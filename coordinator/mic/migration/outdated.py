@@ -13,7 +13,7 @@ from coordinator.support import wording
 NAMED = 10
 
 
-async def describe_clients(
+async def describe_outdated_clients(
     ctx: context.RequestContext, base: model.Document | None, goal: model.Document
 ) -> tuple[str, ...]:
     """Describe the CLI contexts and the unused join tokens that need a new address after a migration from `base` to
@@ -32,7 +32,7 @@ async def _outdated_join_tokens(ctx: context.RequestContext, goal: model.Documen
     usable = [line for line in await join_tokens.scan(ctx.store) if line.state(wall) == "open"]
     new_addresses, result = dict[int, str](), list[str]()
     for line in usable:
-        revision = _active_at(ctx, line.made)
+        revision = _revision_active_at(ctx, line.made)
         if revision not in new_addresses:
             new_addresses[revision] = await _join_address(ctx, revision, goal)
         if new_addresses[revision]:
@@ -52,7 +52,7 @@ async def _join_address(ctx: context.RequestContext, revision: int, goal: model.
     return await plan.run_in_thread_if_large(ctx.state, outdated.replacement_join_address, document, goal)
 
 
-def _active_at(ctx: context.RequestContext, wall: float) -> int:
+def _revision_active_at(ctx: context.RequestContext, wall: float) -> int:
     """Return the revision that was active at the Unix time `wall`. If that revision has been pruned, return the
     oldest stored revision.
     """

@@ -19,7 +19,7 @@ async def page(
     """Format the steps of a migration as text. Return the text, and a list of the join tokens and CLI contexts that
     will need a new address. The same list also appears at the end of the text.
     """
-    stale = await outdated.describe_clients(ctx, ctx.state.document, way.steps[-1].document)
+    stale = await outdated.describe_outdated_clients(ctx, ctx.state.document, way.steps[-1].document)
     rendered = await plan.run_in_thread_if_large(
         ctx.state, migration_rendering.render_migration, way, full=full, room=limits.PLAN_TEXT_BYTES
     )

@@ -53,7 +53,7 @@ async def metrics(
     `UnreachableError` if the server does not respond, and `RefusedError` if its version has no metrics.
     """
     if request.server:
-        return views.MetricsView(await _of_server(ctx, names.ServerName(request.server)))
+        return views.MetricsView(await _server_metrics(ctx, names.ServerName(request.server)))
     if request.machines:
         return views.MetricsView(tuple(machines.metrics(ctx)))
     await _count(ctx)
@@ -62,9 +62,9 @@ async def metrics(
     await plan.yield_if_large(ctx.state)
     return views.MetricsView(
         (
-            *_of_mic(ctx),
+            *_coordinator_metrics(ctx),
             *_of_problems(ctx),
-            *_of_servers(ctx),
+            *_server_state_metrics(ctx),
             *_of_rollout(ctx),
             *of_applications,
             _of_roles(roles),
@@ -83,7 +83,9 @@ async def metrics(
 # --- one server -------------------------------------------------------------------------------------------------------
 
 
-async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[measurements.Family, ...]:
+async def _server_metrics(
+    ctx: context.RequestContext, name: names.ServerName
+) -> tuple[measurements.Family, ...]:
     server = role_lookup.server(ctx, name)
     families = [
         family for family in await ctx.servers.call(operations.METRICS, server, None) if family.is_valid
@@ -125,7 +127,7 @@ async def _count(ctx: context.RequestContext) -> None:
 # --- the system -------------------------------------------------------------------------------------------------------
 
 
-def _of_mic(ctx: context.RequestContext) -> Iterator[measurements.Family]:
+def _coordinator_metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _values("mic_info", "The active coordinator", "program", {program.VERSION: 1})
     yield _value(
         "mic_term",
@@ -146,7 +148,7 @@ def _of_mic(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _values("queue_length", "Number of requests waiting in the active coordinator", "queue", ctx.queues)
 
 
-def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
+def _server_state_metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     observed, now = ctx.convergence, ctx.clock.monotonic()
     counts = Counter(observed.facts[server].sync for server in observed.targets)
     counts[convergence.Sync.PARKED] = len(unplaced.admissions(ctx))
@@ -162,13 +164,13 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
             facts = [observed.facts[server] for server in servers]
             targeted[site] = len(facts)
             ready[site] = sum(one.sync is convergence.Sync.CONVERGED for one in facts)
-            each = [health.of_server(ctx, server) for server in servers]
+            each = [health.server_condition(ctx, server) for server in servers]
             healthy[site] = sum(
                 (one.health, one.presence) == (conditions.HEALTHY, conditions.ONLINE) for one in each
             )
             everywhere.update(word for condition in each for word in condition)
             ages_s = [
-                0.0 if _is_accounted_for(one) else max(0.0, now - one.since)
+                0.0 if _is_online_or_maintained(one) else max(0.0, now - one.since)
                 for one, condition in zip(facts, each, strict=True)
                 if condition.presence != conditions.NOT_INSTALLED
             ]
@@ -255,7 +257,7 @@ def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     )
 
 
-def _is_accounted_for(facts: convergence.Facts) -> bool:
+def _is_online_or_maintained(facts: convergence.Facts) -> bool:
     """Return whether the server is connected or in maintenance."""
     return bool(facts.links) or facts.sync is convergence.Sync.MAINTENANCE
 
@@ -274,7 +276,7 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     states: dict[str, float] = {str(one): one == current.state for one in convergence.RolloutState}
     yield _values("rollout_state", "1 for the state of the active revision's rollout", "state", states)
     text = "1 if the remaining servers only wait for their maintenance window or for a thaw"
-    yield _value("rollout_waiting_for_window", text, restart_status.only_windows_remain(ctx))
+    yield _value("rollout_waiting_for_window", text, restart_status.all_wait_for_windows(ctx))
     text = "Time from the activation to the last ack, or until now"
     yield _value("rollout_duration_seconds", text, request_rollout.elapsed_s(ctx, rollout))
     numbers: dict[str, float] = {

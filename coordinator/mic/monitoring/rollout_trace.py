@@ -86,7 +86,7 @@ async def trace(
     return await _build_trace(ctx, entry, stored_trace or records.Trace())
 
 
-class _Stored:
+class _LastStoredTrace:
     """Remembers which rollout's trace was stored last, and the state that the rollout had at that time."""
 
     rollout = ""
@@ -97,7 +97,7 @@ async def reconcile(ctx: context.RequestContext) -> None:
     """Store the trace of the active rollout when the rollout ends. If some servers were offline, store the trace
     again after those servers have caught up.
     """
-    active, stored = ctx.state.rollouts.get(ctx.state.rollout), ctx.component(_Stored)
+    active, stored = ctx.state.rollouts.get(ctx.state.rollout), ctx.component(_LastStoredTrace)
     if active is None or not _is_tracked(ctx, active):
         return
     state = str(request_rollout.with_current_state(ctx, active).state)
@@ -130,7 +130,7 @@ async def _build_trace(
 ) -> traces.TraceView:
     now = request_rollout.with_current_state(ctx, entry)
     commit_ms = max(0.0, ctx.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
-    sites, slowest = _sites(ctx)
+    sites, slowest = _sites_slowest_first(ctx)
     critical_paths = await _request_timings(
         ctx, entry.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]]
     )
@@ -157,7 +157,7 @@ async def _build_trace(
     )
 
 
-def _sites(
+def _sites_slowest_first(
     ctx: context.RequestContext,
 ) -> tuple[list[traces.SiteTrace], dict[names.SiteName, names.ServerId]]:
     """Return the sites that have a ready server, slowest first, and the slowest server of each site."""

@@ -28,7 +28,7 @@ RECEIPT_S = 30.0  # facts from this long after a commit may still count entries 
 def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
     """Return the last known backlog with its present age, or None if the server is not known to have an outbox."""
     record = ctx.component(senders.Senders).records.get(server)
-    reading = ctx.component(machine_table.Table).readings.get(server)
+    reading = ctx.component(machine_table.MachineFactsTable).readings.get(server)
     known, at = (record.remaining, record.received) if record is not None and record.received else (None, 0.0)
     expects_receipt = known is not None and not known.entries and server in ctx.convergence.targets
     margin_s = RECEIPT_S if expects_receipt else 0.0
@@ -49,10 +49,10 @@ def is_online(ctx: context.RequestContext, server: names.ServerId) -> bool:
 
 def current_backlog(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
     """Like `of_server`, but mark the backlog as unknown if the server is offline."""
-    return of_server(ctx, server) if is_online(ctx, server) else unconfirmed_backlog(ctx, server)
+    return of_server(ctx, server) if is_online(ctx, server) else unreachable_server_backlog(ctx, server)
 
 
-def unconfirmed_backlog(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
+def unreachable_server_backlog(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
     """Return the backlog of a server that cannot be queried, or None if it can have none. A server may have sent its
     very first entries since the last contact.
     """
@@ -68,13 +68,15 @@ def warning(ctx: context.RequestContext, server: names.ServerId, name: names.Ser
     return _describe(name, current_backlog(ctx, server))
 
 
-async def fresh_warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
+async def query_and_describe_backlog(
+    ctx: context.RequestContext, server: names.ServerId, name: names.ServerName
+) -> str:
     """Like `warning`, but query the server. A server that is not in the document reports its backlog only on
     request.
     """
     facts = (await ctx.servers.call_each(operations.MACHINE, {server: (server, None)}, ASK_S))[server]
     if isinstance(facts, server_requests.Failure):
-        return _describe(name, unconfirmed_backlog(ctx, server))
+        return _describe(name, unreachable_server_backlog(ctx, server))
     return _describe(name, facts.outbox)
 
 

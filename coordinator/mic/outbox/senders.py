@@ -87,7 +87,9 @@ class Senders:
     def newest_by_name(self) -> dict[names.ServerName, Record]:
         return {one.name: one for one in sorted(self.records.values(), key=lambda one: one.received)}
 
-    def _rescued_cursors(self, ctx: context.RequestContext, part: messages.Slice) -> messages.Cursors:
+    def _cursors_of_expelled_server(
+        self, ctx: context.RequestContext, part: messages.Slice
+    ) -> messages.Cursors:
         """Return how far an expelled server has delivered the run of a slice. Another server has that run if the
         operator has copied the outbox of a dead machine to it.
         """
@@ -99,7 +101,7 @@ class Senders:
         return {part.run: number} if (number := max(numbers, default=0)) else {}
 
     def outboxes(self, ctx: context.RequestContext, member: objects.Admission) -> dict[str, messages.Outbox]:
-        keys, cursors = _space(ctx).server_keys, self.record(member).cursors
+        keys, cursors = _writable_keyspace(ctx).server_keys, self.record(member).cursors
         return {
             template: messages.Outbox(
                 cursors.get(template, {}), keys.free_space(prefix), len(prefix) + messages.ID_BYTES
@@ -112,7 +114,7 @@ class Senders:
         stamps = self.record(member).reports
         return {
             template: stamps.get(upward_keys.prefix(template, member.site, member.name), b"")
-            for template in _space(ctx).server_keys.templates.report
+            for template in _writable_keyspace(ctx).server_keys.templates.report
         }
 
     async def commit(
@@ -139,7 +141,7 @@ class Senders:
         if part is not None and (outbox := self.outboxes(ctx, member).get(part.template)) is not None:
             if part.run not in outbox.cursors:
                 outbox = msgspec.structs.replace(
-                    outbox, cursors={**outbox.cursors, **self._rescued_cursors(ctx, part)}
+                    outbox, cursors={**outbox.cursors, **self._cursors_of_expelled_server(ctx, part)}
                 )
             accepted, cursors = receiving.accept(outbox, part)
             prefix = upward_keys.prefix(part.template, member.site, member.name)
@@ -174,7 +176,7 @@ class Senders:
         puts = {prefix + name: value for name, value in report.puts.items()}
         deleted = ({prefix + name for name in report.deletes} if report.base else old.keys()) - puts.keys()
         new = {key: value for key, value in (old | puts).items() if key not in deleted}
-        growth, room = _cost(new) - _cost(old), _space(ctx).server_keys.free_space(prefix)
+        growth, room = _cost(new) - _cost(old), _writable_keyspace(ctx).server_keys.free_space(prefix)
         if not room.fits(growth) or growth > 2 * limits.OUTBOX_ENTRY_BYTES:
             raise errors.NoSpaceError(
                 f"the store has no room for more keys under {upward_keys.format_key(prefix)}"
@@ -193,7 +195,7 @@ class Senders:
         record: Record,
         operations: Sequence[commands.Operation],
     ) -> None:
-        space, key, revisions = _space(ctx), PREFIX + server.encode(), self._revisions
+        space, key, revisions = _writable_keyspace(ctx), PREFIX + server.encode(), self._revisions
         assert revisions is not None
         branches = transactions.Branches(
             (commands.compare_mod(key, revisions.get(server, 0)),),
@@ -215,7 +217,7 @@ class Senders:
         self.arrived = anyio.Event()
 
 
-def _space(ctx: context.RequestContext) -> transactions.Keyspace:
+def _writable_keyspace(ctx: context.RequestContext) -> transactions.Keyspace:
     ctx.require_writable()
     assert ctx.kv is not None, "the leader always has a keyspace"
     return ctx.kv
@@ -225,7 +227,7 @@ def _add_arrivals(
     ctx: context.RequestContext, record: Record, prefix: bytes, entries: int
 ) -> dict[bytes, arrivals.Arrivals]:
     """Return a record's arrivals with further entries, and without those that were taken."""
-    stored, wall = _space(ctx).server_keys.stored, ctx.clock.wall()
+    stored, wall = _writable_keyspace(ctx).server_keys.stored, ctx.clock.wall()
     left: dict[bytes, arrivals.Arrivals] = {
         one: arrivals.remaining(record.arrived.get(one, ()), stored[one][0], record.received or wall)
         for one in (*record.arrived, prefix)

@@ -76,7 +76,9 @@ class Service:
                 self._scopes.discard(scope)
 
     async def _pace(self, site: names.SiteName, size_bytes: int) -> None:
-        await site_budget.receive(self._ctx, site, pacing.PendingChunk(pacing.Traffic.OUTBOX, size_bytes))
+        await site_budget.wait_to_receive(
+            self._ctx, site, pacing.PendingChunk(pacing.Traffic.OUTBOX, size_bytes)
+        )
 
 
 class _Session:
@@ -116,7 +118,7 @@ class _Session:
         try:
             await self._respond(None)
             async with pipe.background_task_group() as tasks:
-                tasks.start_soon(self._announce_room)
+                tasks.start_soon(self._announce_free_space)
                 while True:
                     await self._respond(self._verify_batch(await self._child.receive()))
         finally:
@@ -156,7 +158,7 @@ class _Session:
                 ctx.signer.sign(messages.RECEIPT_KIND, msgspec.msgpack.encode(self._last_receipt))
             )
 
-    async def _announce_room(self) -> None:
+    async def _announce_free_space(self) -> None:
         ctx = self._ctx
         assert ctx.kv is not None
         while True:

@@ -39,7 +39,7 @@ def _outboxes(ctx: context.RequestContext) -> Iterator[_Outbox]:
         yield _Outbox(prefix, owner, waiting, failure)
 
 
-def of_server(ctx: context.RequestContext, name: names.ServerName) -> backlog.Backlog | None:
+def untaken_backlog(ctx: context.RequestContext, name: names.ServerName) -> backlog.Backlog | None:
     """Return a server's entries in the store, or None if there are none."""
     parts = [one.waiting for one in _outboxes(ctx) if one.owner.server == name]
     return backlog.total(parts) if parts else None
@@ -62,7 +62,7 @@ def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem
     neglected: dict[str, list[_Outbox]] = {}
     for one in _outboxes(ctx):
         if one.failure is not None:
-            yield _of_failure(one, one.failure)
+            yield _failure_problem(one, one.failure)
         elif one.waiting.age_s > backlogs.PROBLEM_S:
             neglected.setdefault(one.owner.template, []).append(one)
     for template, outboxes in neglected.items():
@@ -78,7 +78,7 @@ def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem
         )
 
 
-def _of_failure(outbox: _Outbox, failure: failures.Failure) -> problems.OpenProblem:
+def _failure_problem(outbox: _Outbox, failure: failures.Failure) -> problems.OpenProblem:
     key = upward_keys.format_key(failure.key)
     return problems.OpenProblem(
         f"{problems.OUTBOX}/failed/{upward_keys.format_key(outbox.prefix)}",

@@ -86,7 +86,7 @@ def validate_name(name: str, what: str = "an account") -> str:
     return name
 
 
-def account(name: str, domain: str) -> str:
+def safe_account_label(name: str, domain: str) -> str:
     """Return `name@domain`, which identifies an account in messages and in the counts of login attempts. An invalid
     name is never shown, because it may be a password typed into the wrong field.
     """
@@ -129,7 +129,7 @@ async def commit(
     await ctx.commit(context.Change(tuple(operations), ctx.state, caller=caller, detail=detail))
 
 
-def puts(
+def put_operations(
     *records: accounts.PersonRecord | accounts.TokenRecord | accounts.EntityRecord,
 ) -> list[commands.Operation]:
     return [commands.put(record.key, msgspec.msgpack.encode(record)) for record in records]
@@ -142,10 +142,10 @@ async def token_updates(
     rights = {person.name: (person.rank, person.sites) for person in changed}
     domain_tokens = await accounts.tokens_of(ctx.store, domain)
     own = (token for token in domain_tokens if token.name in rights and token.kind is not accounts.Kind.FIRST)
-    return puts(*(token.with_rights(*rights[token.name]) for token in own))
+    return put_operations(*(token.with_rights(*rights[token.name]) for token in own))
 
 
-async def check_added_rights(
+async def check_no_escalation(
     ctx: context.RequestContext, caller: context.Caller, domain: str, changed: Sequence[accounts.PersonRecord]
 ) -> None:
     """Raise `NotAllowedError` if changing these accounts would restore the added rights of one of their tokens, or
@@ -165,7 +165,9 @@ async def check_added_rights(
             )
 
 
-def deletes(records: Iterable[accounts.TokenRecord | accounts.PersonRecord]) -> list[commands.Operation]:
+def delete_operations(
+    records: Iterable[accounts.TokenRecord | accounts.PersonRecord],
+) -> list[commands.Operation]:
     return [commands.delete(record.key) for record in records]
 
 
@@ -204,7 +206,7 @@ async def add(
     rank, note = accounts.rank(request.role), validate_note(request.note)
     check_token_scopes(caller, rank)
     sites = site_limits.parse_requested(ctx, request.sites)
-    site_limits.check_rank(name, rank, sites)
+    site_limits.reject_limited_admin(name, rank, sites)
     plain = passwords.validate(request.password, name) if request.password else b""
     ctx.require_writable()
     stored = await ctx.password_workers.hash(plain) if plain else ""
@@ -231,10 +233,13 @@ async def add(
             domain, name, rank, stored, note, ctx.clock.wall(), caller.name, caller.request, sites
         )
         await commit(
-            ctx, caller, puts(record), f"added {name}@{domain} as {rank.label}{site_limits.suffix(sites)}"
+            ctx,
+            caller,
+            put_operations(record),
+            f"added {name}@{domain} as {rank.label}{site_limits.format_suffix(sites)}",
         )
     return apitypes_people.Done(
-        f"added {name} to domain {domain} with the role {rank.label}{site_limits.suffix(sites)}"
+        f"added {name} to domain {domain} with the role {rank.label}{site_limits.format_suffix(sites)}"
     )
 
 
@@ -249,9 +254,9 @@ async def remove(
         ctx.require_writable()
         person = await find(ctx, domain, request.name)
         check_token_scopes(caller, person.rank)
-        await last_administrator.check_not_last(ctx, person, None)
+        await last_administrator.check_not_last_admin(ctx, person, None)
         tokens = await accounts.tokens_of(ctx.store, domain, person.name)
-        await commit(ctx, caller, deletes((person, *tokens)), f"removed {person.name}@{domain}")
+        await commit(ctx, caller, delete_operations((person, *tokens)), f"removed {person.name}@{domain}")
     return apitypes_people.Done(
         f"removed {person.name} from domain {domain} and revoked {wording.count(len(tokens), 'token')}"
     )
@@ -269,19 +274,19 @@ async def set_role(
         person = await find(ctx, domain, request.name)
         check_token_scopes(caller, rank, person.rank)
         sites = person.sites if request.sites is None else site_limits.parse_requested(ctx, request.sites)
-        site_limits.check_rank(person.name, rank, sites)
-        text = f"{person.name}@{domain} has the role {rank.label}{site_limits.suffix(sites)}"
+        site_limits.reject_limited_admin(person.name, rank, sites)
+        text = f"{person.name}@{domain} has the role {rank.label}{site_limits.format_suffix(sites)}"
         after = msgspec.structs.replace(person, rank=rank, sites=sites)
         if after == person:
             return apitypes_people.Done(text, unchanged=True)
-        await last_administrator.check_not_last(ctx, person, after)
-        await check_added_rights(ctx, caller, domain, [after])
-        operations = puts(after) + await token_updates(ctx, domain, [after])
+        await last_administrator.check_not_last_admin(ctx, person, after)
+        await check_no_escalation(ctx, caller, domain, [after])
+        operations = put_operations(after) + await token_updates(ctx, domain, [after])
         await commit(
             ctx,
             caller,
             operations,
-            f"{text} (previously {person.rank.label}{site_limits.suffix(person.sites)})",
+            f"{text} (previously {person.rank.label}{site_limits.format_suffix(person.sites)})",
         )
     return apitypes_people.Done(text)
 
@@ -319,14 +324,21 @@ async def set_password(
         if not own:
             check_token_scopes(caller, current.rank)
         elif current.password != person.password:  # the password was changed by another request meanwhile
-            raise errors.UnauthenticatedError(f"wrong name or password (for {account(name, domain)!r})")
+            raise errors.UnauthenticatedError(
+                f"wrong name or password (for {safe_account_label(name, domain)!r})"
+            )
         ended = [
             token
             for token in await accounts.tokens_of(ctx.store, domain, name)
             if token.kind is accounts.Kind.LOGIN and token.id != caller.person.token
         ]
         after = msgspec.structs.replace(current, password=stored)
-        await commit(ctx, caller, puts(after) + deletes(ended), f"set the password of {name}@{domain}")
+        await commit(
+            ctx,
+            caller,
+            put_operations(after) + delete_operations(ended),
+            f"set the password of {name}@{domain}",
+        )
     return apitypes_people.Done(
         f"set the password of {name}@{domain} and ended {wording.count(len(ended), 'other login')}"
     )
@@ -346,7 +358,7 @@ async def verify_password(
     many attempts.
     """
     if person is not None:
-        tried = account(person.name, person.domain)
+        tried = safe_account_label(person.name, person.domain)
     wait_s = ctx.password_workers.tries.take(tried, caller.source, ctx.clock.monotonic())
     if wait_s > 0:
         raise password_workers.TooManyAttemptsError(

@@ -101,9 +101,9 @@ async def import_domain(
             *(person.rank for person in changed),
             *(before.get(person.name, person.rank) for person in changed),
         )
-        await keeping.check_added_rights(ctx, caller, domain, changed)
+        await keeping.check_no_escalation(ctx, caller, domain, changed)
         await last_administrator.check_import(ctx, domain, changed)
-        operations = keeping.puts(*wanted) + await keeping.token_updates(ctx, domain, changed)
+        operations = keeping.put_operations(*wanted) + await keeping.token_updates(ctx, domain, changed)
         if operations:
             text = f"imported domain {domain}: {len(import_plan.added)} added, {len(import_plan.conflicts)} replaced"
             await keeping.commit(ctx, caller, operations, text)
@@ -138,7 +138,7 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
             )
         name, note = keeping.validate_name(carried_person.name), keeping.validate_note(carried_person.note)
         rank, sites = accounts.rank(carried_person.role), site_limits.to_stored(carried_person.sites or None)
-        site_limits.check_rank(name, rank, sites)
+        site_limits.reject_limited_admin(name, rank, sites)
         result.append(
             accounts.PersonRecord(domain, name, rank, carried_person.password, note, wall, by, sites=sites)
         )

@@ -56,7 +56,7 @@ def _entity_view(ctx: context.RequestContext, entity: accounts.EntityRecord) -> 
     )
 
 
-async def attach(
+async def attach_entity(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Attach
 ) -> apitypes_people.Done:
     """Attach an entity to a role. Raises `NotFoundError` for an unknown role or domain, `UsageError` for an
@@ -79,7 +79,7 @@ async def attach(
             )
         record = accounts.EntityRecord(domain, name, request.role, note, ctx.clock.wall(), caller.name)
         suffix = f" (previously attached to {before.role})" if before is not None else ""
-        await keeping.commit(ctx, caller, keeping.puts(record), text + suffix)
+        await keeping.commit(ctx, caller, keeping.put_operations(record), text + suffix)
     return apitypes_people.Done(text + suffix)
 
 
@@ -105,7 +105,7 @@ def _check_role_runs(ctx: context.RequestContext, caller: context.Caller, role: 
         )
 
 
-async def detach(
+async def detach_entity(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Detach
 ) -> apitypes_people.Done:
     """Detach an entity from its role. Raises `NotFoundError` if the entity does not exist, and `NotAllowedError`

@@ -11,7 +11,7 @@ from coordinator.domains import accounts
 from coordinator.mic.request import context
 
 
-async def check_not_last(
+async def check_not_last_admin(
     ctx: context.RequestContext, person: accounts.PersonRecord, after: accounts.PersonRecord | None
 ) -> None:
     """Reject a change to an account if it would lock out all administrators of the master domain, by raising

@@ -25,9 +25,9 @@ async def login(
     commit.
     """
     ctx.require_writable()
-    ttl_s = tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
+    ttl_s = tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     domain = request.domain or ctx.master_domain
-    account = keeping.account(request.name, domain)
+    account = keeping.safe_account_label(request.name, domain)
     person = await accounts.find(ctx.store, domain, request.name)
     if person is not None and domain not in ctx.state.document.domains:
         person = None
@@ -41,7 +41,7 @@ async def login(
         record, token, operations = await tokens.build_token(
             ctx, authenticated, tokens.TokenOptions(current, accounts.Kind.LOGIN, ttl_s)
         )
-        operations += keeping.deletes(await _one_time_secrets_to_revoke(ctx, current))
+        operations += keeping.delete_operations(await _one_time_secrets_to_revoke(ctx, current))
         await keeping.commit(ctx, authenticated, operations, f"{account} logged in")
     return tokens.issued_response(record, token)
 
@@ -65,7 +65,7 @@ async def _one_time_secrets_to_revoke(
     return await last_administrator.bootstrap_tokens(ctx)
 
 
-async def claim(
+async def create_first_admin(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Claim
 ) -> apitypes_people.Issued:
     """Create the first administrator with the one-time secret, and invalidate the secret. Raises
@@ -77,7 +77,10 @@ async def claim(
             "only the one-time secret of `server init` can create the first account",
             hint="log in with a name and password",
         )
-    name, ttl_s = keeping.validate_name(request.name), tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
+    name, ttl_s = (
+        keeping.validate_name(request.name),
+        tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S),
+    )
     plain = passwords.validate(request.password, name)
     ctx.require_writable()
     stored = await ctx.password_workers.hash(plain)
@@ -107,8 +110,8 @@ async def claim(
             ctx, authenticated, tokens.TokenOptions(person, accounts.Kind.LOGIN, ttl_s)
         )
         operations += [
-            *keeping.puts(person),
-            *keeping.deletes(await last_administrator.bootstrap_tokens(ctx)),
+            *keeping.put_operations(person),
+            *keeping.delete_operations(await last_administrator.bootstrap_tokens(ctx)),
         ]
         await keeping.commit(
             ctx,
@@ -134,7 +137,7 @@ async def logout(
         ctx.require_writable()
         account_tokens = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
         own = [token for token in account_tokens if token.id == caller.person.token]
-        await keeping.commit(ctx, caller, keeping.deletes(own), f"{caller.name} logged out")
+        await keeping.commit(ctx, caller, keeping.delete_operations(own), f"{caller.name} logged out")
     return apitypes_people.Done(f"{caller.name} is logged out")
 
 
@@ -160,7 +163,9 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
             *await accounts.tokens_of(ctx.store, domain, name),
             *await last_administrator.bootstrap_tokens(ctx),
         )
-        operations = keeping.puts(after) + keeping.deletes({token.id: token for token in ended}.values())
+        operations = keeping.put_operations(after) + keeping.delete_operations(
+            {token.id: token for token in ended}.values()
+        )
         text = f"{name}@{domain} is now an administrator with a new password"
         await keeping.commit(ctx, caller, operations, text)
     return apitypes_people.Done(f"{text}; revoked {wording.count(len(ended), 'token')}")

@@ -34,7 +34,7 @@ async def load(ctx: context.RequestContext) -> None:
     ctx.password_workers.tries.restore(login_limits.SavedLimits(saved.spent, saved.entered), now, ago_s)
 
 
-class _Saved:
+class _SaveSchedule:
     """Remembers how many login attempts had been counted at the last save, and when the next save is due."""
 
     marks = 0
@@ -44,7 +44,7 @@ class _Saved:
 
 async def save(ctx: context.RequestContext) -> float:
     """Save the login attempts if there are new ones, and return the seconds until the next check."""
-    saved, marks = ctx.component(_Saved), ctx.password_workers.tries.marks
+    saved, marks = ctx.component(_SaveSchedule), ctx.password_workers.tries.marks
     now = anyio.current_time()
     if saved.due is None:
         saved.due = now + KEEP_S

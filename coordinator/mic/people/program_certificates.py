@@ -54,7 +54,7 @@ async def renew(
         record, wall = accounts.TOKEN.decode(item.value), ctx.clock.wall()
         renewed = msgspec.structs.replace(record, made=wall, expires=wall + record.expires - record.made)
         detail = f"renewed token {record.id} of {record.name}@{record.domain}"
-        await keeping.commit(ctx, caller, keeping.puts(renewed), detail)
+        await keeping.commit(ctx, caller, keeping.put_operations(renewed), detail)
     ca_pem = ctx.deps.authority.ca_pem.decode()
     return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, caller, renewed, public), ca_pem)
 

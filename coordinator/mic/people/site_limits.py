@@ -51,7 +51,7 @@ def parse_requested(ctx: context.RequestContext, limit: people.SiteLimit | None)
     return sites
 
 
-def check_rank(name: str, rank: accounts.Rank, sites: accounts.Sites | None) -> None:
+def reject_limited_admin(name: str, rank: accounts.Rank, sites: accounts.Sites | None) -> None:
     """Raise `UsageError` if an administrator would be limited to sites, because an administrator could simply
     remove the limit.
     """
@@ -67,7 +67,7 @@ def view(sites: accounts.Sites | None) -> people.SiteLimitView | None:
     return None if sites is None else people.SiteLimitView(sites.names, sites.labels)
 
 
-def suffix(sites: accounts.Sites | None) -> str:
+def format_suffix(sites: accounts.Sites | None) -> str:
     """Describe an account's site limit, as text to append to the account's role in a message. Return an empty
     string if there is no limit.
     """

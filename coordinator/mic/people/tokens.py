@@ -38,7 +38,7 @@ class TokenOptions(msgspec.Struct, frozen=True):
     """For a single sign-on session, the user's groups that determine the session's rights."""
 
 
-def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
+def validate_ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
     """Validate and return a token's lifetime in seconds. Raises `UsageError` if the lifetime is below `TTL_MIN_S`
     or above `most`. `example` is the option that the error's hint suggests.
     """
@@ -80,17 +80,17 @@ async def build_token(
     if len(every) - len(obsolete) >= limits.TOKENS:
         raise errors.NoSpaceError(f"the system has reached its limit of {limits.TOKENS} tokens")
     if wanted.kind is accounts.Kind.SSO:
-        _check_sessions(every, {token.id for token in obsolete})
+        _check_sso_session_limit(every, {token.id for token in obsolete})
     cap = wanted.rank or person.rank
     record = accounts.TokenRecord(
         new.id, tokens.digest(new.text), person.name, cap, wall, person.domain, wanted.kind,
         wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
         wanted.groups,
     )  # fmt: skip
-    return record, new, [*keeping.deletes(obsolete), *keeping.puts(record)]
+    return record, new, [*keeping.delete_operations(obsolete), *keeping.put_operations(record)]
 
 
-def _check_sessions(every: tuple[accounts.TokenRecord, ...], deleted_ids: set[str]) -> None:
+def _check_sso_session_limit(every: tuple[accounts.TokenRecord, ...], deleted_ids: set[str]) -> None:
     """Raise `NoSpaceError` if there is no space for another single sign-on session."""
     sessions = [token for token in every if token.kind is accounts.Kind.SSO and token.id not in deleted_ids]
     if len(sessions) >= limits.SSO_SESSIONS:
@@ -145,8 +145,8 @@ async def create(
             hint="run `tiercast login` first, or specify an account name",
         )
     domain = keeping.resolve_managed_domain(ctx, caller, request.domain)
-    token_scopes = _scopes(request.scopes, caller.person)
-    ttl_s, note = ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S), keeping.validate_note(request.note)
+    token_scopes = _scopes_for_new_token(request.scopes, caller.person)
+    ttl_s, note = validate_ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S), keeping.validate_note(request.note)
     public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
     async with ctx.write_lock:
         ctx.require_writable()
@@ -195,7 +195,7 @@ def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> acc
     return token_scopes
 
 
-def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
+def _scopes_for_new_token(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
     """Return the scopes for a new token that `person` creates. Raises `UsageError` if the requested scopes are
     invalid, and `NotAllowedError` if they are wider than the creator's own scopes.
     """
@@ -262,5 +262,5 @@ async def revoke(
         if record.kind is accounts.Kind.FIRST:
             await last_administrator.check_login_possible(ctx)
         text = f"revoked token {record.id} of {record.name}@{record.domain}"
-        await keeping.commit(ctx, caller, keeping.deletes((record,)), text)
+        await keeping.commit(ctx, caller, keeping.delete_operations((record,)), text)
     return apitypes_people.Done(text)

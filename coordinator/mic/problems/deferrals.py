@@ -16,7 +16,7 @@ from coordinator.support import backoff, wording
 _TOO_MANY_RECIPIENTS = 552  # temporary despite its first digit; see RFC 5321, section 4.5.3.1.10
 
 
-class Mail(msgspec.Struct, frozen=True):
+class DeferredMail(msgspec.Struct, frozen=True):
     """An encoded e-mail, and the addresses that still lack it."""
 
     group: str
@@ -50,7 +50,7 @@ class Queue:
     """The deferred e-mails of one receiver, by ascending numbers."""
 
     def __init__(self) -> None:
-        self.mails: dict[int, Mail] = {}
+        self.mails: dict[int, DeferredMail] = {}
         self._retries: dict[int, tuple[int, float]] = {}
         """The number of failed attempts of each e-mail, and the time of its next one."""
         self._sending: int | None = None
@@ -64,7 +64,9 @@ class Queue:
         """Return the addresses for which the next e-mail of a group must queue behind an earlier one."""
         return {address for mail in self.mails.values() if mail.group == group for address in mail.to}
 
-    def add(self, mail: Mail, attempted: Collection[str], result: outbox.Result, now: float) -> outbox.Result:
+    def add(
+        self, mail: DeferredMail, attempted: Collection[str], result: outbox.Result, now: float
+    ) -> outbox.Result:
         """Queue an e-mail that the server has processed for the `attempted` addresses, if any address still needs it.
         Return the result without the deferrals. If every address was rejected, the message counts as undelivered.
         """
@@ -86,7 +88,7 @@ class Queue:
             self._update(number, remaining, mail.cause)
         return f"mail to {wording.listing(sorted(given_up))} was given up after a day" if given_up else ""
 
-    def next_mail(self, now: float) -> Mail | None:
+    def next_mail(self, now: float) -> DeferredMail | None:
         """Return the e-mail to repeat now, with the addresses to try. The caller must report the result to `record`."""
         if self._sending is not None:
             return None
@@ -102,7 +104,7 @@ class Queue:
         _retry_at, self._sending, addresses = min(due)
         return msgspec.structs.replace(self.mails[self._sending], to=addresses)
 
-    def record(self, attempt: Mail, result: outbox.Result, now: float) -> str:
+    def record(self, attempt: DeferredMail, result: outbox.Result, now: float) -> str:
         """Record the result of repeating an e-mail. Return why an address will never get it, or an empty string."""
         number, self._sending = self._sending, None
         if number is None or (mail := self.mails.get(number)) is None:

@@ -41,9 +41,9 @@ def encode(
     """
     match receiver.format:
         case "alertmanager":
-            return msgspec.json.encode(_webhook(name, system, message, web_url))
+            return msgspec.json.encode(_alertmanager_webhook_body(name, system, message, web_url))
         case "alertmanager-api":
-            return msgspec.json.encode(_posted_alerts(receiver, system, message, web_url, wall))
+            return msgspec.json.encode(_alertmanager_api_alerts(receiver, system, message, web_url, wall))
         case "slack":
             text = _slack_text(_lines_within_limit(message, web_url, _slack_text, SLACK_BYTES))
             return msgspec.json.encode(
@@ -59,9 +59,11 @@ def encode(
 # --- Alertmanager ---------------------------------------------------------------------------------------------------
 
 
-def _webhook(name: str, system: str, message: outbox.Message, web_url: str) -> dict[str, object]:
+def _alertmanager_webhook_body(
+    name: str, system: str, message: outbox.Message, web_url: str
+) -> dict[str, object]:
     """Return what Alertmanager sends to a webhook (version 4)."""
-    notices = sorted(message.notices, key=lambda one: not one.is_update)
+    notices = sorted(message.notices, key=lambda one: not one.needs_sending)
     notices = notices[: BRIEF_ALERTS if message.is_brief else ALERTS]
     labels = [_labels(system, one.problem) for one in notices]
     annotations = [_annotations(one, is_brief=message.is_brief) for one in notices]
@@ -84,14 +86,14 @@ def _webhook(name: str, system: str, message: outbox.Message, web_url: str) -> d
         "status": RESOLVED if all(one.is_resolved for one in message.notices) else FIRING,
         "receiver": name,
         "groupLabels": {key: labels[0][key] for key in ("alertname", "system")},
-        "commonLabels": _common(labels),
-        "commonAnnotations": _common(annotations),
+        "commonLabels": _common_entries(labels),
+        "commonAnnotations": _common_entries(annotations),
         "externalURL": web_url,
         "alerts": alerts,
     }
 
 
-def _posted_alerts(
+def _alertmanager_api_alerts(
     receiver: receivers.Receiver, system: str, message: outbox.Message, web_url: str, wall: float
 ) -> list[dict[str, object]]:
     """Return what Alertmanager accepts at `/api/v2/alerts`. It identifies an alert by its labels, so a warning that
@@ -128,7 +130,7 @@ def _time(wall: float) -> str:
 def _labels(system: str, problem: problems.OpenProblem) -> dict[str, str]:
     name = "TiercastHeartbeat" if problem.kind == outbox.HEARTBEAT else "TiercastProblem"
     fields = ("id", "kind", "severity", "site", "server", "role")
-    own = {field: texts.plain(value) for field in fields if (value := getattr(problem, field))}
+    own = {field: texts.sanitize_line(value) for field in fields if (value := getattr(problem, field))}
     own |= {"application": ",".join(problem.applications)} if problem.applications else {}
     return {"alertname": name, "system": system} | own
 
@@ -137,12 +139,12 @@ def _annotations(notice: outbox.Notice, *, is_brief: bool) -> dict[str, str]:
     problem = notice.problem
     return {
         "summary": texts.title(notice),
-        "description": outbox.OMITTED if is_brief else texts.plain(problem.cause),
-        "command": texts.plain(problem.command),
+        "description": outbox.OMITTED if is_brief else texts.sanitize_line(problem.cause),
+        "command": texts.sanitize_line(problem.command),
     }
 
 
-def _common(maps: Sequence[Mapping[str, str]]) -> dict[str, str]:
+def _common_entries(maps: Sequence[Mapping[str, str]]) -> dict[str, str]:
     return {key: value for key, value in maps[0].items() if all(other.get(key) == value for other in maps)}
 
 
@@ -181,14 +183,14 @@ def _teams_card(lines: _Lines) -> bytes:
 
 def _mail(origin: str, receiver: receivers.Receiver, message: outbox.Message, lines: _Lines) -> bytes:
     """Return an e-mail. Its ID and its date depend only on its updates, so that a mailbox recognises a repetition."""
-    updates = [one for one in message.notices if one.is_update]
+    updates = [one for one in message.notices if one.needs_sending]
     first, text = min(updates, key=lambda one: one.is_resolved), _paragraphs(lines)
     events = sorted((one.problem.id, one.problem.severity, one.is_resolved, one.changed) for one in updates)
     identifier = hashlib.sha256(msgspec.json.encode((origin, message.group, events))).hexdigest()[:32]
     written = max(one.changed for one in updates)
     mail = email.message.EmailMessage(email.policy.SMTP.clone(cte_type="7bit"))
     mail["From"], mail["To"] = receiver.sender, ", ".join(receiver.to)
-    mail["Subject"] = f"[Tiercast] {texts.headline(first)}" + (
+    mail["Subject"] = f"[Tiercast] {texts.title_with_severity(first)}" + (
         f" (and {len(updates) - 1} more)" if updates[1:] else ""
     )
     mail["Date"] = email.utils.format_datetime(dt.datetime.fromtimestamp(written, dt.UTC))

@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 
 async def send(url: str, body: bytes, receiver: receivers.Receiver) -> outbox.Result:
-    """Send an encoded e-mail to the addresses in `receiver.to`, and return the result. Raises `connections.FailedError`."""
+    """Send an encoded e-mail to the addresses in `receiver.to`, and return the result. Raises `connections.ServiceRequestError`."""
     parts = urllib.parse.urlsplit(url)
     if parts.username and receiver.insecure_skip_verify:
         return outbox.Result(
@@ -41,8 +41,8 @@ async def send(url: str, body: bytes, receiver: receivers.Receiver) -> outbox.Re
     try:
         with contextlib.ExitStack() as stack:
             session = await _open(parts, receiver, stack)
-            result = await _transact(session, receiver, body)
-            with contextlib.suppress(OSError, connections.FailedError):
+            result = await _run_mail_transaction(session, receiver, body)
+            with contextlib.suppress(OSError, connections.ServiceRequestError):
                 await _run_step("QUIT", QUIT_S, session.quit)
             return result
     except smtplib.SMTPAuthenticationError as error:
@@ -52,14 +52,14 @@ async def send(url: str, body: bytes, receiver: receivers.Receiver) -> outbox.Re
     except smtplib.SMTPNotSupportedError:
         return outbox.Result("it offers no login; remove the user name and the password from the URL")
     except OSError as error:
-        raise connections.failure(error) from None
+        raise connections.translate_error(error) from None
 
 
 async def _run_step(name: str, timeout_s: float, step: Callable[[], _T]) -> _T:
     """Run one blocking step of the dialogue. A step may take minutes, so it does not count against the shared threads."""
     with anyio.move_on_after(timeout_s):
         return await anyio.to_thread.run_sync(step, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
-    raise connections.FailedError(f"it did not respond to {name} within {timeout_s:g} s")
+    raise connections.ServiceRequestError(f"it did not respond to {name} within {timeout_s:g} s")
 
 
 class _Session(smtplib.SMTP):
@@ -83,7 +83,7 @@ def _connect(host: str, port: int) -> socket.socket:
     return connection
 
 
-def _interrupt(connection: socket.socket) -> None:
+def _abort_blocked_socket(connection: socket.socket) -> None:
     """End the thread of a step that has timed out or was cancelled."""
     with contextlib.suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)
@@ -111,7 +111,9 @@ async def _open(
     closing = stack.enter_context(
         contextlib.ExitStack()
     )  # closing a session waits for the thread that reads from it
-    stack.callback(_interrupt, stack.enter_context(connection.dup()))  # TLS takes the original over
+    stack.callback(
+        _abort_blocked_socket, stack.enter_context(connection.dup())
+    )  # TLS takes the original over
     needs_trust = bool(url.username or receiver.ca)
     is_verified = needs_trust or not (receiver.insecure_skip_verify or _is_loopback(connection))
     tls = await anyio.to_thread.run_sync(functools.partial(_tls_context, receiver, is_verified=is_verified))
@@ -124,16 +126,20 @@ async def _open(
         await _run_step("STARTTLS", COMMAND_S, lambda: session.starttls(context=tls))
         await _run_step("EHLO", COMMAND_S, session.ehlo_or_helo_if_needed)
     elif not is_encrypted and needs_trust:
-        raise connections.FailedError("it does not offer STARTTLS, which a password and `ca` require")
+        raise connections.ServiceRequestError("it does not offer STARTTLS, which a password and `ca` require")
     if url.username:
         user, password = urllib.parse.unquote(url.username), urllib.parse.unquote(url.password or "")
         if not (user + password).isascii():
-            raise connections.FailedError("the user name and the password must consist of ASCII characters")
+            raise connections.ServiceRequestError(
+                "the user name and the password must consist of ASCII characters"
+            )
         await _run_step("AUTH", COMMAND_S, lambda: session.login(user, password))
     return session
 
 
-async def _transact(session: smtplib.SMTP, receiver: receivers.Receiver, body: bytes) -> outbox.Result:
+async def _run_mail_transaction(
+    session: smtplib.SMTP, receiver: receivers.Receiver, body: bytes
+) -> outbox.Result:
     options = [f"size={len(body)}"] if session.has_extn("size") else []
     code, _text = await _run_step("MAIL", COMMAND_S, lambda: session.mail(receiver.sender, options))
     if not _is_positive(code):

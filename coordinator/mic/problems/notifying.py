@@ -33,12 +33,14 @@ class _Stored:
     """The records in the store, and the outboxes that no longer have a receiver in the document."""
 
     def __init__(self) -> None:
-        self.notices = saving.Records(PREFIX, outbox.Notice)
+        self.notices = saving.PrefixRecordStore(PREFIX, outbox.Notice)
         """Keyed by `RECEIVER/PROBLEM`."""
-        self.deferred = saving.Records(DEFERRED_PREFIX, deferrals.Mail)
+        self.deferred = saving.PrefixRecordStore(DEFERRED_PREFIX, deferrals.DeferredMail)
         """Keyed by `RECEIVER/NUMBER`."""
-        self.destinations = saving.Records(alert_destinations.PREFIX, alert_destinations.Destination)
-        self.removed: dict[str, outbox.Outbox] = {}
+        self.destinations = saving.PrefixRecordStore(
+            alert_destinations.PREFIX, alert_destinations.Destination
+        )
+        self.removed: dict[str, outbox.ReceiverOutbox] = {}
         self.is_loaded = False
 
 
@@ -48,8 +50,8 @@ async def reconcile(tasks: anyio.abc.TaskGroup, ctx: context.RequestContext) -> 
     stored, boxes = ctx.component(_Stored), ctx.component(outbox.Outboxes)
     if not stored.is_loaded:
         await _load(ctx)
-    _configure(ctx)
-    _follow_problems(ctx)
+    _sync_receiver_outboxes(ctx)
+    _update_notices(ctx)
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     messages = [(box, box.next_message(wall, now)) for box in (*boxes.values(), *stored.removed.values())]
     await _save(ctx)
@@ -58,7 +60,7 @@ async def reconcile(tasks: anyio.abc.TaskGroup, ctx: context.RequestContext) -> 
             tasks.start_soon(_deliver, ctx, box, message)
     for name, queue in ctx.component(deferrals.Queues).items():
         if mail := queue.next_mail(now):
-            tasks.start_soon(_repeat_mail, ctx, boxes[name], queue, mail)
+            tasks.start_soon(_retry_deferred_mail, ctx, boxes[name], queue, mail)
     return delay_s
 
 
@@ -71,7 +73,7 @@ async def _load(ctx: context.RequestContext) -> None:
     notices, deferred = await stored.notices.load(ctx), await stored.deferred.load(ctx)
     earlier = {name: one.as_receiver() for name, one in (await stored.destinations.load(ctx)).items()}
     for name, receiver in {**earlier, **receivers.of_document(ctx.state.document)}.items():
-        boxes[name] = outbox.Outbox(name, receiver)
+        boxes[name] = outbox.ReceiverOutbox(name, receiver)
     for key, notice in notices.items():
         if box := boxes.get(key.partition("/")[0]):
             box.notices[notice.problem.id] = notice
@@ -95,7 +97,7 @@ async def _save(ctx: context.RequestContext) -> None:
     await stored.notices.save(ctx, notices)
 
 
-def _configure(ctx: context.RequestContext) -> None:
+def _sync_receiver_outboxes(ctx: context.RequestContext) -> None:
     """Give each receiver of the document an outbox. The outbox of a removed receiver stays to resolve its alerts."""
     boxes, queues = ctx.component(outbox.Outboxes), ctx.component(deferrals.Queues)
     removed, listed = ctx.component(_Stored).removed, receivers.of_document(ctx.state.document)
@@ -108,12 +110,12 @@ def _configure(ctx: context.RequestContext) -> None:
         del queues[name]
     for name, receiver in listed.items():
         if name not in boxes:
-            boxes[name] = removed.pop(name, outbox.Outbox(name, receiver))
+            boxes[name] = removed.pop(name, outbox.ReceiverOutbox(name, receiver))
         boxes[name].configure(receiver)
         queues.setdefault(name, deferrals.Queue())
 
 
-def _follow_problems(ctx: context.RequestContext) -> None:
+def _update_notices(ctx: context.RequestContext) -> None:
     boxes, removed = ctx.component(outbox.Outboxes), ctx.component(_Stored).removed
     entries, wall = ctx.component(tracking.Tracker).register.entries, ctx.clock.wall()
     is_complete = not tracking.is_warming_up(ctx)
@@ -130,16 +132,16 @@ def _follow_problems(ctx: context.RequestContext) -> None:
         if count:
             _LOG.warning("gave up undelivered notifications", receiver=name, problems=count)
     for name, queue in ctx.component(deferrals.Queues).items():
-        _report_loss(boxes[name], queue.prune(boxes[name].receiver.to, wall))
+        _log_delivery_failure(boxes[name], queue.prune(boxes[name].receiver.to, wall))
 
 
-def _report_loss(box: outbox.Outbox, cause: str) -> None:
+def _log_delivery_failure(box: outbox.ReceiverOutbox, cause: str) -> None:
     if cause:
         _LOG.warning("could not deliver a notification", receiver=box.name, reason=cause)
         box.failure = cause
 
 
-async def _deliver(ctx: context.RequestContext, box: outbox.Outbox, message: outbox.Message) -> None:
+async def _deliver(ctx: context.RequestContext, box: outbox.ReceiverOutbox, message: outbox.Message) -> None:
     receiver, is_removed = box.receiver, box.name in ctx.component(_Stored).removed
     encode = _encoder(ctx, box.name, receiver, _explain_removal(message) if is_removed else message)
     queue = ctx.component(deferrals.Queues).get(box.name)
@@ -148,7 +150,7 @@ async def _deliver(ctx: context.RequestContext, box: outbox.Outbox, message: out
         addresses = tuple(one for one in receiver.to if one not in waiting)
         result = await _send(ctx, msgspec.structs.replace(receiver, to=addresses), encode)
         if result.is_processed:
-            mail = deferrals.Mail(message.group, encode(), receiver.to, ctx.clock.wall())
+            mail = deferrals.DeferredMail(message.group, encode(), receiver.to, ctx.clock.wall())
             result = queue.add(mail, addresses, result, ctx.clock.monotonic())
     else:
         result = await _send(ctx, receiver, encode)
@@ -157,11 +159,14 @@ async def _deliver(ctx: context.RequestContext, box: outbox.Outbox, message: out
     box.record(message, result, ctx.clock.monotonic())
 
 
-async def _repeat_mail(
-    ctx: context.RequestContext, box: outbox.Outbox, queue: deferrals.Queue, mail: deferrals.Mail
+async def _retry_deferred_mail(
+    ctx: context.RequestContext,
+    box: outbox.ReceiverOutbox,
+    queue: deferrals.Queue,
+    mail: deferrals.DeferredMail,
 ) -> None:
     result = await _send(ctx, msgspec.structs.replace(box.receiver, to=mail.to), lambda: mail.body)
-    _report_loss(box, queue.record(mail, result, ctx.clock.monotonic()))
+    _log_delivery_failure(box, queue.record(mail, result, ctx.clock.monotonic()))
 
 
 def _explain_removal(message: outbox.Message) -> outbox.Message:
@@ -195,14 +200,14 @@ async def _send(
         format_advice = receivers.suggest_format(url, receiver) if result.is_rejected else ""
         if result.cause and (advice := format_advice or receivers.url_advice(url, receiver)):
             return msgspec.structs.replace(result, cause=f"{result.cause}; {advice}")
-    except connections.UntrustedError as error:
+    except connections.UntrustedCertificateError as error:
         remedy = (
             "set `ca` or, without a password, `insecure_skip_verify`"
             if receiver.is_mail
             else "for a private CA, set `ca`"
         )
         return outbox.Result(f"its certificate is not trusted: {error.cause}; {remedy}")
-    except connections.FailedError as error:
+    except connections.ServiceRequestError as error:
         return outbox.Result(error.cause)
     except errors.TiercastError as error:
         return outbox.Result(error.message)
@@ -233,13 +238,13 @@ def _web_url(ctx: context.RequestContext, receiver: receivers.Receiver) -> str:
 
 async def _secret_url(ctx: context.RequestContext, name: str) -> str:
     secret = await records.get(ctx, name)
-    version = secret and versions.current_of(secret, revisions.active_pins(ctx).get(name))
-    if not version or (payload := await records.payload(ctx, version.pin)) is None:
+    version = secret and versions.effective_version(secret, revisions.active_pins(ctx).get(name))
+    if not version or (payload := await records.read_decrypted_payload(ctx, version.pin)) is None:
         raise errors.NotFoundError(f"the secret {name} with its URL does not exist")
     return secret_values.value_of(payload).decode("utf-8-sig", errors="replace").strip()
 
 
-async def test(
+async def send_test_message(
     ctx: context.RequestContext, caller: context.Caller, request: problems.TestReceiver
 ) -> problems.Tested:
     """Send a test message, and resolve the alert that it opens. Raises `NotFoundError` if the active document has no

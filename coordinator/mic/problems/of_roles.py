@@ -64,7 +64,11 @@ class Site:
             return problems.WARNING, "runs with earlier parameters"
         if ack.outcome is not messages.Outcome.OK:
             return problems.CRITICAL, "has failed"
-        if ack.code == role.PROBE_FAILED and placed is not None and self._is_last(server, placed):
+        if (
+            ack.code == role.PROBE_FAILED
+            and placed is not None
+            and self._has_no_serving_replica(server, placed)
+        ):
             return problems.CRITICAL, "is degraded, and its site has no ready replica"
         return problems.WARNING, "is degraded"
 
@@ -81,7 +85,11 @@ class Site:
             return None  # the group has a problem if it needs one
         if ack.outage == messages.UNPLANNED:
             return problems.CRITICAL, "is down"
-        if placed is None or _readiness(placed).get("done") or not self._is_last(server, placed):
+        if (
+            placed is None
+            or _readiness(placed).get("done")
+            or not self._has_no_serving_replica(server, placed)
+        ):
             return None
         has_own_limit = "start_timeout" in placed.params or "after" in _readiness(placed)
         if ack.outage == messages.SLOW_START and not has_own_limit:
@@ -94,7 +102,7 @@ class Site:
             (group.active, group.active_server) == (placed.name, server) for group in groups
         )
 
-    def _is_last(self, server: names.ServerName, placed: expansion.PlacedRole) -> bool:
+    def _has_no_serving_replica(self, server: names.ServerName, placed: expansion.PlacedRole) -> bool:
         """Return whether no replica at the site serves in place of a role that is not ready."""
         if placed.contest:
             return not self._is_standby(server, placed)

@@ -37,7 +37,7 @@ class _Draining(dict[names.ServerId, float]):
     """When each server was last seen waiting for a long planned stop, which has a time limit of its own."""
 
 
-class Survey:
+class SiteObservation:
     """One observation of all sites."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
@@ -58,8 +58,14 @@ class Survey:
         sites: dict[str, list[names.ServerId]] = {}
         for server, item in self._observed.targets.items():
             sites.setdefault(item.site, []).append(server)
-        self.found = [problem for site, servers in sites.items() for problem in self._of_site(site, servers)]
-        self.found += (*self._of_jobs(), *self._of_groups(), *untaken.found_problems(ctx))
+        self.found = [
+            problem for site, servers in sites.items() for problem in self._site_problems(site, servers)
+        ]
+        self.found += (
+            *self._job_problems(),
+            *self._unprotected_group_problems(),
+            *untaken.found_problems(ctx),
+        )
 
     def is_unknown(self, problem: _Problem) -> bool:
         """Return whether this observation cannot tell if an earlier problem has ended. A role that is starting again
@@ -74,19 +80,21 @@ class Survey:
             return roles is None or problem.role in roles
         return problem.kind != problems.SERVER_OFFLINE and problem.server in self._unreported
 
-    def is_unresolved(self, problem: _Problem) -> bool:
+    def should_stay_listed(self, problem: _Problem) -> bool:
         """Return whether an earlier problem of a group stays listed. The group's state is unknown, and no offline server
         of its site shows the operator that something is wrong.
         """
         is_explained = problem.site in self._offline_sites or problem.site in self._incomplete_sites
         return problem.id in self._unknown_groups and not is_explained
 
-    def _of_site(self, site: str, servers: Sequence[names.ServerId]) -> Iterator[_Problem]:
+    def _site_problems(self, site: str, servers: Sequence[names.ServerId]) -> Iterator[_Problem]:
         facts = self._observed.facts
         online = [server for server in servers if facts[server].links]
         absent = [server for server in servers if not facts[server].links]
         self._unreported.update(self._observed.targets[server].name for server in absent)
-        offline = [one for one in absent if health.of_server(self._ctx, one).presence == conditions.OFFLINE]
+        offline = [
+            one for one in absent if health.server_condition(self._ctx, one).presence == conditions.OFFLINE
+        ]
         if not online and any(not self._observed.targets[server].leaving for server in offline):
             self._offline_sites.add(site)
             yield self._offline_site(site, offline)
@@ -97,9 +105,9 @@ class Survey:
         roles = of_roles.Site(self._ctx, acks)
         for server in online:
             item = self._observed.targets[server]
-            for problem in self._of_server(server, acks.get(item.name), roles):
+            for problem in self._server_problems(server, acks.get(item.name), roles):
                 yield self._with_location(problem, item.site, item.name)
-            if of_outbox := _of_outbox(item.name, backlogs.of_server(self._ctx, server)):
+            if of_outbox := _backlog_problem(item.name, backlogs.of_server(self._ctx, server)):
                 yield self._with_location(of_outbox, item.site, item.name)
 
     def _with_location(self, problem: _Problem, site: str, server: str) -> _Problem:
@@ -162,7 +170,7 @@ class Survey:
 
     # --- a connected server ---------------------------------------------------------------------------------------
 
-    def _of_server(
+    def _server_problems(
         self, server: names.ServerId, ack: messages.AckState | None, roles: of_roles.Site
     ) -> Iterator[_Problem]:
         name = self._observed.targets[server].name
@@ -175,25 +183,27 @@ class Survey:
             found = list(roles.problems_of(name))
             yield from found
             is_explained = any(one.kind == problems.ROLE and one.severity != problems.INFO for one in found)
-            if fault := self._fault(server, ack, code, is_explained=is_explained):
-                yield _on_machine(problems.SERVER, name, *fault)
-            if copy := self._notes(server, of_copies=True):
+            if fault := self._server_own_problem(server, ack, code, is_explained=is_explained):
+                yield _machine_problem(problems.SERVER, name, *fault)
+            if copy := self._identity_warnings(server, of_copies=True):
                 summary = f"a clone of {name} is running"
-                yield _on_machine(problems.SERVER, name, problems.WARNING, summary, copy, "/clone")
-        reading = self._ctx.component(machine_table.Table).readings.get(server)
+                yield _machine_problem(problems.SERVER, name, problems.WARNING, summary, copy, "/clone")
+        reading = self._ctx.component(machine_table.MachineFactsTable).readings.get(server)
         if code == messages.CLOCK:
             yield _wrong_clock(name, ack.detail.partition("; ")[0])
-        elif reading is not None and (cause := _measured_clock(reading, is_masked=bool(code))):
+        elif reading is not None and (cause := _describe_clock_offset(reading, is_masked=bool(code))):
             yield _wrong_clock(name, cause)
         if reading is not None:
-            yield from _of_disks(name, reading)
+            yield from _disk_problems(name, reading)
         until, wall = 0.0 if reading is None else reading.certificate_until, self._ctx.clock.wall()
         if code == messages.EXPIRED or 0 < until < wall + CERTIFICATE_S:
             cause = (
-                "it has expired, and" if code == messages.EXPIRED else f"it is valid until {day(until)}, and"
+                "it has expired, and"
+                if code == messages.EXPIRED
+                else f"it is valid until {format_date(until)}, and"
             )
             summary = f"the certificate of {name} needs renewal"
-            yield _on_machine(
+            yield _machine_problem(
                 problems.CERTIFICATE,
                 name,
                 expiry_severity(wall if code == messages.EXPIRED else until, wall),
@@ -201,11 +211,11 @@ class Survey:
                 f"{cause} the server has not renewed it",
             )
 
-    def _notes(self, server: names.ServerId, *, of_copies: bool) -> str:
+    def _identity_warnings(self, server: names.ServerId, *, of_copies: bool) -> str:
         notes = self._observed.identity_warning(server).split("; ")
         return "; ".join(one for one in notes if one.startswith(seniority.WARNING_PREFIX) == of_copies)
 
-    def _fault(
+    def _server_own_problem(
         self, server: names.ServerId, ack: messages.AckState, code: str, *, is_explained: bool
     ) -> tuple[str, str, str] | None:
         """Return the severity, the summary and the cause of a server's own problem. `is_explained` means that one of
@@ -222,7 +232,9 @@ class Survey:
             return problems.WARNING, f"{name} does not run the active revision", observed.reason(server)
         if code == messages.SITE_REVISION_UNKNOWN:
             return problems.WARNING, f"{name} may have started a release before its site", ack.detail
-        if cause := self._notes(server, of_copies=False) or (ack.detail if code in _OF_SERVERS else ""):
+        if cause := self._identity_warnings(server, of_copies=False) or (
+            ack.detail if code in _OF_SERVERS else ""
+        ):
             return problems.WARNING, f"{name} needs attention", cause
         if (
             restarts.wait_reason(ack) is restarts.Reason.KEEP
@@ -242,15 +254,15 @@ class Survey:
         if (
             is_slow
             and not is_explained
-            and health.of_server(self._ctx, server).progress == conditions.CHANGING
+            and health.server_condition(self._ctx, server).progress == conditions.CHANGING
         ):
             return problems.WARNING, f"{name} has not finished a change", observed.reason(server)
         return None
 
     # --- jobs and groups ------------------------------------------------------------------------------------------
 
-    def _of_jobs(self) -> Iterator[_Problem]:
-        table, by_type = self._ctx.component(job_table.Table), self._ctx.state.expanded.by_type
+    def _job_problems(self) -> Iterator[_Problem]:
+        table, by_type = self._ctx.component(job_table.JobReportTable), self._ctx.state.expanded.by_type
         for job in (job for kind in references.JOBS for job in by_type.get(kind, ())):
             if (
                 job.site
@@ -269,7 +281,7 @@ class Survey:
                 )
                 yield self._with_location(problem, job.site, job.server)
 
-    def _of_groups(self) -> Iterator[_Problem]:
+    def _unprotected_group_problems(self) -> Iterator[_Problem]:
         """Yield the groups that are not protected. Maintenance on one instance's server excuses only the missing
         protection.
         """
@@ -283,7 +295,7 @@ class Survey:
                 instances = failover_state.sets[key][0].instances if key in failover_state.sets else ()
                 in_maintenance = [one.server in self._in_maintenance for one in instances]
                 severity = problems.CRITICAL if is_down else problems.WARNING
-                if not is_down and self._is_changing(one.server for one in instances):
+                if not is_down and self._is_restarting_normally(one.server for one in instances):
                     self._changing_groups.add(identifier)
                     severity = problems.INFO
                 yield _Problem(
@@ -300,7 +312,7 @@ class Survey:
                     applications=self._applications(instances[0].role) if instances else (),
                 )
 
-    def _is_changing(self, servers: Iterable[names.ServerName]) -> bool:
+    def _is_restarting_normally(self, servers: Iterable[names.ServerName]) -> bool:
         """Return whether a revision is restarting one of these servers, and nothing is wrong with any of them."""
         is_changing, now = False, self._ctx.clock.monotonic()
         for name in servers:
@@ -311,7 +323,10 @@ class Survey:
                 or any(role_states.from_ack(one).is_problem for one in ack.roles)
             ):
                 return False
-            facts, progress = self._observed.facts[server], health.of_server(self._ctx, server).progress
+            facts, progress = (
+                self._observed.facts[server],
+                health.server_condition(self._ctx, server).progress,
+            )
             is_starting = progress == conditions.CHANGING and ack.code not in messages.FETCHING
             has_just_finished = facts.sync is convergence.Sync.CONVERGED and now - facts.since < GROUP_LAG_S
             is_changing = is_changing or is_starting or has_just_finished
@@ -324,11 +339,13 @@ def _current_ack(facts: convergence.Facts) -> messages.AckState | None:
     return ack if ack is not None and facts.heard and ack.epoch in facts.links.values() else None
 
 
-def _on_machine(kind: str, server: str, severity: str, summary: str, cause: str, part: str = "") -> _Problem:
+def _machine_problem(
+    kind: str, server: str, severity: str, summary: str, cause: str, part: str = ""
+) -> _Problem:
     return _Problem(f"{kind}/{server}{part}", kind, severity, summary, cause, f"tiercast describe {server}")
 
 
-def _of_outbox(server: str, known: backlog.Backlog | None) -> _Problem | None:
+def _backlog_problem(server: str, known: backlog.Backlog | None) -> _Problem | None:
     if known is None or not (known.is_full or known.damaged_files or known.age_s > BACKLOG_S):
         return None
     waiting = f"the backlog is {known.summary}, and {wording.count(int(known.age_s // 60), 'minute')} old"
@@ -344,14 +361,16 @@ def _of_outbox(server: str, known: backlog.Backlog | None) -> _Problem | None:
         cause = (
             known.cause or "some entries are unreadable; inspect and delete the files `outbox/*/*.damaged`"
         )
-    return _on_machine(problems.OUTBOX, server, severity, f"the outbox of {server} {state}", cause)
+    return _machine_problem(problems.OUTBOX, server, severity, f"the outbox of {server} {state}", cause)
 
 
 def _wrong_clock(server: str, cause: str) -> _Problem:
-    return _on_machine(problems.CLOCK, server, problems.WARNING, f"the clock of {server} is wrong", cause)
+    return _machine_problem(
+        problems.CLOCK, server, problems.WARNING, f"the clock of {server} is wrong", cause
+    )
 
 
-def _measured_clock(reading: machine_facts.Reading, *, is_masked: bool) -> str:
+def _describe_clock_offset(reading: machine_facts.Reading, *, is_masked: bool) -> str:
     """Describe a measured difference of the clocks that matters. The measurement may be old, so the server's ack
     overrules it, unless another code in the ack masks the warning about the clock.
     """
@@ -362,19 +381,21 @@ def _measured_clock(reading: machine_facts.Reading, *, is_masked: bool) -> str:
     return f"the server's clock is about {wording.count(round(offset_s / 60), 'minute')} {direction} the coordinator's"
 
 
-def _of_disks(server: str, reading: machine_facts.Reading) -> Iterator[_Problem]:
+def _disk_problems(server: str, reading: machine_facts.Reading) -> Iterator[_Problem]:
     for disk in reading.disks:
         if disk.state in {machine_facts.NEARLY_FULL, machine_facts.READ_ONLY}:
             is_read_only = disk.state == machine_facts.READ_ONLY
             severity = problems.CRITICAL if is_read_only or not disk.free_bytes else problems.WARNING
             cause = f"the file system rejects writes, with {disk.summary}" if is_read_only else disk.summary
             summary = f"the disk {disk.mount} of {server} is {disk.label}"
-            yield _on_machine(problems.DISK, server, severity, summary, cause, f"/{disk.mount.lstrip('/')}")
+            yield _machine_problem(
+                problems.DISK, server, severity, summary, cause, f"/{disk.mount.lstrip('/')}"
+            )
 
 
 def expiry_severity(until: float, wall: float) -> str:
     return problems.CRITICAL if until < wall + URGENT_CERTIFICATE_S else problems.WARNING
 
 
-def day(wall: float) -> str:
+def format_date(wall: float) -> str:
     return f"{dt.datetime.fromtimestamp(wall, dt.UTC):%Y-%m-%d}"

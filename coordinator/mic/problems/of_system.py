@@ -38,7 +38,7 @@ def find_problems(ctx: context.RequestContext, store: port.StoreStatus | None) -
             problems.CERTIFICATE,
             of_sites.expiry_severity(until, wall),
             "the certificate authority must be rotated",
-            f"its certificate is valid until {of_sites.day(until)}",
+            f"its certificate is valid until {of_sites.format_date(until)}",
             "tiercast server rotation",
         )
     yield from _of_backups(ctx, wall)
@@ -72,7 +72,7 @@ def _of_rollout(record: rollout_record.Record | None) -> Iterator[_Problem]:
         severity,
         f"the rollout of revision {record.first_version.revision} {state}",
         record.reason or "an operator must resume it",
-        f"tiercast rollout{_option(record.applications)}",
+        f"tiercast rollout{_app_option_text(record.applications)}",
         applications=record.applications,
     )
 
@@ -85,13 +85,13 @@ def _of_revert(revert: reverts.Revert) -> _Problem:
         problems.CRITICAL,
         f"{reverted}; correct your document and apply it",
         revert.reason.removeprefix(f"{reverted}: "),
-        f"tiercast history{_option(revert.applications)}",
+        f"tiercast history{_app_option_text(revert.applications)}",
         since=revert.time,
         applications=revert.applications,
     )
 
 
-def _option(applications: tuple[str, ...]) -> str:
+def _app_option_text(applications: tuple[str, ...]) -> str:
     return f" --app {applications[0]}" if len(applications) == 1 else ""
 
 
@@ -103,14 +103,14 @@ def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:
         summary, cause = "the system has no backup", "no backup has been completed yet"
     elif last is not None and wall > (since := last.created + BACKUP_S):
         severity, summary = problems.WARNING, "the last backup is old"
-        cause = f"it was created on {of_sites.day(last.created)}"
+        cause = f"it was created on {of_sites.format_date(last.created)}"
     else:
         return
     command = "tiercast backup create -o backup.tcb"
     yield _Problem(problems.BACKUP, problems.BACKUP, severity, summary, cause, command, since=since)
 
 
-def _of_ceilings(space: transactions.Keyspace) -> Iterator[tuple[str, str, str, str, str]]:
+def _quota_problems(space: transactions.Keyspace) -> Iterator[tuple[str, str, str, str, str]]:
     if space.usage.keys > QUOTA_RATIO * space.usage.quota_keys:
         cause = f"the number of keys is above {QUOTA_RATIO:.0%} of its limit of {space.usage.quota_keys}"
         yield "keys", problems.WARNING, "the key-value store has too many keys", cause, "tiercast kv usage"
@@ -140,7 +140,7 @@ def _of_store(
         cause = f"the keys use more than {QUOTA_RATIO:.0%} of their quota"
         yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
     if ctx.kv is not None:
-        yield from _of_ceilings(ctx.kv)
+        yield from _quota_problems(ctx.kv)
     if store is None:
         return
     yield from _of_database(ctx, store)

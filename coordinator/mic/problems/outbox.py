@@ -49,7 +49,7 @@ class Notice(msgspec.Struct, frozen=True):
     """Whether the receiver may know this critical problem as a warning."""
 
     @property
-    def is_update(self) -> bool:
+    def needs_sending(self) -> bool:
         return not self.is_sent or bool(self.ended)
 
     @property
@@ -101,7 +101,7 @@ class _DeliveryFailure(msgspec.Struct, frozen=True):
 _NO_FAILURE = _DeliveryFailure()
 
 
-class Outbox:
+class ReceiverOutbox:
     """The notices of one receiver, by the ID of their problem."""
 
     def __init__(self, name: str, receiver: receivers.Receiver) -> None:
@@ -147,7 +147,7 @@ class Outbox:
         kept = {
             key: one
             for key, one in self.notices.items()
-            if not (self.failure and one.is_update and wall - one.changed >= GIVE_UP_S)
+            if not (self.failure and one.needs_sending and wall - one.changed >= GIVE_UP_S)
         }
         given_up, self.notices, self._expects_more = len(self.notices) - len(kept), kept, False
         for key, notice in kept.items():
@@ -167,7 +167,7 @@ class Outbox:
             elif entry.problem.severity == problems.CRITICAL != known.problem.severity:
                 kept[key] = Notice(entry.problem, wall, known.group, was_warning=True)
                 self._failures.pop(known.group, None)
-        pending = {*self._due, *(one.group for one in kept.values() if one.is_update)}
+        pending = {*self._due, *(one.group for one in kept.values() if one.needs_sending)}
         self._failures = {group: one for group, one in self._failures.items() if group in pending}
         return given_up
 
@@ -181,9 +181,9 @@ class Outbox:
         if self._sending is not None or now < self._paused_until:
             return None
         if self._last_group in self._due:  # updates and regular messages alternate
-            message = self._next_update(wall, now) or self._next_regular(wall, now)
+            message = self._next_update(wall, now) or self._next_periodic_message(wall, now)
         else:
-            message = self._next_regular(wall, now) or self._next_update(wall, now)
+            message = self._next_periodic_message(wall, now) or self._next_update(wall, now)
         if message is not None:
             is_brief = bool(self._failures.get(message.group, _NO_FAILURE).rejections)
             self._sending, self._last_group = (
@@ -206,11 +206,11 @@ class Outbox:
                 return Message(name, tuple(sorted(notices, key=lambda one: problems.rank(one.problem))))
         return None
 
-    def _next_regular(self, wall: float, now: float) -> Message | None:
+    def _next_periodic_message(self, wall: float, now: float) -> Message | None:
         """Return the heartbeat, or the repetition of the open alerts for Alertmanager, if one of them is due."""
         if self.receiver.format == "alertmanager-api" and now >= self._due[_REPEAT]:
             self._due[_REPEAT] = now + REPEAT_S
-            if known := tuple(one for one in self.notices.values() if not one.is_update):
+            if known := tuple(one for one in self.notices.values() if not one.needs_sending):
                 return Message(_REPEAT, known)
             self._failures.pop(_REPEAT, None)
         if self.receiver.heartbeat_s and now >= self._due[HEARTBEAT]:
@@ -221,7 +221,7 @@ class Outbox:
 
     def _is_ready(self, notices: Collection[Notice], wall: float) -> bool:
         """Return whether a group has updates, and has waited long enough for further updates."""
-        updates = [one for one in notices if one.is_update]
+        updates = [one for one in notices if one.needs_sending]
         if not updates:
             return False
         ages_s = [abs(wall - one.changed) for one in updates]  # the clock may have been set back
@@ -289,5 +289,5 @@ def announcement(group: str, kind: str, summary: str, cause: str, wall: float) -
     return Message(group, (Notice(problem, wall),))
 
 
-class Outboxes(dict[str, Outbox]):
+class Outboxes(dict[str, ReceiverOutbox]):
     """The outboxes of the active coordinator, by the name of their receiver."""

@@ -19,8 +19,8 @@ _REJECTIONS = frozenset({400, 413, 415, 422})
 
 
 async def send(url: str, body: bytes, receiver: receivers.Receiver, wall: float) -> outbox.Result:
-    """Post a body, and return the result. Raises `connections.FailedError`."""
-    route = https.Route(receiver.ca, receiver.proxy)
+    """Post a body, and return the result. Raises `connections.ServiceRequestError`."""
+    route = https.ConnectionOptions(receiver.ca, receiver.proxy)
     try:
         with anyio.fail_after(TIMEOUT_S):
             response = await https.request(url, route, {"Content-Type": "application/json"}, body)
@@ -51,5 +51,5 @@ async def post(url: str, body: bytes) -> str:
     """Return why the webhook has not accepted the body, or an empty string. This is the interface of release 0.5.0."""
     try:
         return (await send(url, body, receivers.Receiver(url), 0.0)).cause
-    except connections.FailedError as error:
+    except connections.ServiceRequestError as error:
         return error.cause

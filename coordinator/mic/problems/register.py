@@ -23,7 +23,7 @@ class Entry(msgspec.Struct, frozen=True):
     is_listed: bool = True
 
 
-class Register:
+class OpenProblemRegistry:
     """The open problems, by ID."""
 
     def __init__(self) -> None:

@@ -23,7 +23,7 @@ _LOG = logs.Log("mic")
 _Record = TypeVar("_Record")
 
 
-class Records(Generic[_Record]):
+class PrefixRecordStore(Generic[_Record]):
     """What the store holds below a prefix, by the rest of the key."""
 
     def __init__(self, prefix: bytes, kind: type[_Record]) -> None:

@@ -19,7 +19,7 @@ _TRIGGER = re.compile(r"@|<(?=\S)|\](?=[(\[:])|(?<=[A-Za-z]):(?=\S)|(?<=\w)\.(?=
 """The characters after which chat and mail programs recognise a mention, a tag, a link or a host name."""
 
 
-def plain(text: str) -> str:
+def sanitize_line(text: str) -> str:
     """Return a text as one line without control characters."""
     return "".join(character if character.isprintable() else " " for character in _COLOUR.sub("", text))
 
@@ -28,10 +28,10 @@ def title(notice: outbox.Notice) -> str:
     """Return a problem's summary, preceded by its site and its application."""
     problem = notice.problem
     subject = ", ".join(filter(None, (problem.site, *problem.applications)))
-    return plain(f"{subject}: {problem.summary}" if subject else problem.summary)
+    return sanitize_line(f"{subject}: {problem.summary}" if subject else problem.summary)
 
 
-def headline(notice: outbox.Notice) -> str:
+def title_with_severity(notice: outbox.Notice) -> str:
     """Return a problem's title, preceded by its severity or by `resolved`."""
     return f"{'resolved' if notice.is_resolved else notice.problem.severity}: {title(notice)}"
 
@@ -53,7 +53,7 @@ def lines(
     """Return the lines of a message, each with its link or an empty string. Until the result `fits`, fewer problems
     are described, and then fewer are named. The last lines count the rest.
     """
-    updates = [one for one in message.notices if one.is_update]
+    updates = [one for one in message.notices if one.needs_sending]
     described, named = min(len(updates), 1 if message.is_brief else DETAILED), len(updates)
     while True:
         result = [_line(one, web_url, is_brief=message.is_brief) for one in updates[:described]]
@@ -73,18 +73,18 @@ def lines(
 
 
 def _line(notice: outbox.Notice, web_url: str, *, is_brief: bool) -> tuple[str, str]:
-    problem, text = notice.problem, headline(notice)
+    problem, text = notice.problem, title_with_severity(notice)
     if not notice.is_resolved:
-        text += f": {outbox.OMITTED if is_brief else _defuse_links(problem.cause)} (run: {plain(problem.command)})"
+        text += f": {outbox.OMITTED if is_brief else _defuse_links(problem.cause)} (run: {sanitize_line(problem.command)})"
     return text, link(web_url, problem)
 
 
 def _defuse_links(cause: str) -> str:
     """Return a cause that reads the same, but in which zero-width spaces break up links and mentions."""
-    text = plain(cause)
+    text = sanitize_line(cause)
     clipped = text if len(text) <= CAUSE_CHARACTERS else f"{text[:CAUSE_CHARACTERS]}…"
     return _TRIGGER.sub("\\g<0>\u200b", clipped)
 
 
 def _subject(problem: problems.OpenProblem) -> str:
-    return plain(problem.site if problem.kind == problems.SITE_OFFLINE else problem.id)
+    return sanitize_line(problem.site if problem.kind == problems.SITE_OFFLINE else problem.id)

@@ -30,8 +30,8 @@ class Tracker:
     """The open problems of the active coordinator."""
 
     def __init__(self) -> None:
-        self.register = register.Register()
-        self.stored = saving.Records(PREFIX, register.Entry)
+        self.register = register.OpenProblemRegistry()
+        self.stored = saving.PrefixRecordStore(PREFIX, register.Entry)
         self.began: float | None = None
         """When this leader loaded the stored problems, on the monotonic clock."""
         self.store: port.StoreStatus | None = None
@@ -51,7 +51,7 @@ def current(
     """Observe the system, and return its problems or those of some sites, worst first. With `application`, the problems
     of other applications are left out.
     """
-    tracker, survey = ctx.component(Tracker), of_sites.Survey(ctx)
+    tracker, survey = ctx.component(Tracker), of_sites.SiteObservation(ctx)
     known = tracker.register.entries
     is_new = is_warming_up(ctx)
     found = [  # until the servers have had time to connect to a new leader, none of them becomes a problem
@@ -59,7 +59,9 @@ def current(
         for one in (*survey.found, *of_system.find_problems(ctx, tracker.store))
         if ctx.settled or one.kind not in _OFFLINE or one.id in known
     ]
-    found += (one.problem for one in known.values() if one.is_listed and survey.is_unresolved(one.problem))
+    found += (
+        one.problem for one in known.values() if one.is_listed and survey.should_stay_listed(one.problem)
+    )
     tracker.register.observe(found, lambda problem: is_new or survey.is_unknown(problem), ctx.clock.wall())
     listed = (one for one in tracker.register.listed_problems() if sites is None or one.site in sites)
     return [

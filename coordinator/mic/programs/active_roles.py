@@ -335,7 +335,7 @@ class ActiveRoles:
         ]
         for start in range(0, len(changed), SETS_PER_COMMIT):
             batch = dict(changed[start : start + SETS_PER_COMMIT])
-            operations = tuple(operation for vote in batch.values() for operation in _operations(vote))
+            operations = tuple(operation for vote in batch.values() for operation in _vote_operations(vote))
             operations += tuple(
                 one
                 for name, vote in batch.items()
@@ -397,7 +397,7 @@ def _shared_request(
     )
 
 
-def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
+def _vote_operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
     """Return the writes that store the coordinator's vote on which instance of a standby group is active.
 
     The writes also store the active instance in the format of release 0.2.0, in case a coordinator of that release
@@ -406,7 +406,7 @@ def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
     record = vote.record
     put = commands.put(keys.VOTES + record.name.encode(), msgspec.msgpack.encode(vote))
     if record.holder is not None:
-        holder = stored.Holder(record.holder.server, record.holder.role)
+        holder = stored.ActiveInstance(record.holder.server, record.holder.role)
         return put, commands.put(keys.active(record.name), stored.encode(holder))
     return (put,) if record.synced else (put, commands.delete(keys.active(record.name)))
 
@@ -417,4 +417,4 @@ def _dissolve_operations(before: records.Vote | None, vote: records.Vote) -> tup
     if holder is None or vote.record.holder is not None:
         return ()
     key = keys.LAST_ACTIVE + vote.record.name.encode()
-    return (commands.put(key, stored.encode(stored.Holder(holder.server, holder.role))),)
+    return (commands.put(key, stored.encode(stored.ActiveInstance(holder.server, holder.role))),)

@@ -28,8 +28,8 @@ async def describe(
     except errors.NotFoundError as error:
         reason = error.message
     else:
-        node, state, reason = await _state(ctx, place)
-        by_role = await histories.fetch(ctx, place.server_id, place.role)
+        node, state, reason = await _query_role_state(ctx, place)
+        by_role = await histories.fetch_exit_history(ctx, place.server_id, place.role)
         history = by_role.get(place.role, history)
         facts = ctx.convergence.facts.get(place.server_id)
         is_offline = state is None and facts is not None and not facts.links
@@ -55,7 +55,7 @@ def _without_secrets(params: expansion.Params) -> expansion.Params:
     }
 
 
-async def _state(
+async def _query_role_state(
     ctx: context.RequestContext, place: role_lookup.RoleLocation
 ) -> tuple[str, base.RoleView | None, str]:
     """Ask a server about one role. Return the name of the role's worker process, the role's state, and the reason

@@ -30,7 +30,7 @@ Followed = tuple[activity.Active, ...]
 Subjects = Mapping[names.ServerName, frozenset[str]]
 
 
-class Follower(msgspec.Struct):
+class ReferringServer(msgspec.Struct):
     """A server whose programs refer to standby groups."""
 
     server_id: names.ServerId
@@ -53,7 +53,7 @@ class Followers:
         self._known: object = None
         self._subjects: dict[int, Subjects] = {}
         self._sets_of: dict[str, set[str]] = {}
-        self._followers: dict[names.ServerName, Follower] = {}
+        self._followers: dict[names.ServerName, ReferringServer] = {}
         self._looked = -math.inf
 
     async def reconcile(self, _ctx: context.RequestContext) -> float:
@@ -72,7 +72,7 @@ class Followers:
         self._looked = now
         await self._refresh_followers()
         updates = {
-            name: (follower, (boot, self._followed(follower.sets)))
+            name: (follower, (boot, self._active_instances_for(follower.sets)))
             for name, follower in self._followers.items()
             if (boot := self._boot(follower.server_id)) is not None
         }
@@ -97,7 +97,7 @@ class Followers:
         self._known = state.content
         newest = [state.version.revision, *([state.prepared.record.revision] if state.prepared else [])]
         self._subjects = {
-            revision: await self._subjects_of(revision)
+            revision: await self._referenced_identities_at(revision)
             for revision in {*newest, *plan.servers_by_oldest_revision(self._ctx)}
         }
         known, before = membership.by_name(state.content), self._followers
@@ -108,10 +108,12 @@ class Followers:
         }
         for subjects in self._subjects.values():
             for server in subjects.keys() & known.keys():
-                follower = self._followers.setdefault(server, Follower(known[server].server_id, frozenset()))
+                follower = self._followers.setdefault(
+                    server, ReferringServer(known[server].server_id, frozenset())
+                )
                 follower.sets |= subjects[server]
 
-    async def _subjects_of(self, revision: int) -> Subjects:
+    async def _referenced_identities_at(self, revision: int) -> Subjects:
         if revision in self._subjects:
             return self._subjects[revision]
         state = self._ctx.state
@@ -143,7 +145,7 @@ class Followers:
                 self._sets_of.setdefault(subject, set()).add(name)
         return True
 
-    def _followed(self, subjects: frozenset[str]) -> Followed:
+    def _active_instances_for(self, subjects: frozenset[str]) -> Followed:
         sets = {name for subject in subjects for name in self._sets_of.get(subject, ())}
         return tuple(self.active[name] for name in sorted(sets))
 

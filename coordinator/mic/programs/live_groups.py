@@ -22,14 +22,16 @@ class LiveGroups:
     @property
     def have_changed(self) -> bool:
         known = self._sources
-        return known is None or known[0] is not self._ctx.state.expanded or known[1] is not self._staged()
+        return (
+            known is None or known[0] is not self._ctx.state.expanded or known[1] is not self._staged_body()
+        )
 
     async def standby_groups(self, formed: Container[str]) -> Mapping[str, standby.StandbyGroup]:
         """Return the standby groups by identity. A group that is not in `formed` also lists the instances that ran
         before the group was defined.
         """
         while self.have_changed:
-            active, staged = self._ctx.state.expanded, self._staged()
+            active, staged = self._ctx.state.expanded, self._staged_body()
             groups = dict(standby.groups_by_identity(active))
             new = [name for name in groups if name not in formed]
             if new and (previous := await self._expanded(await self._previous_body())) is not None:
@@ -45,7 +47,7 @@ class LiveGroups:
             self._sources, self._groups = (active, staged), groups
         return self._groups
 
-    def _staged(self) -> bytes | None:
+    def _staged_body(self) -> bytes | None:
         state = self._ctx.state
         target = state.content.target
         is_staged = target is not None and by_application.is_staged(target.content)

@@ -20,7 +20,7 @@ WAIT_S = 6.0  # below `server_requests.TIMEOUT_S`, after which an answer is give
 WAITING = 16  # a connection allows 64 concurrent requests; additional followers get an immediate response
 
 
-class Followers:
+class LogWaiterCount:
     """Counts the log requests that are currently waiting for a server to send new lines."""
 
     waiting = 0
@@ -34,25 +34,27 @@ async def read(
     old.
     """
     place = role_lookup.find(ctx, caller, request.role, request.on)
-    _check_rank(ctx, caller, place)
+    _check_core_log_access(ctx, caller, place)
     wait_s = (
-        min(request.wait_s, WAIT_S) if request.follow and ctx.component(Followers).waiting < WAITING else 0.0
+        min(request.wait_s, WAIT_S)
+        if request.follow and ctx.component(LogWaiterCount).waiting < WAITING
+        else 0.0
     )
     wanted = msgspec.convert(
         msgspec.structs.replace(request, wait_s=max(0.0, wait_s)),
         program_messages.LogRequest,
         from_attributes=True,
     )
-    ctx.component(Followers).waiting += wait_s > 0
+    ctx.component(LogWaiterCount).waiting += wait_s > 0
     try:
         page = await ctx.servers.try_call(operations.LOG, place.server_id, wanted)
     finally:
-        ctx.component(Followers).waiting -= wait_s > 0
+        ctx.component(LogWaiterCount).waiting -= wait_s > 0
     if isinstance(page, server_requests.Failure):
         if (
             page.code == program_messages.NO_LOG
             and request.follow
-            and (request.after or _runs_there(ctx, place))
+            and (request.after or _runs_on_server(ctx, place))
         ):
             # The log was deleted or renamed, or the program has not started yet. Its next output creates the log.
             return programs.LogView(place.role, place.server, (), request.after, more=False, lost=False)
@@ -61,14 +63,16 @@ async def read(
     return programs.LogView(place.role, place.server, page.lines, page.next, page.more, page.lost)
 
 
-def _runs_there(ctx: context.RequestContext, place: role_lookup.RoleLocation) -> bool:
+def _runs_on_server(ctx: context.RequestContext, place: role_lookup.RoleLocation) -> bool:
     return any(
         role.name == place.role and role.enabled
         for role in ctx.state.expanded.by_server.get(place.server, ())
     )
 
 
-def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: role_lookup.RoleLocation) -> None:
+def _check_core_log_access(
+    ctx: context.RequestContext, caller: context.Caller, place: role_lookup.RoleLocation
+) -> None:
     """Raise `NotAllowedError` if a caller who is not an administrator requests the log of one of Tiercast's own
     roles.
 

@@ -43,7 +43,7 @@ async def restart(
     if failure is None:
         return programs.Restarted(place.role, place.server)
     see_state = f"run `tiercast describe {place.role}` to see the role's state"
-    if failure.is_unconfirmed:
+    if failure.may_have_executed:
         raise errors.UnknownOutcomeError(
             f"{place.server} did not confirm the restart of {place.role}", hint=see_state
         )

@@ -26,7 +26,7 @@ def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expa
     placed = known.get(names.RoleName(name))
     if placed is None or (visible_sites is not None and placed.site not in visible_sites):
         visible = [one.name for one in known.values() if visible_sites is None or one.site in visible_sites]
-        hint = other_names.hint(ctx.state.document, name, visible_sites) or findings.suggest(
+        hint = other_names.lookup_command_hint(ctx.state.document, name, visible_sites) or findings.suggest(
             name[:SHOWN], visible, "run `tiercast roles` to see the existing roles"
         )
         raise errors.NotFoundError(f"there is no role {name[:SHOWN]}", hint=hint)
@@ -40,7 +40,7 @@ def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerI
             return server_id
     member = membership.by_name(ctx.state.content).get(name)
     if member is None:
-        hint = other_names.hint(ctx.state.document, name, None) or findings.suggest(
+        hint = other_names.lookup_command_hint(ctx.state.document, name, None) or findings.suggest(
             name[:SHOWN],
             list(topology.site_by_server(ctx.state.document)),
             "run `tiercast servers` to see the existing servers",

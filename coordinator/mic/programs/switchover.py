@@ -28,7 +28,7 @@ async def switch(
     """
     standby_group = _find_group(ctx, caller, asked.group)
     with anyio.move_on_after(SYNCED_WITHIN_S):
-        while not _is_settled(ctx, standby_group, asked):
+        while not _can_stop_waiting(ctx, standby_group, asked):
             await ctx.notifier.wait()
     if standby_group.name not in ctx.component(failover.FailoverState).sets:
         raise errors.ConflictError(
@@ -40,7 +40,7 @@ async def switch(
         for one in standby_group.instances
     }
     active = next((one for one in standby_group.instances if states[one] == activity.ACTIVE), None)
-    others = _targets(standby_group, active, asked)
+    others = _candidate_standbys(standby_group, active, asked)
     to = (
         _forced_target(ctx, others)
         if asked.force
@@ -65,7 +65,7 @@ async def switch(
     return result
 
 
-def _is_settled(
+def _can_stop_waiting(
     ctx: context.RequestContext, standby_group: standby.StandbyGroup, request: programs.Switchover
 ) -> bool:
     """Return whether a switchover request can stop waiting for a standby. The wait ends if a suitable standby is
@@ -137,7 +137,7 @@ def _former_group(
     return None
 
 
-def _targets(
+def _candidate_standbys(
     standby_group: standby.StandbyGroup, active: standby.Instance | None, request: programs.Switchover
 ) -> list[standby.Instance]:
     """Return the standbys that a switchover request could make active, in order of preference. The request's field

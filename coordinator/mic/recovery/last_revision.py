@@ -35,12 +35,13 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
     """
     wanted, signer = secret_transfer.verify_request(ctx.deps.cluster, body)
     server = delivery.authenticate(ctx, wanted.server_id, signer)
-    copies.check(ctx, caller, server.server_id)
+    copies.reject_cloned_server(ctx, caller, server.server_id)
     is_placed = server.state is objects.AdmissionState.PLACED and wanted.name == revision_package.REQUEST
     application = wanted.pin if wanted.pin in tracks.application_names(ctx.state) else ""
-    view = tracks.view_by_name(ctx, application)
+    view = tracks.context_for_application(ctx, application)
     replacing = (
-        canary_replacement.replaced_canaries(one).values() for one in (view, tracks.view(ctx, tracks.JOINT))
+        canary_replacement.replaced_canaries(one).values()
+        for one in (view, tracks.context_for_track(ctx, tracks.JOINT))
     )
     if is_placed and any(server.server_id in servers for servers in replacing):
         return revision_package.Piece(is_pending=True)
@@ -69,7 +70,9 @@ async def _package(ctx: context.RequestContext, revision: int) -> bytes | None:
 
 
 async def _sign_content(ctx: context.RequestContext, record: objects.Record) -> mirror.Content:
-    is_second_schema = kept_source.has_second_schema(ctx, await kept_source.of_revision(ctx, record.revision))
+    is_second_schema = kept_source.uses_tiercast2_rules(
+        ctx, await kept_source.files_of_revision(ctx, record.revision)
+    )
     content = ctx.state.content
     assert content.target is not None
     target = msgspec.structs.replace(

@@ -52,7 +52,9 @@ async def _restore_freezes(ctx: context.RequestContext, offered: offered_revisio
     """Store the freezes that only a late site knows. Each target is read once, so that an operator can thaw the sites."""
     target, seen = offered.content.target, ctx.component(_RestoredTargets)
     if target is not None and target.content.serial not in seen:
-        await hold_verbs.restore(ctx, recovered_limits.freezes(target.content, (), ctx.clock.wall()))
+        await hold_verbs.restore(
+            ctx, recovered_limits.freezes_in_target(target.content, (), ctx.clock.wall())
+        )
         seen.add(target.content.serial)
 
 
@@ -131,7 +133,7 @@ async def overwrite(
         newest, sites = _newest(ctx, arguments), ctx.master.newer_sites
         if not arguments.dry_run:
             txn = transaction.Transaction(ctx, caller)
-            txn.release_newer_sites(newest.content)
+            txn.unprotect_newer_sites(newest.content)
             txn.detail = f"overwrote {newest.content.version} of {newest.server} with {ctx.state.version}"
             await txn.commit()
     return backups.Overwritten(ctx.state.version, sites)

@@ -14,7 +14,7 @@ SERVERS_BYTES = 200  # leaves space for the result and the beginning of the comm
 _LOG = logs.Log("mic")
 
 
-async def write_start(
+async def audit_session_start(
     ctx: context.RequestContext, caller: context.Caller, session_id: str, text: str
 ) -> None:
     """Record a text of any length, in as many entries as it needs. The caller must hold the write lock."""
@@ -25,7 +25,7 @@ async def write_start(
         data, prefix = data[len(part.encode()) :], "(continued) "
 
 
-class Results:
+class PendingAuditResults:
     """The results of one caller's sessions that have not been recorded yet."""
 
     def __init__(self, session_id: str) -> None:
@@ -54,7 +54,7 @@ class Results:
         while self._servers:
             text = next(iter(self._servers))
             caller = self._callers.pop(text)
-            for servers in _lists(self._servers.pop(text)):
+            for servers in _chunk_server_names(self._servers.pop(text)):
                 detail = f"{self._id} on {servers}{text}"
                 try:
                     async with ctx.write_lock:
@@ -65,7 +65,7 @@ class Results:
                     )
 
 
-def _lists(servers: Sequence[str]) -> Iterator[str]:
+def _chunk_server_names(servers: Sequence[str]) -> Iterator[str]:
     text = ""
     for server in sorted(set(servers)):
         if text and len(text) + len(server) > SERVERS_BYTES:

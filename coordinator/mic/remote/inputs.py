@@ -34,16 +34,16 @@ async def forward(ctx: context.RequestContext, session: sessions.Session, reques
         if not request.offset <= offset <= end or (offset == end and not request.last):
             return
         if min(end - offset, space_bytes) > transfer.PROMPT_BYTES:
-            has_arrived = await _write_in_turn(ctx, session, request, until)
+            has_arrived = await _write_within_budget(ctx, session, request, until)
         elif space_bytes or offset == end:
-            has_arrived = await _write_promptly(ctx, session, request, min(end - offset, space_bytes))
+            has_arrived = await _write_bypassing_budget(ctx, session, request, min(end - offset, space_bytes))
         else:
             has_arrived = await _wait_for_space(ctx, session, request)
         if not has_arrived:
             await anyio.sleep(transfer.PAUSE_S)
 
 
-async def _write_promptly(
+async def _write_bypassing_budget(
     ctx: context.RequestContext, session: sessions.Session, request: remote.Send, size_bytes: int
 ) -> bool:
     """Send a small piece without waiting for the site's budget."""
@@ -55,7 +55,7 @@ async def _write_promptly(
     return await _write(ctx, session, request, transfer.PROMPT_BYTES)
 
 
-async def _write_in_turn(
+async def _write_within_budget(
     ctx: context.RequestContext, session: sessions.Session, request: remote.Send, until: float
 ) -> bool:
     line = session.line
@@ -68,7 +68,7 @@ async def _write_in_turn(
         limits = filter(None, (site_budget.bytes_per_s(ctx, session.site), uplink))
         size_bytes = line.input_pace.piece_bytes(min(limits, default=None))
         size_bytes = min(size_bytes, session.written.space_bytes, request.offset + len(request.data) - offset)
-        await site_budget.send(ctx, session.site, transfer.budget_piece(size_bytes))
+        await site_budget.send(ctx, session.site, transfer.budget_chunk(size_bytes))
         await anyio.sleep(ctx.component(pacing.Uplink).reserve(size_bytes, uplink, anyio.current_time()))
         began = anyio.current_time()
         if has_arrived := await _write(ctx, session, request, size_bytes):
@@ -88,7 +88,7 @@ async def _wait_for_space(
     ctx: context.RequestContext, session: sessions.Session, request: remote.Send
 ) -> bool:
     line = session.line
-    if not transfer.may_wait(session):
+    if not transfer.may_long_poll(session):
         await anyio.sleep(transfer.PAUSE_S)
         return await _write(ctx, session, request, 0)
     line.waiting += 1

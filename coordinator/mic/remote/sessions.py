@@ -31,12 +31,12 @@ class SiteChannel:
         """The number of requests that are waiting for output or space at the site's servers."""
 
 
-class Group:
+class SessionGroup:
     """The sessions that one caller has started under one id."""
 
     def __init__(self, session_id: str = "") -> None:
         self.sessions: dict[str, Session] = {}
-        self.results = audit_entries.Results(session_id)
+        self.results = audit_entries.PendingAuditResults(session_id)
         self.running = 0
         self.audited: set[tuple[str, int]] = set()
         """The servers and ports whose forwarding is in the audit log."""
@@ -76,7 +76,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     key: str
     """The name by which the caller knows the session: the server's name, with a number for a connection."""
     need: exec_policy.SessionNeeds
-    group: Group
+    group: SessionGroup
     caller: context.Caller
     user: str
     """The user that the command runs as, for the audit log."""
@@ -117,7 +117,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
         return self.confirmed + len(self.buffer)
 
     @property
-    def is_connection(self) -> bool:
+    def is_port_forward(self) -> bool:
         return bool(self.need.port)
 
     @property
@@ -156,11 +156,11 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
         )  # fmt: skip
 
 
-class Table:
+class SessionTable:
     """All sessions, by the caller's token and id."""
 
     def __init__(self) -> None:
-        self.groups: dict[tuple[str, str], Group] = {}
+        self.groups: dict[tuple[str, str], SessionGroup] = {}
         self.lines = weakref.WeakValueDictionary[names.SiteName, SiteChannel]()
         self.in_progress = collections.Counter[bool]()
         """The number of running sessions, by whether they are connections."""
@@ -171,11 +171,11 @@ class Table:
         async with anyio.create_task_group() as self._tasks:
             await anyio.sleep_forever()
 
-    def group(self, ctx: context.RequestContext, key: tuple[str, str]) -> Group:
+    def group(self, ctx: context.RequestContext, key: tuple[str, str]) -> SessionGroup:
         """Return the group with this key, and create it if necessary."""
         if key not in self.groups:
             self.begin(lambda: self._supervise_group(ctx, key))
-            self.groups[key] = Group(key[1])
+            self.groups[key] = SessionGroup(key[1])
         return self.groups[key]
 
     def check_capacity(self, count: int, *, are_connections: bool) -> None:
@@ -209,4 +209,4 @@ class Table:
 
 
 async def run(ctx: context.RequestContext) -> None:
-    await ctx.component(Table).run()
+    await ctx.component(SessionTable).run()

@@ -43,9 +43,9 @@ Opening = tuple[operations.Operation[Any, None], Callable[..., Any]]
 async def run_session(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> None:
     """Carry out a session. The caller has counted it in `Table.in_progress` and `Group.running`."""
     try:
-        outcome = await _open(ctx, session, opening) or await _follow(ctx, session)
+        outcome = await _open(ctx, session, opening) or await _fetch_until_done(ctx, session)
     finally:
-        ctx.component(sessions.Table).in_progress[session.is_connection] -= 1
+        ctx.component(sessions.SessionTable).in_progress[session.is_port_forward] -= 1
     if outcome.state == exec_messages.STOPPED and session.stop_reason:
         outcome = msgspec.structs.replace(outcome, detail=session.stop_reason)
     group = session.group
@@ -73,14 +73,14 @@ async def send(
     return (await ctx.servers.call_each(operation, {0: (session.server_id, request)}))[0]
 
 
-def budget_piece(size_bytes: int) -> pacing.PendingChunk:
+def budget_chunk(size_bytes: int) -> pacing.PendingChunk:
     """Describe a piece of a session's data for the site's budget."""
     return pacing.PendingChunk(pacing.Traffic.SESSIONS, size_bytes, is_metered=True)
 
 
-def may_wait(session: sessions.Session) -> bool:
+def may_long_poll(session: sessions.Session) -> bool:
     """Return whether a request may wait at the session's server. Otherwise, the session polls."""
-    return session.line.waiting < (WAITING_CONNECTIONS if session.is_connection else WAITING)
+    return session.line.waiting < (WAITING_CONNECTIONS if session.is_port_forward else WAITING)
 
 
 async def _open(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> _Outcome | None:
@@ -94,21 +94,21 @@ async def _open(ctx: context.RequestContext, session: sessions.Session, opening:
     began = anyio.current_time()
     ticket = await send(ctx, session, operations.EXEC_TICKET, None)
     if isinstance(ticket, _Failure):
-        return _rejection(ticket)
+        return _outcome_of_failure(ticket)
     for direction in (session.line.pace, session.line.input_pace):
         direction.measure(0, anyio.current_time() - began)
     if session.stop_reason:
         return _Outcome(exec_messages.STOPPED)
     operation, order = opening
     failure = await send(ctx, session, operation, functools.partial(order, ticket=ticket))
-    if failure is not None and not failure.is_unconfirmed:
-        return _rejection(failure)
+    if failure is not None and not failure.may_have_executed:
+        return _outcome_of_failure(failure)
     session.ticket = ticket
     session.opened.set()
     return None
 
 
-def _rejection(failure: server_requests.Failure) -> _Outcome:
+def _outcome_of_failure(failure: server_requests.Failure) -> _Outcome:
     if failure.code == exec_messages.FORBIDDEN:
         return _Outcome(exec_messages.FORBIDDEN, detail=failure.detail)
     if failure.is_temporary or failure.code in {exec_messages.NOT_STARTED, errors.ConflictError.code}:
@@ -121,7 +121,7 @@ def _rejection(failure: server_requests.Failure) -> _Outcome:
     return _Outcome(exec_messages.FAILED, detail=failure.detail if is_explained else failure.error.message)
 
 
-async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Outcome:
+async def _fetch_until_done(ctx: context.RequestContext, session: sessions.Session) -> _Outcome:
     """Fetch the session's data until the server has reported the outcome and nothing is left to fetch."""
     outcome, last_contact = None, anyio.current_time()
     while outcome is None or (session.received < session.size and not session.stop_reason):
@@ -169,7 +169,7 @@ async def _next_piece(
             size_bytes = line.pace.piece_bytes(limit := site_budget.bytes_per_s(ctx, session.site))
             if limit is not None:
                 size_bytes = min(size_bytes, session.size - session.received + PROMPT_BYTES)
-            await site_budget.receive(ctx, session.site, budget_piece(size_bytes))
+            await site_budget.wait_to_receive(ctx, session.site, budget_chunk(size_bytes))
             began = anyio.current_time()
             piece = await _read(ctx, session, size_bytes)
             if not isinstance(piece, _Failure):
@@ -184,7 +184,7 @@ async def _await_output(
     """Fetch a small piece as soon as the server has one, without waiting for the site's budget."""
     line = session.line
     await anyio.sleep_until(min(line.pace.free_at, anyio.current_time() + TURN_S))
-    if may_wait(session):
+    if may_long_poll(session):
         line.waiting += 1
         try:
             piece = await _read(ctx, session, PROMPT_BYTES, wait_s=WAIT_S)

@@ -45,10 +45,14 @@ async def targets(
     """Return the selected servers that the caller can see. Raises `NotFoundError` if a selector matches nothing."""
     fields, visible = msgspec.structs.asdict(request), visibility.sites(ctx, caller.person)
     role = fields.pop("role")
-    selector, document, sites = selection.Selector(**fields), ctx.state.document, _sites(ctx, caller)
+    selector, document, sites = (
+        selection.Selector(**fields),
+        ctx.state.document,
+        _visible_server_sites(ctx, caller),
+    )
     if role:
-        hosts = _hosts_of_copies(ctx, caller, role, selector) or [
-            _program_place(ctx, caller, role, request.server).server
+        hosts = _servers_with_short_name(ctx, caller, role, selector) or [
+            _locate_program_role(ctx, caller, role, request.server).server
         ]
         selector = msgspec.structs.replace(selector, server=",".join(hosts))
     for unknown in selection.unmatched(document, selector, visible):
@@ -74,14 +78,14 @@ async def targets(
                 one in online,
                 consent.user,
                 tuple(sorted(consent.ports)),
-                health.is_installed(ctx, ids.get(one)),
+                health.has_ever_connected(ctx, ids.get(one)),
             )
             for one, consent in consents.items()
         )
     )
 
 
-def _hosts_of_copies(
+def _servers_with_short_name(
     ctx: context.RequestContext, caller: context.Caller, name: str, selector: selection.Selector
 ) -> list[_Server]:
     """Return the selected servers that run a role with this short name. The result is empty without a selector, and if
@@ -104,7 +108,7 @@ def _role_on(ctx: context.RequestContext, server: _Server, name: str) -> expansi
     return next((one for one in roles if one.name == name), None) or next(copies, None)
 
 
-def _for_server(ctx: context.RequestContext, task: _Task, server: _Server) -> _Task:
+def _with_full_role_name(ctx: context.RequestContext, task: _Task, server: _Server) -> _Task:
     """Return the task with the full name of its role, which differs from server to server for a short name."""
     if not task.need.role or (placed := _role_on(ctx, server, task.need.role)) is None:
         return task
@@ -146,24 +150,26 @@ async def start(
         exec_policy.SessionNeeds(role=request.role),
         math.inf if request.terminal or request.unlimited else limit_bytes,
     )
-    return await _begin(ctx, caller, request, request.servers, task)
+    return await _audit_and_start_sessions(ctx, caller, request, request.servers, task)
 
 
 async def open_file(
     ctx: context.RequestContext, caller: context.Caller, request: remote.Open
 ) -> remote.Sessions:
     """Start reading a file. Raises `NotFoundError` for an unknown role, and `RefusedError` for one of Tiercast's own."""
-    place = _program_place(ctx, caller, request.role, request.on, request.path)
+    place = _locate_program_role(ctx, caller, request.role, request.on, request.path)
     order = functools.partial(exec_orders.Open, role=place.role, path=request.path)
     summary = f"copy {place.role}:{request.path}" + (f" from byte {request.offset}" if request.offset else "")
-    return await _begin(ctx, caller, request, (place.server,), _Task(summary, (operations.EXEC_OPEN, order)))
+    return await _audit_and_start_sessions(
+        ctx, caller, request, (place.server,), _Task(summary, (operations.EXEC_OPEN, order))
+    )
 
 
 async def put_file(
     ctx: context.RequestContext, caller: context.Caller, request: remote.Put
 ) -> remote.Sessions:
     """Start or resume writing a file. Raises the errors of `open_file`."""
-    place = _program_place(ctx, caller, request.role, request.on, request.path)
+    place = _locate_program_role(ctx, caller, request.role, request.on, request.path)
     order = functools.partial(
         exec_orders.Put,
         role=place.role,
@@ -176,7 +182,7 @@ async def put_file(
     summary = f"upload {request.name} to {place.role}:{request.path} ({request.size} bytes, sha256:{request.digest})"
     operation = operations.EXEC_PUT_PRIVATE if exec_messages.is_private(request.mode) else operations.EXEC_PUT
     task = _Task(summary, (operation, order), exec_policy.SessionNeeds(upload=True), 0)
-    return await _begin(ctx, caller, request, (place.server,), task)
+    return await _audit_and_start_sessions(ctx, caller, request, (place.server,), task)
 
 
 async def connect(
@@ -189,10 +195,10 @@ async def connect(
         (operations.EXEC_CONNECT, order),
         exec_policy.SessionNeeds(port=request.port),
     )
-    return await _begin(ctx, caller, request, (request.server,), task)
+    return await _audit_and_start_sessions(ctx, caller, request, (request.server,), task)
 
 
-def _program_place(
+def _locate_program_role(
     ctx: context.RequestContext, caller: context.Caller, role: str, on: str, path: str = ""
 ) -> role_lookup.RoleLocation:
     if "\0" in path:
@@ -202,7 +208,7 @@ def _program_place(
     return role_lookup.find(ctx, caller, role, on)
 
 
-async def _begin(
+async def _audit_and_start_sessions(
     ctx: context.RequestContext,
     caller: context.Caller,
     request: remote.Start | remote.Open | remote.Put | remote.Connect,
@@ -211,8 +217,8 @@ async def _begin(
 ) -> remote.Sessions:
     """Write the request to the audit log, and start a session on each server that is online and has none yet."""
     table, sites, summary = (
-        ctx.component(sessions.Table),
-        _sites(ctx, caller),
+        ctx.component(sessions.SessionTable),
+        _visible_server_sites(ctx, caller),
         audit_entries.printable(task.summary),
     )
     suffix = f"#{request.number}" if isinstance(request, remote.Connect) else ""
@@ -227,12 +233,12 @@ async def _begin(
         new = [server for server, key in keys.items() if server in online and key not in group.sessions]
         table.check_capacity(len(new), are_connections=bool(task.need.port))
         if unaudited := [server for server in new if (server, task.need.port) not in group.audited]:
-            await audit_entries.write_start(
+            await audit_entries.audit_session_start(
                 ctx, caller, request.id, f"started on {', '.join(unaudited)}: {summary}"
             )
             group.audited.update((server, task.need.port) for server in unaudited if task.need.port)
         for server in new:
-            site, own = sites[server], _for_server(ctx, task, server)
+            site, own = sites[server], _with_full_role_name(ctx, task, server)
             user = (
                 own.need.role or exec_policy.user(ctx.state.document, site)
                 if isinstance(request, remote.Start)
@@ -245,7 +251,7 @@ async def _begin(
                 line=table.lines.setdefault(site, sessions.SiteChannel()), max_bytes=task.max_bytes,
                 confirmed=request.offset if isinstance(request, remote.Open) else 0,
             )  # fmt: skip
-            table.in_progress[session.is_connection] += 1
+            table.in_progress[session.is_port_forward] += 1
             group.running += 1
             table.begin(functools.partial(transfer.run_session, ctx, session, own.opening))
     states = {
@@ -255,9 +261,14 @@ async def _begin(
     return remote.Sessions(tuple(remote.Session(key, state) for key, state in states.items()))
 
 
-async def read(ctx: context.RequestContext, caller: context.Caller, request: remote.Read) -> remote.Sessions:
+async def read_sessions(
+    ctx: context.RequestContext, caller: context.Caller, request: remote.Read
+) -> remote.Sessions:
     """Return the new data and the state of sessions. Wait up to `wait_s` until one of them has data or has ended."""
-    group = ctx.component(sessions.Table).groups.get((caller.person.token, request.id)) or sessions.Group()
+    group = (
+        ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id))
+        or sessions.SessionGroup()
+    )
     wanted = {server: group.sessions[server] for server in request.offsets if server in group.sessions}
     _check_sites(ctx, caller, list(wanted.values()))
     for server, session in wanted.items():
@@ -291,7 +302,10 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: rem
 
 async def send(ctx: context.RequestContext, caller: context.Caller, request: remote.Send) -> remote.Sent:
     """Pass input to sessions, and return how much each has accepted. An unknown session counts as closed."""
-    group = ctx.component(sessions.Table).groups.get((caller.person.token, request.id)) or sessions.Group()
+    group = (
+        ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id))
+        or sessions.SessionGroup()
+    )
     wanted = {key: group.sessions[key] for key in request.servers if key in group.sessions}
     _check_sites(ctx, caller, list(wanted.values()))
     with group.track_request():
@@ -304,11 +318,11 @@ async def send(ctx: context.RequestContext, caller: context.Caller, request: rem
     )
 
 
-async def type_keys(
+async def send_keystrokes(
     ctx: context.RequestContext, caller: context.Caller, request: remote.Input
 ) -> remote.Typed:
     """Send keystrokes to a command. If they do not get through, the response has the request's own offset."""
-    group = ctx.component(sessions.Table).groups.get((caller.person.token, request.id))
+    group = ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id))
     session = None if group is None else group.sessions.get(request.server)
     if session is None:
         raise errors.NotFoundError(
@@ -328,7 +342,7 @@ async def type_keys(
     return remote.Typed(request.offset if isinstance(typed, server_requests.Failure) else typed)
 
 
-def _sites(ctx: context.RequestContext, caller: context.Caller) -> dict[_Server, _Site]:
+def _visible_server_sites(ctx: context.RequestContext, caller: context.Caller) -> dict[_Server, _Site]:
     """Return the site of each server that the caller can see."""
     visible, everywhere = visibility.sites(ctx, caller.person), topology.site_by_server(ctx.state.document)
     return {server: site for server, site in everywhere.items() if visible is None or site in visible}

@@ -7,7 +7,7 @@ from coordinator.mic.request import context
 from coordinator.propagation.parent import seniority
 
 
-def check(ctx: context.RequestContext, caller: context.Caller, server: names.ServerId) -> None:
+def reject_cloned_server(ctx: context.RequestContext, caller: context.Caller, server: names.ServerId) -> None:
     """Raise `RefusedError` if the caller is a copy of `server`, and the original is connected."""
     if ctx.master.machines.is_copy(server, caller.claim):
         hint = "remove the copy from this machine with `tiercast server uninstall --purge`"

@@ -18,7 +18,7 @@ REVISIONS = 4  # documents in memory; on a server with a rarer revision, every r
 _CONVERGED = convergence.Sync.CONVERGED
 
 
-class _Lookups:
+class _ServerSetCache:
     """Caches two sets of servers, each until its source is replaced."""
 
     is_per_track = True
@@ -33,8 +33,8 @@ class _Lookups:
         """The servers that a staged rollout has yet to reach."""
 
 
-def _lookups(ctx: context.RequestContext) -> _Lookups:
-    cache, admissions = ctx.component(_Lookups), ctx.state.content.admissions
+def _server_set_cache(ctx: context.RequestContext) -> _ServerSetCache:
+    cache, admissions = ctx.component(_ServerSetCache), ctx.state.content.admissions
     if cache.sources[0] is not admissions:
         cache.installed = frozenset(
             admission.name
@@ -59,11 +59,11 @@ def _staged_rollouts(ctx: context.RequestContext) -> list[rollout_record.Record]
 
 def _awaiting_stages(ctx: context.RequestContext) -> Iterator[names.ServerId]:
     for record in _staged_rollouts(ctx):
-        view = tracks.view(ctx, tracks.JOINT, record.applications).convergence
+        view = tracks.context_for_track(ctx, tracks.JOINT, record.applications).convergence
         yield from (server for server in record.servers if not view.expected.is_ahead(server))
 
 
-def of_server(ctx: context.RequestContext, server: names.ServerId) -> conditions.Condition:
+def server_condition(ctx: context.RequestContext, server: names.ServerId) -> conditions.Condition:
     """Return the condition of a server that must acknowledge the active revision."""
     observed = ctx.convergence
     facts = observed.facts[server]
@@ -73,21 +73,21 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> conditions
     if ack is None:
         if facts.links:
             return conditions.Condition(conditions.UNKNOWN, conditions.CHANGING, presence)
-        is_installed = facts.refused or observed.targets[server].name in _lookups(ctx).installed
+        is_installed = facts.refused or observed.targets[server].name in _server_set_cache(ctx).installed
         return conditions.PLANNED._replace(presence=presence) if is_installed else conditions.PLANNED
     return conditions.Condition(role_states.server_health(ack), _progress(ctx, server, ack), presence)
 
 
-def is_installed(ctx: context.RequestContext, server: names.ServerId | None) -> bool:
+def has_ever_connected(ctx: context.RequestContext, server: names.ServerId | None) -> bool:
     """Return whether a server has ever connected. `server` is None for a server that has no identity yet."""
-    return server is not None and of_server(ctx, server).presence != conditions.NOT_INSTALLED
+    return server is not None and server_condition(ctx, server).presence != conditions.NOT_INSTALLED
 
 
 def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    return server in _lookups(ctx).staged and not ctx.convergence.expected.is_ahead(server)
+    return server in _server_set_cache(ctx).staged and not ctx.convergence.expected.is_ahead(server)
 
 
-def has_revision(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
+def is_ack_current(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
     """Return whether an ack describes the revision that its server is meant to run."""
     observed = ctx.convergence
     early = observed.expected.for_server(server, observed.targets[server].site, ack)
@@ -99,7 +99,7 @@ def _progress(ctx: context.RequestContext, server: names.ServerId, ack: messages
     facts = observed.facts[server]
     if observed.is_deferring(server):
         return conditions.SCHEDULED
-    if not has_revision(ctx, server, ack):
+    if not is_ack_current(ctx, server, ack):
         return conditions.CHANGING if facts.links else conditions.SCHEDULED
     has_arrived = (
         facts.done
@@ -119,12 +119,13 @@ class _Revisions:
 
 
 async def load_revisions(ctx: context.RequestContext) -> None:
-    """Load the documents that `scheduled_roles` needs."""
+    """Load the documents that `roles_changed_by_awaited` needs."""
     cache, observed = ctx.component(_Revisions), ctx.convergence
     running = collections.Counter(
         version.revision
         for server in observed.targets
-        if (ack := observed.facts[server].ack) and of_server(ctx, server).progress == conditions.SCHEDULED
+        if (ack := observed.facts[server].ack)
+        and server_condition(ctx, server).progress == conditions.SCHEDULED
         for version in by_application.versions(ack)
     )
     wanted = {_next_revision(ctx), *dict(running.most_common(REVISIONS))}
@@ -141,7 +142,7 @@ def _next_revision(ctx: context.RequestContext) -> int:
     return next((record.version.revision for record in _staged_rollouts(ctx)), ctx.state.version.revision)
 
 
-def scheduled_roles(
+def roles_changed_by_awaited(
     ctx: context.RequestContext, name: names.ServerName, ack: messages.AckState
 ) -> dict[names.RoleName, bool] | None:
     """For each role that a waiting server runs, return whether the awaited revision changes the role. Return None if

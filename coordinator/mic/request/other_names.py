@@ -10,7 +10,7 @@ from coordinator import names
 from coordinator.config import model, topology
 
 
-def hint(document: model.Document, word: str, seen: Collection[names.SiteName] | None) -> str:
+def lookup_command_hint(document: model.Document, word: str, seen: Collection[names.SiteName] | None) -> str:
     """Return a hint with the command that shows what `word` refers to, or an empty string if nothing matches.
 
     `seen` holds the sites that the caller may see, or None for all sites.

@@ -91,7 +91,7 @@ def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> fl
     return max(0.0, ctx.clock.wall() - rollout.started)
 
 
-def has_unrecorded_end(ctx: context.RequestContext) -> bool:
+def is_finish_unrecorded(ctx: context.RequestContext) -> bool:
     """Return whether the rollout of the active revision has finished but is still recorded as running in the store."""
     entry = ctx.state.rollouts.get(ctx.state.rollout)
     if entry is None or entry.state != convergence.RolloutState.RUNNING:
@@ -143,7 +143,7 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
     rollout = _of_revision(ctx, revision)
     if rollout is None:
         return ""
-    if is_active(own := tracks.of_entry(ctx, rollout), rollout):
+    if is_active(own := tracks.context_for_history_entry(ctx, rollout), rollout):
         return str(with_current_state(own, rollout).state)
     if rollout.overtaken not in _BAD and rollout.converged_ms is not None:
         return str(convergence.RolloutState.CONVERGED)
@@ -163,7 +163,7 @@ def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
     return rollout is not None and rollout.state == convergence.RolloutState.ABORTED
 
 
-def parent(ctx: context.RequestContext, revision: int) -> int:
+def previous_revision(ctx: context.RequestContext, revision: int) -> int:
     """Return the number of the revision that was active before `revision`. Return 0 if that earlier revision has
     been pruned.
 
@@ -175,7 +175,7 @@ def parent(ctx: context.RequestContext, revision: int) -> int:
     return max((item.revision for item in older if item.digest == record.parent), default=0)
 
 
-def _between_steps(ctx: context.RequestContext) -> range:
+def _intermediate_revisions(ctx: context.RequestContext) -> range:
     """Return the intermediate revisions of the most recent migration, which an older release may not have marked."""
     latest, records = ctx.state.latest_rollout, ctx.state.records
     summary = latest.summaries.migration
@@ -189,7 +189,7 @@ def _between_steps(ctx: context.RequestContext) -> range:
     return range(base + 1, last)
 
 
-def _was_scheduled(rollout: state_records.Rollout | None) -> bool:
+def _was_superseded_while_waiting(rollout: state_records.Rollout | None) -> bool:
     """Return whether a revision had no fault, but was superseded while some servers waited for their time to start it."""
     if rollout is None or (rollout.overtaken or rollout.state) != convergence.RolloutState.RUNNING:
         return False
@@ -199,13 +199,15 @@ def _was_scheduled(rollout: state_records.Rollout | None) -> bool:
 
 def default_rollback_revision(ctx: context.RequestContext) -> int:
     """Return the revision that a rollback restores by default, or 0 if there is no revision before the active one."""
-    return next(earlier_revisions(ctx), 0)
+    return next(rollback_candidates(ctx), 0)
 
 
-def _with_failed_application(ctx: context.RequestContext, outcomes: dict[int, str]) -> Iterator[int]:
+def _revisions_with_failed_change(ctx: context.RequestContext, outcomes: dict[int, str]) -> Iterator[int]:
     """Yield the revisions that still contain the failed change of an application from an earlier revision."""
     failed: set[str] = set()
-    for entry in reversed(tracks.changes(ctx.state, ()) if tracks.application_names(ctx.state) else ()):
+    for entry in reversed(
+        tracks.history_of_applications(ctx.state, ()) if tracks.application_names(ctx.state) else ()
+    ):
         failed = failed.difference(entry.applications) if entry.applications else set()
         if outcomes.get(entry.version.revision) in _BAD:
             failed.update(entry.applications)
@@ -213,7 +215,7 @@ def _with_failed_application(ctx: context.RequestContext, outcomes: dict[int, st
             yield entry.version.revision
 
 
-def earlier_revisions(ctx: context.RequestContext) -> Iterator[int]:
+def rollback_candidates(ctx: context.RequestContext) -> Iterator[int]:
     """Yield the revisions that a rollback may restore, best first. In the view of an application, these are the
     revisions that have changed the application.
 
@@ -232,16 +234,26 @@ def earlier_revisions(ctx: context.RequestContext) -> Iterator[int]:
     if active in refreshes:  # the change to undo is the one before
         changes = {entry.version.revision for entry in ctx.state.rollouts.values()} - refreshes - steps
         active = max((number for number in changes if number < active), default=active)
-    earlier = {number for number in records if number < active}.difference(steps, _between_steps(ctx))
+    earlier = {number for number in records if number < active}.difference(
+        steps, _intermediate_revisions(ctx)
+    )
     if ctx.applications:
-        earlier &= {entry.version.revision for entry in tracks.changes(ctx.state, ctx.applications)}
+        earlier &= {
+            entry.version.revision for entry in tracks.history_of_applications(ctx.state, ctx.applications)
+        }
     older = sorted((number for number in earlier if not was_never_active(ctx, number)), reverse=True)
     outcomes = {number: outcome(ctx, number) for number in older}
     if not ctx.applications:
-        outcomes |= dict.fromkeys(outcomes.keys() & set(_with_failed_application(ctx, outcomes)), _FAILED)
+        outcomes |= dict.fromkeys(
+            outcomes.keys() & set(_revisions_with_failed_change(ctx, outcomes)), _FAILED
+        )
     other = [number for number in older if records[number].digest != ctx.state.content.digest]
     candidates = (
-        *(one for one in other if outcomes[one] in _GOOD or _was_scheduled(_of_revision(ctx, one))),
+        *(
+            one
+            for one in other
+            if outcomes[one] in _GOOD or _was_superseded_while_waiting(_of_revision(ctx, one))
+        ),
         *(number for number in other if outcomes[number] not in _BAD),
         *(number for number in (*other, *older) if outcomes[number] not in _UNDONE),
     )

@@ -53,7 +53,7 @@ class Failure(msgspec.Struct, frozen=True):
         return self.code in errors.TEMPORARY
 
     @property
-    def is_unconfirmed(self) -> bool:
+    def may_have_executed(self) -> bool:
         """Whether the request was sent, so that the server may have carried it out."""
         return self.code in {requests.LOST, requests.TIMED_OUT}
 
@@ -69,7 +69,7 @@ class Failure(msgspec.Struct, frozen=True):
         see_state = f"run `tiercast describe {server}` to see the server's state"
         if code == requests.BUSY:
             return errors.BusyError(f"the connection to {server} is busy", hint="try again")
-        if self.is_unconfirmed and self.operation.signed:
+        if self.may_have_executed and self.operation.signed:
             return errors.UnknownOutcomeError(f"{server} did not confirm the request", hint=see_state)
         if self.is_temporary:
             return errors.UnreachableError(f"{server} is offline or did not respond ({code})", hint=see_state)
@@ -101,7 +101,7 @@ class SharedRequest(Generic[Request]):
         return self._build(server, boot, number)
 
 
-class _Budget:
+class _RequestSlots:
     """The request slots of one connection. A slot is in use until its request has finished, even if the caller has
     stopped waiting.
     """
@@ -116,7 +116,7 @@ class _Call:
 
     def __init__(self, *, is_bulk: bool) -> None:
         self.is_bulk = is_bulk
-        self.budget: _Budget | None = None
+        self.budget: _RequestSlots | None = None
         self.acquired: list[anyio.Semaphore] = []
         self.is_sent = False
         self.result = (requests.BUSY, b"")
@@ -144,7 +144,7 @@ class ServerRequests:
         self._machine, self._clock, self._act, self._authority = machine, clock, act, authority
         self._numbers = itertools.count(1)
         self._waiting: dict[int, _Call] = {}
-        self._budgets = weakref.WeakValueDictionary[names.LinkId, _Budget]()
+        self._budgets = weakref.WeakValueDictionary[names.LinkId, _RequestSlots]()
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -221,7 +221,7 @@ class ServerRequests:
     ) -> None:
         number = next(self._numbers)
         try:
-            link = await self._acquire(call, peer)
+            link = await self._acquire_slot(call, peer)
             data = None if link is None else self._encode(operation, peer, request)
             if link is None or data is None:
                 call.result = (requests.UNREACHABLE, b"")
@@ -243,10 +243,10 @@ class ServerRequests:
         else:
             self._act(self._machine.ask_relay(number, peer, verb, now, data))
 
-    async def _acquire(self, call: _Call, peer: Peer) -> names.LinkId | None:
+    async def _acquire_slot(self, call: _Call, peer: Peer) -> names.LinkId | None:
         """Wait for a slot on the connection that leads to the peer. Return None if there is no such connection."""
         while (link := self._route(peer)) is not None:
-            budget = call.budget = self._budgets.get(link) or self._budgets.setdefault(link, _Budget())
+            budget = call.budget = self._budgets.get(link) or self._budgets.setdefault(link, _RequestSlots())
             for slots in (budget.bulk_slots, budget.slots) if call.is_bulk else (budget.slots,):
                 await slots.acquire()
                 call.acquired.append(slots)

@@ -1,4 +1,4 @@
-"""Defines the context in which the rollout engine acts on one track. `tracks.view` creates the instances.
+"""Defines the context in which the rollout engine acts on one track. `tracks.context_for_track` creates the instances.
 
 The state, the convergence, the timers and some components belong to the track. Everything else is shared with the
 coordinator's own context, the *root*, which also carries out every change.

@@ -42,7 +42,7 @@ class _Timers(dict[str, rollout_progress.Progress]):
     """The timers of each application's track."""
 
 
-def progress(ctx: context.RequestContext, track: str) -> rollout_progress.Progress:
+def timers_of(ctx: context.RequestContext, track: str) -> rollout_progress.Progress:
     """Return the timers of a track."""
     root, timers = ctx.root, ctx.component(_Timers)
     if track == JOINT:
@@ -61,7 +61,7 @@ def application_names(state: mic_state.State) -> tuple[str, ...]:
     )
 
 
-def view(
+def context_for_track(
     ctx: context.RequestContext, track: str, applications: Collection[str] = ()
 ) -> context.RequestContext:
     """Return the view of a track. The joint track is limited to `applications`, if any are given."""
@@ -70,11 +70,11 @@ def view(
         return root
     key, views = (track, frozenset((track,) if track else applications or known)), root.component(_Views)
     if key not in views:
-        views[key] = track_context.TrackContext(root, *key, progress(root, track), project_state)
+        views[key] = track_context.TrackContext(root, *key, timers_of(root, track), project_state)
     return views[key]
 
 
-def view_by_name(ctx: context.RequestContext, application: str) -> context.RequestContext:
+def context_for_application(ctx: context.RequestContext, application: str) -> context.RequestContext:
     """Return the view of the application that a request names, or `ctx` if it names none. Raises `NotFoundError` if
     there is no such application.
     """
@@ -90,37 +90,39 @@ def view_by_name(ctx: context.RequestContext, application: str) -> context.Reque
             f"there is no application {application[:64]}",
             hint=findings.suggest(application[:64], known, hint),
         )
-    return view(ctx, application)
+    return context_for_track(ctx, application)
 
 
-def of_record(ctx: context.RequestContext, record: rollout_record.Record) -> context.RequestContext:
+def context_for_release(ctx: context.RequestContext, record: rollout_record.Record) -> context.RequestContext:
     """Return the view in which to observe a release of the track of `ctx`."""
-    return view(ctx, ctx.track, record.applications)
+    return context_for_track(ctx, ctx.track, record.applications)
 
 
-def for_change(ctx: context.RequestContext, applications: Collection[str]) -> context.RequestContext:
+def context_for_change(ctx: context.RequestContext, applications: Collection[str]) -> context.RequestContext:
     """Return the view in which to change these applications on the track of `ctx`, concurrently with its rollout in
     progress.
     """
     running = ctx.state.latest_rollout.in_progress
     is_everything = not applications or (running is not None and not running.applications)
-    return view(
+    return context_for_track(
         ctx, ctx.track, () if is_everything else {*applications, *(running.applications if running else ())}
     )
 
 
-def of_entry(ctx: context.RequestContext, entry: records.Rollout) -> context.RequestContext:
+def context_for_history_entry(ctx: context.RequestContext, entry: records.Rollout) -> context.RequestContext:
     """Return the view in which the rollout of a revision is evaluated."""
     if not entry.applications:
         return ctx.root
-    return view(ctx, entry.applications[0] if len(entry.applications) == 1 else JOINT, entry.applications)
+    return context_for_track(
+        ctx, entry.applications[0] if len(entry.applications) == 1 else JOINT, entry.applications
+    )
 
 
-def joint_view(ctx: context.RequestContext) -> context.RequestContext:
+def joint_context(ctx: context.RequestContext) -> context.RequestContext:
     """Return the view of the joint track for its most recent release."""
     latest = ctx.root.state.latest_rollout
     record = latest.in_progress or (latest.owed[-1] if latest.owed else latest.record)
-    return view(ctx, JOINT, () if record is None else record.applications)
+    return context_for_track(ctx, JOINT, () if record is None else record.applications)
 
 
 def each_application(ctx: context.RequestContext) -> Iterator[context.RequestContext]:
@@ -128,10 +130,10 @@ def each_application(ctx: context.RequestContext) -> Iterator[context.RequestCon
     if not ctx.applications:
         yield ctx
     for name in sorted(ctx.applications):
-        yield view(ctx, ctx.track, (name,))
+        yield context_for_track(ctx, ctx.track, (name,))
 
 
-def busy_views(ctx: context.RequestContext) -> list[context.RequestContext]:
+def busy_contexts(ctx: context.RequestContext) -> list[context.RequestContext]:
     """Return the view of the joint track, and of each application that has an unfinished release or a pending change."""
     state = ctx.root.state
     assert state.content.target is not None or not application_names(state)
@@ -145,10 +147,10 @@ def busy_views(ctx: context.RequestContext) -> list[context.RequestContext]:
         or one.early
         or state.tracks.get(one.name, rollout_store.Latest()).unfinished
     )
-    return [joint_view(ctx), *(view(ctx, name) for name in found)]
+    return [joint_context(ctx), *(context_for_track(ctx, name) for name in found)]
 
 
-def outside_hold(ctx: context.RequestContext) -> objects.HeldServers:
+def held_by_other_track(ctx: context.RequestContext) -> objects.HeldServers:
     """Return the servers that another track holds back for the one application of a view."""
     target = ctx.root.state.content.target
     if target is None or len(ctx.applications) != 1:
@@ -168,7 +170,7 @@ def affects_applications(entry: records.Rollout, applications: Collection[str]) 
     )
 
 
-def changes(state: mic_state.State, applications: Collection[str]) -> list[records.Rollout]:
+def history_of_applications(state: mic_state.State, applications: Collection[str]) -> list[records.Rollout]:
     """Return the history entries of the active and formerly active revisions that changed these applications, newest
     first.
     """
@@ -203,7 +205,7 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
             own.early,
             own.restart_policy or (objects.RestartPolicy("") if pending else None),
         )
-    newest = next(iter(changes(state, applications)), None)
+    newest = next(iter(history_of_applications(state, applications)), None)
     content = msgspec.structs.replace(
         target,
         early=early,

@@ -61,11 +61,14 @@ def sites_within(document: model.Document, limit: accounts.Sites) -> frozenset[n
         for patterns, labels in limit.choices
         for name, site in document.sites.items()
         if selection.matches(name, patterns)
-        and (not labels or all(_meets(site.labels, condition) for condition in labels.split(",")))
+        and (
+            not labels
+            or all(_meets_label_condition(site.labels, condition) for condition in labels.split(","))
+        )
     )
 
 
-def _meets(labels: Mapping[str, str], condition: str) -> bool:
+def _meets_label_condition(labels: Mapping[str, str], condition: str) -> bool:
     key, equals, value = condition.partition("=")
     if not equals:
         return key in labels

@@ -45,7 +45,9 @@ def follower_restarts(
                 continue
             seen.add((name, role))
             timing = msgspec.structs.replace(restart.timing, keep=0)
-            for other in _following(current, placed) if address is None else _standbys(current, placed):
+            for other in (
+                _programs_referring_to(current, placed) if address is None else _standbys(current, placed)
+            ):
                 if (server := by_name.get(names.ServerName(other.server or ""))) is not None:
                     programs = (forecast.Program(other.name, forecast.RESTART, certain=False),)
                     yield projection.Restart(
@@ -57,7 +59,9 @@ def _standbys(expanded: expansion.Expanded, active: expansion.PlacedRole) -> Ite
     return (one for one in active_references.standby_instances(expanded, active) if one != active)
 
 
-def _following(expanded: expansion.Expanded, leaving: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:
+def _programs_referring_to(
+    expanded: expansion.Expanded, leaving: expansion.PlacedRole
+) -> Iterator[expansion.PlacedRole]:
     subjects = {leaving.identity, standby.identity_of(leaving)} if leaving.lease else {leaving.identity}
     for other in (*expansion.programs(expanded), *expanded.seconds):
         is_instance = bool(leaving.lease and other.lease) and other.contest == leaving.contest

@@ -22,7 +22,7 @@ _ORDER = tuple[int, int]
 _FIX = 0  # the first of the parts into which `compact_changes` divides a server's changes
 
 
-class OwedChange(msgspec.Struct, frozen=True):
+class PendingChange(msgspec.Struct, frozen=True):
     """A pending change, with the servers that may not have started it."""
 
     change: objects.Pending
@@ -47,7 +47,7 @@ class _DecodeCache:
 
     def __init__(self) -> None:
         self.key: object = None
-        self.changes: tuple[OwedChange, ...] = ()
+        self.changes: tuple[PendingChange, ...] = ()
         self.by_server: Mapping[names.ServerName, Sequence[objects.Pending]] = {}
         self.restarts: dict[names.ServerId, tuple[object, Restart | None]] = {}
         """The restart of each server, with the running revisions for which it was computed."""
@@ -62,7 +62,7 @@ def _decode_cache(ctx: context.RequestContext, state: mic_state.State) -> _Decod
     return cache
 
 
-def _decode(target: objects.Target, document: model.Document) -> tuple[OwedChange, ...]:
+def _decode(target: objects.Target, document: model.Document) -> tuple[PendingChange, ...]:
     restart_policy = target.restart_policy
     if restart_policy is None:
         return ()
@@ -70,19 +70,19 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[OwedChang
         conditions = restart_policy.conditions_of_0_3
         pointers = filter(None, (target.active, target.prepared))
         return tuple(
-            OwedChange(objects.Pending(one.revision, conditions), frozenset(document.servers))
+            PendingChange(objects.Pending(one.revision, conditions), frozenset(document.servers))
             for one in pointers
         )
     ordered = sorted(document.servers)
     return tuple(
-        OwedChange(
+        PendingChange(
             msgspec.structs.replace(one, listed=b"", others=()), restarts.selected_servers(one, ordered)
         )
         for one in restart_policy.pending
     )
 
 
-def _by_server(changes: Iterable[OwedChange]) -> dict[names.ServerName, list[objects.Pending]]:
+def _by_server(changes: Iterable[PendingChange]) -> dict[names.ServerName, list[objects.Pending]]:
     result: dict[names.ServerName, list[objects.Pending]] = {}
     for owed in changes:
         for server in owed.servers:
@@ -97,12 +97,12 @@ def by_server(
     return _by_server(_decode(target, active))
 
 
-def changes_of(ctx: context.RequestContext, state: mic_state.State) -> tuple[OwedChange, ...]:
+def changes_of(ctx: context.RequestContext, state: mic_state.State) -> tuple[PendingChange, ...]:
     """Return the pending changes in the target of `state`."""
     return _decode_cache(ctx, state).changes
 
 
-def encode_changes(changes: Iterable[OwedChange], document: model.Document) -> tuple[objects.Pending, ...]:
+def encode_changes(changes: Iterable[PendingChange], document: model.Document) -> tuple[objects.Pending, ...]:
     """Return the pending changes in the form for a target whose active revision has this document."""
     listed = [owed for owed in changes if owed.servers]
     ordered = sorted(document.servers) if listed else []
@@ -111,26 +111,26 @@ def encode_changes(changes: Iterable[OwedChange], document: model.Document) -> t
 
 def group_by_conditions(
     revision: int, conditions: Mapping[names.ServerName, objects.Conditions], application: str = ""
-) -> tuple[OwedChange, ...]:
+) -> tuple[PendingChange, ...]:
     """Return the entries for one change, with one entry for all servers that have the same conditions."""
     groups: dict[objects.Conditions, set[names.ServerName]] = {}
     for server, own in sorted(conditions.items()):
         groups.setdefault(own, set()).add(server)
     return tuple(
-        OwedChange(objects.Pending(revision, own, application=application), frozenset(servers))
+        PendingChange(objects.Pending(revision, own, application=application), frozenset(servers))
         for own, servers in groups.items()
     )
 
 
-def of_application(owed: OwedChange, application: str) -> OwedChange:
+def copy_for_application(owed: PendingChange, application: str) -> PendingChange:
     """Return a copy of an entry for another application."""
-    return OwedChange(msgspec.structs.replace(owed.change, application=application), owed.servers)
+    return PendingChange(msgspec.structs.replace(owed.change, application=application), owed.servers)
 
 
-def with_conditions(owed: OwedChange, **changes: object) -> OwedChange:
+def with_conditions(owed: PendingChange, **changes: object) -> PendingChange:
     """Return a copy of an entry with some of its conditions replaced."""
     conditions = msgspec.structs.replace(owed.change.conditions, **changes)
-    return OwedChange(msgspec.structs.replace(owed.change, conditions=conditions), owed.servers)
+    return PendingChange(msgspec.structs.replace(owed.change, conditions=conditions), owed.servers)
 
 
 # --- what one server owes ---------------------------------------------------------------------------------------------
@@ -142,7 +142,7 @@ def running_revision(ctx: context.RequestContext, server: names.ServerId, applic
     applications of `ctx`.
     """
     facts = ctx.convergence.facts[server]
-    oldest = (facts.ack is None and _inherited(ctx, server, application)) or facts.oldest
+    oldest = (facts.ack is None and _predecessor_version(ctx, server, application)) or facts.oldest
     if application and facts.ack is not None and facts.ack.applications and facts.ack.version == oldest:
         own = by_application.ack_of(facts.ack, (application,))
         oldest = oldest if own.outcome is messages.Outcome.REFUSED else own.version
@@ -153,7 +153,7 @@ def last_version(ctx: context.RequestContext, server: names.ServerId) -> names.V
     """Return the version that a server, or the machine that it has replaced, last reported as running."""
     facts = ctx.convergence.facts.get(server)
     if facts is None or facts.ack is None:
-        return _inherited(ctx, server)
+        return _predecessor_version(ctx, server)
     return None if facts.oldest == names.NO_VERSION else facts.oldest
 
 
@@ -165,7 +165,7 @@ class _Predecessors:
         self.by_name: dict[names.ServerName, objects.Admission] = {}
 
 
-def _inherited(
+def _predecessor_version(
     ctx: context.RequestContext, server: names.ServerId, application: str = ""
 ) -> names.Version | None:
     """Return the last version of the revoked server whose name `server` has taken over."""
@@ -186,7 +186,7 @@ def _inherited(
     )
 
 
-def still_running(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]:
+def earlier_running_revisions(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]:
     """Return the earlier revisions that servers keep running while they wait for a change, each with its servers."""
     result: dict[int, set[names.ServerId]] = {}
     ctx = ctx.root
@@ -198,7 +198,7 @@ def still_running(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]
     return result
 
 
-def exists(ctx: context.RequestContext) -> bool:
+def has_pending_restarts(ctx: context.RequestContext) -> bool:
     """Return whether any server may owe a restart with conditions."""
     return bool(_decode_cache(ctx, ctx.state).by_server)
 
@@ -258,7 +258,7 @@ def restarts_by_server(
 # --- an activation ----------------------------------------------------------------------------------------------------
 
 
-def drop_started(ctx: context.RequestContext, changes: Sequence[OwedChange]) -> tuple[OwedChange, ...]:
+def drop_started(ctx: context.RequestContext, changes: Sequence[PendingChange]) -> tuple[PendingChange, ...]:
     """Remove the servers that have started a change, or that have left the system."""
     if not changes:
         return ()
@@ -275,7 +275,7 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[OwedChange]) -> 
         return revision < change.revision
 
     remaining = (
-        OwedChange(
+        PendingChange(
             owed.change,
             frozenset(server for server in owed.servers & known.keys() if owes(server, owed.change)),
         )
@@ -284,7 +284,7 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[OwedChange]) -> 
     return tuple(owed for owed in remaining if owed.servers)
 
 
-def compact_changes(changes: Sequence[OwedChange]) -> tuple[OwedChange, ...]:
+def compact_changes(changes: Sequence[PendingChange]) -> tuple[PendingChange, ...]:
     """Combine changes that can no longer be reverted. Each server keeps one entry for the changes up to the last one
     that decides its window, and one entry for the later changes. An urgent change that precedes a window stays apart,
     because `urgent_fixes` delivers it alone.
@@ -300,13 +300,13 @@ def compact_changes(changes: Sequence[OwedChange]) -> tuple[OwedChange, ...]:
     )
 
 
-def _compact_application(changes: Sequence[OwedChange], application: str) -> tuple[OwedChange, ...]:
+def _compact_application(changes: Sequence[PendingChange], application: str) -> tuple[PendingChange, ...]:
     ordered = sorted(
         (owed for owed in changes if not owed.change.withdrawn), key=lambda owed: owed.change.revision
     )
     groups: dict[tuple[_ORDER, objects.Conditions], set[names.ServerName]] = {}
     for server, own in _by_server(ordered).items():
-        for part, revision, conditions in _parts(own):
+        for part, revision, conditions in _split_at_window_decision(own):
             groups.setdefault(((part, revision), conditions), set()).add(server)
     if len(groups) > limits.PENDING_CHANGES:
         newest = {(part, conditions): revision for (part, revision), conditions in sorted(groups, key=_order)}
@@ -315,7 +315,7 @@ def _compact_application(changes: Sequence[OwedChange], application: str) -> tup
             merged = revision if part == _FIX else newest[part, conditions]
             groups.setdefault(((part, merged), conditions), set()).update(servers)
     combined = (
-        OwedChange(objects.Pending(key[0][1], key[1], application=application), frozenset(groups[key]))
+        PendingChange(objects.Pending(key[0][1], key[1], application=application), frozenset(groups[key]))
         for key in sorted(groups, key=_order)
     )
     withdrawn = [owed for owed in changes if owed.change.withdrawn]
@@ -326,18 +326,22 @@ def _order(key: tuple[_ORDER, objects.Conditions]) -> tuple[_ORDER, tuple[object
     return key[0], msgspec.structs.astuple(key[1])
 
 
-def _parts(changes: Sequence[objects.Pending]) -> Iterator[tuple[int, int, objects.Conditions]]:
+def _split_at_window_decision(
+    changes: Sequence[objects.Pending],
+) -> Iterator[tuple[int, int, objects.Conditions]]:
     deciding = (
         number for number, change in enumerate(changes, 1) if restarts.decides_window(change.conditions)
     )
     split = max(deciding, default=0)
-    fixed = urgent_count(changes[: split - 1]) if split and changes[split - 1].conditions.period else 0
+    fixed = (
+        urgent_prefix_length(changes[: split - 1]) if split and changes[split - 1].conditions.period else 0
+    )
     for part, members in enumerate((changes[:fixed], changes[fixed:split], changes[split:])):
         if (conditions := restarts.combine_conditions(change.conditions for change in members)) is not None:
             yield part, members[-1].revision, conditions
 
 
-def urgent_count(changes: Sequence[objects.Pending]) -> int:
+def urgent_prefix_length(changes: Sequence[objects.Pending]) -> int:
     """Return the largest number of a server's first changes that would together start as an urgent change, or 0."""
     combined = (
         restarts.combine_conditions(one.conditions for one in changes[:count])
@@ -349,8 +353,8 @@ def urgent_count(changes: Sequence[objects.Pending]) -> int:
 
 
 def with_edited_window(
-    changes: Sequence[OwedChange], application: str, old: model.Document, new: model.Document
-) -> Sequence[OwedChange]:
+    changes: Sequence[PendingChange], application: str, old: model.Document, new: model.Document
+) -> Sequence[PendingChange]:
     """Let the changes that wait for an application's window follow an edit of that window, as they do for a site's. The
     changes stay in a window that is removed, unless each waiting site has a window to take its place.
     """
@@ -366,14 +370,14 @@ def with_edited_window(
     ]
 
 
-def _sites_of(changes: Sequence[OwedChange], document: model.Document) -> set[names.SiteName]:
+def _sites_of(changes: Sequence[PendingChange], document: model.Document) -> set[names.SiteName]:
     sites = topology.site_by_server(document)
     return {sites[server] for owed in changes for server in owed.servers if server in sites}
 
 
-def with_vanishing_windows(
-    ctx: context.RequestContext, changes: Sequence[OwedChange], old: model.Document, new: model.Document
-) -> tuple[OwedChange, ...]:
+def inline_removed_windows(
+    ctx: context.RequestContext, changes: Sequence[PendingChange], old: model.Document, new: model.Document
+) -> tuple[PendingChange, ...]:
     """Write a site's window into the entries that refer to the document, if the `new` document has no window for the
     site or no longer contains the site.
     """
@@ -383,7 +387,7 @@ def with_vanishing_windows(
         for site in set(sites.values())
         if site not in new.sites or not maintenance_windows.of_site(new, site)
     }
-    result: list[OwedChange] = []
+    result: list[PendingChange] = []
     for owed in changes:
         conditions = owed.change.conditions
         if conditions.period != restarts.DOCUMENT:

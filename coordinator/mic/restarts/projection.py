@@ -115,12 +115,12 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
         return msgspec.structs.replace(self.owed, period="", keep=self.timing.keep)
 
     @property
-    def asks_programs(self) -> bool:
+    def can_programs_postpone(self) -> bool:
         """Whether programs with `restart_when` can postpone the restart."""
         return self.owed is not None and not self.owed.forced
 
 
-def programs_of(
+def program_effects_by_server(
     difference: diff.Difference, before: model.Document, after: model.Document
 ) -> dict[names.ServerName, Programs]:
     """Return what the difference between two documents does to the programs of each server."""
@@ -218,7 +218,7 @@ class Revisions:
             return ()
         if key not in self.comparisons:
             before, after = self.document(old), self.document(new)
-            found = programs_of(self.difference(old, new), before, after)
+            found = program_effects_by_server(self.difference(old, new), before, after)
             is_upgrade = release_labels.current(before) != release_labels.current(after)
             if is_upgrade and self._application in {"", applications.DEFAULT}:
                 found |= {name: (*found.get(name, ()), _UPGRADE) for name in topology.site_by_server(after)}
@@ -226,7 +226,7 @@ class Revisions:
         return self.comparisons[key].get(server.name, ())
 
 
-class Instructions:
+class TargetInterpreter:
     """A signed target, as the servers read it at the Unix time `wall`. `active` is the document of its active
     revision, and `former` supplies the time zone of a site that has been removed.
     """
@@ -269,10 +269,10 @@ class Instructions:
             return _IMMEDIATELY
         key = server.site, owed, wanted, self._hold.halts(server.id)
         if key not in self._timings:
-            self._timings[key] = self.timing_of(server, owed, document)
+            self._timings[key] = self.simulate_timing(server, owed, document)
         return self._timings[key]
 
-    def timing_of(self, server: Server, owed: objects.Conditions, document: model.Document) -> Timing:
+    def simulate_timing(self, server: Server, owed: objects.Conditions, document: model.Document) -> Timing:
         """Follow the gate's answers from one wait to the next, as the server will."""
         site = server.site
         owed = msgspec.structs.replace(owed, period=restarts.period(owed, site, document, self._active))
@@ -297,7 +297,7 @@ class StagedRevision(msgspec.Struct, frozen=True):
 
     record: rollout_record.Record
     revision: int
-    activation: Instructions
+    activation: TargetInterpreter
     """The target that will activate the revision."""
     is_new: bool
     """Whether the change starts this rollout, as opposed to passing or joining it."""
@@ -311,7 +311,7 @@ class Step(msgspec.Struct, frozen=True):
     number: int
     document: model.Document
     programs: Mapping[names.ServerName, Programs]
-    activation: Instructions
+    activation: TargetInterpreter
     is_own: bool
     """Whether the change starts or reverses this migration, as opposed to joining it."""
     is_paused: bool
@@ -319,11 +319,15 @@ class Step(msgspec.Struct, frozen=True):
     """Whether the preconditions of the step are met."""
 
 
-class Projection:
+class RestartPredictor:
     """Compares the instructions that the servers have now with those that a change gives them."""
 
     def __init__(
-        self, revisions: Revisions, before: Instructions, after: Instructions, staged: StagedRevision | None
+        self,
+        revisions: Revisions,
+        before: TargetInterpreter,
+        after: TargetInterpreter,
+        staged: StagedRevision | None,
     ) -> None:
         self._revisions, self._before, self._after, self._staged = revisions, before, after, staged
         steps = () if staged is None else staged.record.steps
@@ -350,7 +354,7 @@ class Projection:
             yield first
             return
         if first is not None and not staged.is_prompt:  # its time may come before the stage does
-            yield msgspec.structs.replace(first, programs=_uncertain(first.programs))
+            yield msgspec.structs.replace(first, programs=_mark_uncertain(first.programs))
         if later is not None:
             yield self._in_stage(later, staged)
 
@@ -358,20 +362,24 @@ class Projection:
         """Yield the restart that a server owes if it enrolls before the staged revision becomes active."""
         staged = self._staged
         if staged and (programs := self._revisions.programs(server, server.runs, staged.revision)):
-            timing = staged.activation.timing_of(server, owed, self._revisions.document(staged.revision))
+            timing = staged.activation.simulate_timing(
+                server, owed, self._revisions.document(staged.revision)
+            )
             cause = forecast.CHANGE if staged.is_new else forecast.WAITING
             yield self._in_stage(
-                Restart(server, _uncertain(programs), timing, cause, owed, None, staged.is_new), staged
+                Restart(server, _mark_uncertain(programs), timing, cause, owed, None, staged.is_new), staged
             )
 
-    def _restart(self, server: Server, target: Instructions, wanted: int, own: Programs) -> Restart | None:
+    def _restart(
+        self, server: Server, target: TargetInterpreter, wanted: int, own: Programs
+    ) -> Restart | None:
         """Return a server's switch to the revision `wanted`. `own` is the part that the change itself causes."""
         revisions, expected = self._revisions, self._before.revision(server)
         programs = revisions.programs(server, server.runs, wanted)
         if not revisions.programs(server, server.runs, expected):
             return self._switch(server, target, wanted, programs, is_own=bool(own)) if programs else None
         earlier = self._before.timing(server, expected, revisions.document(expected))
-        if not self._stays_put(server, earlier, target):
+        if not self._gets_target_before_start(server, earlier, target):
             programs = _combine_programs(programs, revisions.programs(server, expected, wanted), server)
         if not programs:
             return None
@@ -386,7 +394,7 @@ class Projection:
         )
 
     def _switch(
-        self, server: Server, target: Instructions, wanted: int, programs: Programs, *, is_own: bool
+        self, server: Server, target: TargetInterpreter, wanted: int, programs: Programs, *, is_own: bool
     ) -> Restart:
         timing = target.timing(server, wanted, self._revisions.document(wanted))
         cause = forecast.CHANGE if is_own else forecast.WAITING
@@ -400,7 +408,7 @@ class Projection:
             )
         return Restart(server, programs, timing, cause, *target.conditions(server, wanted), is_changed)
 
-    def _stays_put(self, server: Server, earlier: Timing, target: Instructions) -> bool:
+    def _gets_target_before_start(self, server: Server, earlier: Timing, target: TargetInterpreter) -> bool:
         """Return whether a server is sure to receive `target` before it starts the change that it waits for."""
         is_prompt = target is self._after or (self._staged is not None and self._staged.is_prompt)
         return is_prompt and server.online and server.is_waiting and earlier.when != forecast.NOW
@@ -427,7 +435,7 @@ class Projection:
         return msgspec.structs.replace(restart, timing=timing)
 
 
-def in_first_step(restart: Restart) -> Restart:
+def mark_as_first_step(restart: Restart) -> Restart:
     """Mark a restart as part of the first step of a new migration, unless the server owed it anyway."""
     timing = (
         restart.timing
@@ -437,7 +445,7 @@ def in_first_step(restart: Restart) -> Restart:
     return msgspec.structs.replace(restart, timing=timing)
 
 
-def in_step(step: Step, servers: Sequence[Server]) -> Iterator[Restart]:
+def later_step_restarts(step: Step, servers: Sequence[Server]) -> Iterator[Restart]:
     """Yield the restarts of a later step of a migration."""
     by_server, wanted = step.programs, step.activation.target.active.revision
     when = forecast.ROLLOUT if step.is_paused else forecast.STEP
@@ -472,7 +480,7 @@ def _combine_programs(reported: Programs, expected: Programs, server: Server) ->
     """Combine the programs for a server that runs either the revision that it has reported, or the one that it should
     run. A connected server has not started the latter yet, so only an offline server's reported programs are uncertain.
     """
-    result = {program.role: program for program in _uncertain(expected)}
+    result = {program.role: program for program in _mark_uncertain(expected)}
     for program in reported:
         result[program.role] = msgspec.structs.replace(
             program, certain=server.online or program.role in result
@@ -480,5 +488,5 @@ def _combine_programs(reported: Programs, expected: Programs, server: Server) ->
     return tuple(result[name] for name in sorted(result))
 
 
-def _uncertain(programs: Programs) -> Programs:
+def _mark_uncertain(programs: Programs) -> Programs:
     return tuple(msgspec.structs.replace(program, certain=False) for program in programs)

@@ -16,50 +16,55 @@ from coordinator.support import wording
 _NOT_DUE = frozenset({restarts.Reason.FREEZE, restarts.Reason.WINDOW, restarts.Reason.ROLLOUT})
 
 
-def of_server(ctx: context.RequestContext, server: names.ServerId) -> str:
+def describe_for_server(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Describe the restart that a server owes, as in `will start revision 4 between 22:00 and 05:00, one replica at a
     time`. Return an empty string if the server owes no restart with conditions.
     """
-    return of_servers(ctx, (server,))
+    return describe_for_site(ctx, (server,))
 
 
-def of_servers(
+def describe_for_site(
     ctx: context.RequestContext, servers: Iterable[names.ServerId], *, is_delivered: bool = False
 ) -> str:
     """Describe the restarts that the servers of one site owe. If they differ, each is preceded by its servers.
     `is_delivered` assumes that even the offline servers have the current instructions, as after the import of a bundle.
     """
     targets, by_text = ctx.convergence.targets, dict[str, list[str]]()
-    for server in servers if pending.exists(ctx) else ():
+    for server in servers if pending.has_pending_restarts(ctx) else ():
         if (restart := pending.restart_of(ctx, server)) is not None:
-            text = f"will start revision {restart.revision}{_when(ctx, restart, server)}"
+            text = f"will start revision {restart.revision}{_describe_timing(ctx, restart, server)}"
             if not (is_delivered or ctx.convergence.facts[server].links):
-                text = _undelivered(ctx, server, restart) or text
+                text = _describe_undelivered(ctx, server, restart) or text
             by_text.setdefault(text, []).append(targets[server].name)
     if len(by_text) == 1:
         return next(iter(by_text))
     return "; ".join(f"{wording.listing(sorted(listed))} {text}" for text, listed in sorted(by_text.items()))
 
 
-def _undelivered(ctx: context.RequestContext, server: names.ServerId, restart: pending.Restart) -> str:
+def _describe_undelivered(
+    ctx: context.RequestContext, server: names.ServerId, restart: pending.Restart
+) -> str:
     """Describe the restart of an offline server whose last ack shows that it lacks the revision or its conditions.
     Return an empty string if the server has both, and will therefore restart without reconnecting.
     """
     ack = ctx.convergence.facts[server].ack
-    awaited, when = 0 if ack is None else restarts.awaited_revision(ack), _when(ctx, restart, server)
+    awaited, when = (
+        0 if ack is None else restarts.awaited_revision(ack),
+        _describe_timing(ctx, restart, server),
+    )
     if ack is None or awaited != restart.revision:
         text = (
             f"had not received revision {restart.revision} when last seen; once it arrives, it starts{when}"
         )
         return text + (f"; until then, the waiting revision {awaited} keeps its schedule" if awaited else "")
-    is_frozen = restarts.Reason.FREEZE in _reasons(ctx, restart, server)
+    is_frozen = restarts.Reason.FREEZE in _delay_reasons(ctx, restart, server)
     is_opened = ack.code == messages.WINDOW_CLOSED and not restart.conditions.period
     if is_opened or is_frozen != (restarts.wait_reason(ack) is restarts.Reason.FREEZE):
         return f"keeps its earlier schedule until it reconnects, and will then start revision {awaited}{when}"
     return ""
 
 
-def _when(ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId) -> str:
+def _describe_timing(ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId) -> str:
     owed, situation = restart.conditions, _situation(ctx, restart, server)
     text = ""
     if until := situation.frozen_until:
@@ -78,7 +83,7 @@ def _when(ctx: context.RequestContext, restart: pending.Restart, server: names.S
 
 def _restart_policy(ctx: context.RequestContext) -> objects.RestartPolicy | None:
     """Return the restart policy with the freezes, which the target of the whole system lists by application."""
-    target = (ctx if ctx.applications else tracks.view(ctx, tracks.JOINT)).state.content.target
+    target = (ctx if ctx.applications else tracks.context_for_track(ctx, tracks.JOINT)).state.content.target
     return None if target is None else target.content.restart_policy
 
 
@@ -87,12 +92,12 @@ def _situation(
 ) -> restart_gate.Situation:
     restart_policy, site = _restart_policy(ctx), ctx.convergence.targets[server].site
     restart_policy = restart_policy and msgspec.structs.replace(
-        restart_policy, hold=restart_policy.hold.union(tracks.outside_hold(ctx))
+        restart_policy, hold=restart_policy.hold.union(tracks.held_by_other_track(ctx))
     )
     return restart_gate.situation(restart_policy, restart.conditions, server, (site,), ctx.state.document)
 
 
-def _reasons(
+def _delay_reasons(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> set[restarts.Reason]:
     """Return why the gate delays a restart, apart from the window and the other replicas."""
@@ -116,7 +121,7 @@ def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = 
         server
         for server, restart in pending.restarts_by_server(ctx).items()
         if restart.conditions.period
-        and restarts.Reason.FREEZE not in _reasons(ctx, restart, server)
+        and restarts.Reason.FREEZE not in _delay_reasons(ctx, restart, server)
         and ((ack := facts[server].ack) is None or ack.digest not in digests)
     ]
 
@@ -129,17 +134,17 @@ def count_scheduled(ctx: context.RequestContext) -> int:
         is_counted = facts.links and server not in view.in_maintenance and not view.expected.is_ahead(server)
         if is_counted and facts.ack is not None and restarts.awaited_revision(facts.ack) == restart.revision:
             is_closed = owed.period and facts.ack.code == messages.WINDOW_CLOSED
-            count += bool(is_closed) or restarts.Reason.FREEZE in _reasons(ctx, restart, server)
+            count += bool(is_closed) or restarts.Reason.FREEZE in _delay_reasons(ctx, restart, server)
     return count
 
 
-def only_windows_remain(ctx: context.RequestContext) -> bool:
+def all_wait_for_windows(ctx: context.RequestContext) -> bool:
     """Return whether every reachable server that is not ready waits for its maintenance window or for a thaw."""
     summary = ctx.convergence.summary
     return 0 < count_scheduled(ctx) >= summary.reachable - summary.ready
 
 
-def count_left_waiting(ctx: context.RequestContext) -> int:
+def count_waiting_on_others(ctx: context.RequestContext) -> int:
     """Return how many connected servers wait for a freeze to end, or wait for an earlier change while the active
     revision does not affect them.
     """
@@ -147,7 +152,7 @@ def count_left_waiting(ctx: context.RequestContext) -> int:
     for server, restart in pending.restarts_by_server(ctx).items():
         if view.facts[server].links and view.is_deferring(server) and not view.expected.is_ahead(server):
             is_earlier = ctx.state.last_change.revision not in restart.changes
-            reasons = _reasons(ctx, restart, server)
+            reasons = _delay_reasons(ctx, restart, server)
             count += (
                 is_earlier and bool(restart.conditions.period or reasons)
             ) or restarts.Reason.FREEZE in reasons
@@ -169,6 +174,6 @@ def interrupted_servers(ctx: context.RequestContext) -> list[names.ServerName]:
         # A new coordinator knows only from the ack that the server was connected after the activation.
         was_connected = not facts.silent and (has_revision or facts.since >= view.activated)
         is_in_window = not owed.period or (has_revision and restarts.wait_reason(facts.ack) not in _NOT_DUE)
-        if was_connected and is_in_window and not _reasons(ctx, restart, server):
+        if was_connected and is_in_window and not _delay_reasons(ctx, restart, server):
             result.append(view.targets[server].name)
     return sorted(result)

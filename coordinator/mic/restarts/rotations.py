@@ -77,8 +77,8 @@ def _may_be_downloading(ctx: context.RequestContext, server: names.ServerId) -> 
     return is_unknown and bool(artifact_references.on_server(ctx.state.expanded, view.targets[server].name))
 
 
-def _waiting(
-    ctx: context.RequestContext, changes: Iterable[pending.OwedChange]
+def _owing_rotation_by_site(
+    ctx: context.RequestContext, changes: Iterable[pending.PendingChange]
 ) -> list[set[names.ServerName]]:
     """Return the servers that still owe a rotation, grouped by site."""
     owing = pending.drop_started(ctx, [owed for owed in changes if owed.change.conditions.rotates])
@@ -90,22 +90,24 @@ def _waiting(
     return list(by_site.values())
 
 
-def started_by(ctx: context.RequestContext, changed: Collection[names.ServerName]) -> set[names.ServerName]:
+def servers_pulled_into_rotation(
+    ctx: context.RequestContext, changed: Collection[names.ServerName]
+) -> set[names.ServerName]:
     """Return all servers that must start a waiting rotation if the servers in `changed` restart."""
-    groups = _waiting(ctx, pending.changes_of(ctx, ctx.state))
+    groups = _owing_rotation_by_site(ctx, pending.changes_of(ctx, ctx.state))
     return {server for group in groups if not group.isdisjoint(changed) for server in group}
 
 
-def with_partners(
+def extend_to_rotation_peers(
     ctx: context.RequestContext,
     conditions: Mapping[names.ServerName, objects.Conditions],
-    earlier: Iterable[pending.OwedChange],
+    earlier: Iterable[pending.PendingChange],
 ) -> dict[names.ServerName, objects.Conditions]:
     """Extend the conditions of a change to the servers that owe the same rotation as a server whose window the change
     sets or overrides.
     """
     result = dict(conditions)
-    for group in _waiting(ctx, earlier):
+    for group in _owing_rotation_by_site(ctx, earlier):
         leading = (conditions[server] for server in sorted(group & conditions.keys()))
         if (own := next(filter(restarts.decides_window, leading), None)) is not None:
             # Unless the change restarts everything at once, the partners keep the `keep` that they owe.

@@ -30,7 +30,7 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
         *(owed.servers for owed in changes if restarts.overrides_halt(owed.change.conditions))
     )
     hold = (objects.HeldServers() if target.restart_policy is None else target.restart_policy.hold).union(
-        tracks.outside_hold(ctx)
+        tracks.held_by_other_track(ctx)
     )
     result = {}
     for server, entry in view.targets.items() if fixing else ():
@@ -43,17 +43,19 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
             for one in changes
             if entry.name in one.servers and restarts.applies_to_switch(one.change, runs, wanted)
         ]
-        if (fix := _fix(own, is_halted=hold.halts(server))) and not _has_same_document(state, runs, fix):
+        if (fix := _newest_startable_revision(own, is_halted=hold.halts(server))) and not _has_same_document(
+            state, runs, fix
+        ):
             result[server] = fix
     return result
 
 
-def _fix(changes: Sequence[objects.Pending], *, is_halted: bool) -> int:
+def _newest_startable_revision(changes: Sequence[objects.Pending], *, is_halted: bool) -> int:
     """Return the newest of a server's pending changes that would start immediately if the later ones did not exist."""
     owed = restarts.combine_conditions(change.conditions for change in changes)
     if owed is None or restarts.overrides_halt(owed) or not (owed.period or is_halted):
         return 0
-    count = pending.urgent_count(changes)
+    count = pending.urgent_prefix_length(changes)
     return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0
 
 
@@ -62,7 +64,7 @@ def _has_same_document(state: mic_state.State, one: int, other: int) -> bool:
     return one in records and other in records and records[one].digest == records[other].digest
 
 
-def is_blocked(state: mic_state.State) -> bool:
+def is_fix_slot_taken(state: mic_state.State) -> bool:
     """Return whether the target has no room for a fix."""
     assert state.content.target is not None
     target = state.content.target.content
@@ -80,7 +82,7 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
     """Return what the target should offer now. The servers that have begun with a fix finish before the next fix."""
     state, view = ctx.state, ctx.convergence
     assert state.content.target is not None
-    if is_blocked(state):
+    if is_fix_slot_taken(state):
         return 0, frozenset()
     due = {
         server: revision
@@ -102,13 +104,13 @@ def undeliverable_sites(ctx: context.RequestContext, state: mic_state.State) -> 
     return {
         targets[server].site: revision
         for server, revision in postponed_servers(ctx, state).items()
-        if is_blocked(state) or revision not in state.records
+        if is_fix_slot_taken(state) or revision not in state.records
     }
 
 
 def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:
     """Yield a problem for each site that cannot get its urgent fix alone."""
-    views = () if ctx.state.content.target is None else tracks.busy_views(ctx)
+    views = () if ctx.state.content.target is None else tracks.busy_contexts(ctx)
     single = (one for one in views if one.track or not one.applications)
     for site, revision in {
         key: value for one in single for key, value in undeliverable_sites(one, one.state).items()

@@ -36,25 +36,27 @@ async def propose(
     requested = change.adopted or await secret_pins.pin_secrets(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress
     if change.options.urgent and not (change.adopted or (record and record.migration)):
-        requested = await planning.run_in_thread_if_large(requested, overtaking.in_one_step, ctx, requested)
+        requested = await planning.run_in_thread_if_large(
+            requested, overtaking.with_former_site_names, ctx, requested
+        )
     passes, restored = (
-        overtaking.overtakes(record, change),
+        overtaking.bypasses_running_rollout(record, change),
         change.source.revision if change.is_rollback else 0,
     )
-    if not passes and (addition := await overtaking.as_addition(ctx, caller, change, requested)):
+    if not passes and (addition := await overtaking.split_if_only_additive(ctx, caller, change, requested)):
         (document, staged), merged, passes = addition, None, True
     else:
         document, merged, staged = await _merge_with_running(ctx, change, requested, passes=passes)
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
-    change_plan = await _with_warnings(ctx, change, document, change_plan)
+    change_plan = await _add_context_warnings(ctx, change, document, change_plan)
     passes = passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         migration_plan = await engine.plan_migration(ctx, document.document, change.stranded, caller)
     change_plan, migration_plan = renames.add_to_plan(requested.inferred, change_plan, migration_plan)
     facts = msgspec.structs.replace(
-        await policy_inputs.of_change(ctx, change, requested.document, change_plan),
+        await policy_inputs.situation_for_change(ctx, change, requested.document, change_plan),
         passes_rollout=passes,
         joins_migration=merged is not None,
         is_irreversible=migration_plan is not None
@@ -102,12 +104,15 @@ def _resolve_policy(
         *change_plan.warnings,
         *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
         *strategy.warnings(ctx, resolved, document.document, change_plan),
-        *(transition.RuleWarning("rollout", message) for message in policy.warnings(kind, resolved, facts)),
+        *(
+            transition.RuleWarning("rollout", message)
+            for message in policy.unused_setting_warnings(kind, resolved, facts)
+        ),
     )
     return resolved, msgspec.structs.replace(change_plan, warnings=warnings)
 
 
-async def _with_warnings(
+async def _add_context_warnings(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
     document: document_source.Prepared,
@@ -123,7 +128,7 @@ async def _with_warnings(
             *await receiver_warnings.for_document(ctx, document.document),
         )
     if change_plan.verdict != "unchanged":
-        warnings += tuple(await reverts.warnings(ctx, document))
+        warnings += tuple(await reverts.repeated_failure_warnings(ctx, document))
     warnings += (
         *backlogs.removal_warnings(ctx, document.document),
         *routing.joint_warnings(ctx, change, change_plan),
@@ -153,7 +158,7 @@ async def _merge_with_running(
             return document, None, staged
     except merging.OverlapError as overlap:
         assert record is not None
-        raise guards.conflict(record, f", and {overlap.message}") from None
+        raise guards.rollout_conflict_error(record, f", and {overlap.message}") from None
     return requested, None, None
 
 
@@ -169,6 +174,6 @@ def _may_merge(
     if record.migration is None or change.prepare_only or change.options.replace:
         return False
     is_between_steps = record.current is None and not record.awaits_confirmation
-    return rollout_record.has_arrived(record, requested.digest) or (
+    return rollout_record.is_final_document_active(record, requested.digest) or (
         is_between_steps and not change.options.is_given
     )

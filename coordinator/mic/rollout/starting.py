@@ -73,29 +73,29 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
     return msgspec.structs.replace(record, id=migration_id, migration=migration)
 
 
-async def build(ctx: context.RequestContext, proposal: request.Proposal) -> BuiltChange:
+async def build_transaction(ctx: context.RequestContext, proposal: request.Proposal) -> BuiltChange:
     """Build the transaction that starts a change, without committing it. A plan, a dry run and an apply all use this
     function, so they describe the same state.
     """
     change, document, running = proposal.request, proposal.document, proposal.running
     txn = transaction.Transaction(ctx, proposal.caller, change.digest)
     txn.store_secrets((*change.rotations, *proposal.requested.generated))
-    revision = transaction.Revision(document, proposal.plan.difference, change.message)
+    revision = transaction.NewRevision(document, proposal.plan.difference, change.message)
     if change.options.replace:
-        engine.end_halts(txn)
-    if running is not None and (proposal.merged is not None or proposal.repeats_running):
-        return BuiltChange(txn, await _join(txn, running, proposal))
+        engine.end_halted_releases(txn)
+    if running is not None and (proposal.merged is not None or proposal.repeats_staged_rollout):
+        return BuiltChange(txn, await _join_running_rollout(txn, running, proposal))
     if proposal.is_unchanged:
         if running is not None and change.options.replace:
             engine.supersede(txn, running, None)
         if _opens_window(ctx, proposal):
-            engine.open_window(txn)
+            engine.bypass_windows(txn)
         return BuiltChange(
             txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
         )
     if proposal.passes:
         if running is None:
-            await engine.activate_alone(txn, revision, proposal.policy)
+            await engine.activate_without_rollout(txn, revision, proposal.policy)
         else:
             txn.save(await engine.overtake_rollout(txn, running, revision, proposal.policy, proposal.staged))
         state = txn.state
@@ -115,10 +115,10 @@ async def forecast_of(
     ctx: context.RequestContext, txn: transaction.Transaction, proposal: request.Proposal
 ) -> forecast_types.Forecast:
     """Return the forecast of a change whose transaction has been built."""
-    predicted = await forecast.of_transaction(txn, proposal)
+    predicted = await forecast.predict_for_transaction(txn, proposal)
     if proposal.request.is_rollback and not proposal.is_unchanged:
         change = proposal.request
-        return undo_notes.of_rollback(ctx, predicted, change.source.revision, change.application)
+        return undo_notes.add_rollback_note(ctx, predicted, change.source.revision, change.application)
     return predicted
 
 
@@ -129,7 +129,7 @@ def plan_text(proposal: request.Proposal, difference: str) -> str:
     return SOURCE_ONLY if proposal.stores_only_source else difference
 
 
-async def with_plan(
+async def response_with_plan(
     ctx: context.RequestContext, proposal: request.Proposal, built: BuiltChange
 ) -> base.Applied:
     """Return the response to a change, with the text of its plan and its warnings."""
@@ -152,12 +152,12 @@ async def with_plan(
 
 
 async def _begin(
-    txn: transaction.Transaction, proposal: request.Proposal, revision: transaction.Revision
+    txn: transaction.Transaction, proposal: request.Proposal, revision: transaction.NewRevision
 ) -> rollout_record.Record:
     ctx, record = txn.ctx, _record(txn.ctx, proposal)
     await planning.yield_if_large(revision.document)
     if record.is_staged and ctx.applications:
-        record = await _with_shared_part(ctx, record, revision.document)
+        record = await _mark_shared_part_change(ctx, record, revision.document)
     if record.migration is None:
         record = await engine.begin(txn, record, revision)
         if record.is_staged or record.current or record.confirmation:  # otherwise the history says everything
@@ -176,18 +176,22 @@ async def _begin(
     return record
 
 
-async def _with_shared_part(
+async def _mark_shared_part_change(
     ctx: context.RequestContext, record: rollout_record.Record, document: document_source.Prepared
 ) -> rollout_record.Record:
     """Note whether a staged release changes the shared part. Raises `ConflictError` if another one does so too."""
     if not await composition.changes_shared_part(await secret_pins.active_document(ctx), document):
         return record
-    if other := next((one for one in write_back.staged_elsewhere(ctx) if one.changes_shared_part), None):
-        raise guards.conflict(other, ", and both changes edit the document outside `applications`")
+    if other := next(
+        (one for one in write_back.other_tracks_staged_rollouts(ctx) if one.changes_shared_part), None
+    ):
+        raise guards.rollout_conflict_error(
+            other, ", and both changes edit the document outside `applications`"
+        )
     return msgspec.structs.replace(record, changes_shared_part=True)
 
 
-async def _prepare(txn: transaction.Transaction, revision: transaction.Revision) -> base.Applied:
+async def _prepare(txn: transaction.Transaction, revision: transaction.NewRevision) -> base.Applied:
     digest, prepared = revision.document.digest, txn.state.prepared
     version = txn.next_version(digest)
     is_prepared = prepared is not None and prepared.record.digest == digest
@@ -197,7 +201,7 @@ async def _prepare(txn: transaction.Transaction, revision: transaction.Revision)
     return base.Applied(version, digest, "", unchanged=is_prepared)
 
 
-async def _join(
+async def _join_running_rollout(
     txn: transaction.Transaction, record: rollout_record.Record, proposal: request.Proposal
 ) -> base.Applied:
     """Handle a request that becomes part of the rollout in progress instead of starting a new rollout. Such a
@@ -208,11 +212,11 @@ async def _join(
         return msgspec.structs.replace(
             response_for(proposal.caller, record, txn.state.rollout), unchanged=True
         )
-    is_goal = rollout_record.has_arrived(record, proposal.requested.digest)
+    is_goal = rollout_record.is_final_document_active(record, proposal.requested.digest)
     stranded = tuple(sorted({*record.migration.stranded, *proposal.stranded}))
     if not proposal.is_unchanged:
-        revision = transaction.Revision(document, proposal.plan.difference, proposal.request.message)
-        await engine.activate_alone(txn, revision, proposal.policy)
+        revision = transaction.NewRevision(document, proposal.plan.difference, proposal.request.message)
+        await engine.activate_without_rollout(txn, revision, proposal.policy)
     if not proposal.is_unchanged or stranded != record.migration.stranded:
         txn.detail = txn.detail or f"migration {record.id}: does not wait for {', '.join(proposal.stranded)}"
         txn.save(rollout_record.with_migration(record, stranded=stranded), merged)
@@ -237,7 +241,7 @@ async def abort_migration(
     """
     start = record.base.revision
     if 0 < change.source.revision < start:
-        raise guards.conflict(
+        raise guards.rollout_conflict_error(
             record,
             f", and revision {change.source.revision} is older than revision {start}, from which the migration started",
         )
@@ -245,7 +249,7 @@ async def abort_migration(
     txn.detail = f"migration {record.id}: cancel"
     txn.save(await engine.revert(txn, record, f"aborted by {txn.caller.name}", engine.ABORTED))
     state, warning = txn.state, f"{guards.describe(record)} is returning to revision {start}"
-    predicted = await forecast.of_transaction(txn)
+    predicted = await forecast.predict_for_transaction(txn)
     response = base.Applied(state.version, state.content.digest, state.rollout, False, warnings=(warning,))
     text = forecast_text.append_forecast("", predicted).lstrip()
     return msgspec.structs.replace(response, plan_text=text, migration=record.id, forecast=predicted)

@@ -55,7 +55,7 @@ async def _tracks_to_steer(
     """Return the tracks that a request acts on. Raises `ConflictError` if an abort or a skip could mean several, or if a
     request for one application would act on others too.
     """
-    default = selection.of_request(ctx, request.application, request.revision)
+    default = selection.track_for_request(ctx, request.application, request.revision)
     if request.application and default.applications != {request.application}:
         joint = default.state.latest_rollout.unfinished[-1]
         raise errors.ConflictError(
@@ -65,12 +65,12 @@ async def _tracks_to_steer(
     if request.application or request.revision or not default.applications:
         return [default]
     found, allowed = [], _TRANSITIONS[request.action][0]
-    for own in tracks.busy_views(ctx):
+    for own in tracks.busy_contexts(ctx):
         listed = {one.id for one in await release_views.unfinished_releases(own)}
         latest = own.state.latest_rollout
         records = [one for one in latest.unfinished if one.id in listed or one is latest.in_progress]
         if request.action == "skip" and request.server:
-            is_chosen = bool(own.track) and request.server in _blocked(own)
+            is_chosen = bool(own.track) and request.server in _servers_waiting_for_replicas(own)
         else:
             is_chosen = any(one.state in allowed for one in records) or (
                 request.now and bool(own.track or records)
@@ -89,10 +89,10 @@ async def _steer_track(
     record = views.select_rollout(ctx, any_kind=request.any_kind)
     owed = await _owed_to_steer(ctx, record, request)
     is_current = (
-        selection.has_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
+        selection.matches_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
     )
     if not (owed or is_current or request.action == "skip" or request.now):
-        raise _no_such_release(ctx, record, request)
+        raise _no_such_release_error(ctx, record, request)
     if request.action == "abort" and request.any_kind and not request.revision:
         await _check_not_done(ctx, record, is_owed=bool(owed))
     predicted = None
@@ -101,12 +101,12 @@ async def _steer_track(
     else:
         await _steer_owed(ctx, caller, owed, request.action)
         # Once an owed release has taken the action, a current rollout that cannot take it is no error.
-        if not owed or (is_current and _can_take(ctx, record, request.action)):
+        if not owed or (is_current and _is_action_allowed(ctx, record, request.action)):
             predicted = await _steer_current(ctx, caller, record, request)
     if request.now:
         txn = transaction.Transaction(ctx, caller)
-        engine.open_window(txn)
-        predicted = await forecast.of_transaction(txn)
+        engine.bypass_windows(txn)
+        predicted = await forecast.predict_for_transaction(txn)
         await txn.commit()
     return predicted
 
@@ -122,16 +122,16 @@ async def _check_not_done(ctx: context.RequestContext, record: Record, *, is_owe
         )
 
 
-def _can_take(ctx: context.RequestContext, record: Record, action: str) -> bool:
+def _is_action_allowed(ctx: context.RequestContext, record: Record, action: str) -> bool:
     return record.state in _TRANSITIONS[action][0] and not views.is_only_prepared(ctx, record)
 
 
-def _no_such_release(
+def _no_such_release_error(
     ctx: context.RequestContext, record: Record, request: stages.Steer
 ) -> errors.ConflictError:
     for one in (record, *ctx.state.latest_rollout.owed):
-        if selection.has_revision(one, request.revision) and not one.is_replaced:
-            return _nothing_to_do(ctx, one, request.action)
+        if selection.matches_revision(one, request.revision) and not one.is_replaced:
+            return _nothing_to_do_error(ctx, one, request.action)
     return errors.ConflictError(
         f"the current rollout is for revision {record.version.revision}, not {request.revision}",
         hint=_SHOW_ROLLOUT,
@@ -153,7 +153,9 @@ async def _owed_to_steer(ctx: context.RequestContext, current: Record, request: 
             result,
         }  # a repeated request succeeds, unless that would hide the current rollout's error
     if request.action != "abort" or request.revision:
-        return [one for one in owed if selection.has_revision(one, request.revision) and one.state in allowed]
+        return [
+            one for one in owed if selection.matches_revision(one, request.revision) and one.state in allowed
+        ]
     others = [one for one in owed if one.id != current.id]
     if others and await _is_ambiguous(ctx, current, others):
         choices = (
@@ -171,14 +173,14 @@ async def _is_ambiguous(ctx: context.RequestContext, current: Record, others: li
     if current.state is not State.DONE:
         return current.state is State.RUNNING and any(one.state is State.STOPPED for one in others)
     entry = ctx.state.rollouts.get(ctx.state.rollout)
-    return entry is not None and (await release_views.of_active_change(ctx, entry)).state == stages.DONE
+    return entry is not None and (await release_views.describe_active_change(ctx, entry)).state == stages.DONE
 
 
 async def _steer_current(
     ctx: context.RequestContext, caller: context.Caller, record: Record, request: stages.Steer
 ) -> forecast_types.Forecast | None:
-    if not selection.has_revision(record, request.revision):
-        raise _no_such_release(ctx, record, request)
+    if not selection.matches_revision(record, request.revision):
+        raise _no_such_release_error(ctx, record, request)
     if request.action != "abort" and views.is_only_prepared(ctx, record):
         raise errors.ConflictError(
             f"revision {record.version.revision} is only prepared, and its rollout has not started",
@@ -188,12 +190,12 @@ async def _steer_current(
         record = rollout_record.with_state(record, State.RUNNING)
     is_blocked = ctx.state.latest_rollout.in_progress is None and windows.short_of_replicas(ctx)
     if request.action == "skip" and (request.server or is_blocked):
-        await _exempt(ctx, caller, request.server)
+        await _exempt_from_keep(ctx, caller, request.server)
     elif record in ctx.state.latest_rollout.owed:
         if not request.now:
-            raise _nothing_to_do(ctx, record, request.action)
+            raise _nothing_to_do_error(ctx, record, request.action)
     elif record.in_progress or not request.now:
-        return await _act(ctx, caller, record, request.action, dry_run=request.dry_run)
+        return await _perform_action(ctx, caller, record, request.action, dry_run=request.dry_run)
     return None
 
 
@@ -209,11 +211,13 @@ async def _steer_owed(
     for record in changing:
         if result is State.RUNNING:
             txn.save_owed(
-                owed_releases.resume_release(tracks.of_record(ctx, record).convergence, record, reason)
+                owed_releases.resume_release(
+                    tracks.context_for_release(ctx, record).convergence, record, reason
+                )
             )
         else:
             txn.save_owed(rollout_record.with_state(record, result, reason))
-        txn.announce(record, result, reason)
+        txn.add_event(record, result, reason)
     txn.detail = f"{', '.join(map(guards.describe, changing))}: {action}"
     await txn.commit()
 
@@ -221,9 +225,9 @@ async def _steer_owed(
 async def _abort_owed(
     ctx: context.RequestContext, caller: context.Caller, record: Record, *, dry_run: bool
 ) -> forecast_types.Forecast:
-    txn = transaction.Transaction(tracks.for_change(ctx, record.applications), caller)
+    txn = transaction.Transaction(tracks.context_for_change(ctx, record.applications), caller)
     await engine.revert_owed(txn, record, f"aborted by {caller.name}", engine.ABORTED)
-    predicted = undo_notes.of_abort(ctx, await forecast.of_transaction(txn), record, txn.state)
+    predicted = undo_notes.add_abort_note(ctx, await forecast.predict_for_transaction(txn), record, txn.state)
     if not dry_run:
         await txn.commit()
     return predicted
@@ -245,11 +249,11 @@ async def steer_migration(
         action = "abort" if request.act == "cancel" else request.act
         if action in {"resume", "retry"}:  # this operation has always treated the two alike
             action = "retry" if record.state is State.STOPPED else "resume"
-        await _act(tracks.joint_view(ctx), caller, record, action)
+        await _perform_action(tracks.joint_context(ctx), caller, record, action)
     return await views.migration_view(ctx)
 
 
-async def _act(
+async def _perform_action(
     ctx: context.RequestContext, caller: context.Caller, record: Record, action: str, *, dry_run: bool = False
 ) -> forecast_types.Forecast | None:
     """Carry out an action. For an abort, return its forecast."""
@@ -257,7 +261,7 @@ async def _act(
     if record.state is result:
         return None  # a repeated request, or two operators at the same time
     if record.state not in allowed:
-        raise _nothing_to_do(ctx, record, action)
+        raise _nothing_to_do_error(ctx, record, action)
     if result is None:
         await _skip(ctx, caller, record)
         return None
@@ -271,17 +275,19 @@ async def _act(
         if record.migration is not None and result is State.RUNNING:
             record = rollout_record.with_migration(record, pause_after=0)
             ctx.component(failover.FailoverState).retry_failed_moves()
-        txn.announce(record, result, reason)
+        txn.add_event(record, result, reason)
     txn.save(record)
     predicted = None
     if result is State.ABORTED:
-        predicted = undo_notes.of_abort(ctx, await forecast.of_transaction(txn), before, txn.state)
+        predicted = undo_notes.add_abort_note(
+            ctx, await forecast.predict_for_transaction(txn), before, txn.state
+        )
     if not dry_run:
         await txn.commit()
     return predicted
 
 
-def _nothing_to_do(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:
+def _nothing_to_do_error(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:
     if views.is_unfinished(ctx, record):
         return errors.ConflictError(
             f"revision {record.version.revision} was released to all servers together, so there is nothing to {action}",
@@ -310,7 +316,7 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
     await controller.commit_decision(ctx, record, decision.override, observed, caller)
 
 
-def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:
+def _servers_waiting_for_replicas(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:
     """Return the connected servers that wait for other replicas."""
     blocked = {ctx.convergence.targets[server].name: server for server in windows.short_of_replicas(ctx)}
     target = ctx.state.content.target
@@ -320,21 +326,21 @@ def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.Server
             entry.name: server for server, entry in ctx.convergence.targets.items() if server in hold.servers
         }
     view = ctx.convergence
-    for release in _stopped(ctx):  # the failure that has stopped it may be that of the other replica
+    for release in _stopped_releases(ctx):  # the failure that has stopped it may be that of the other replica
         held = owed_releases.unstarted_servers(view, release, release.owing)
         blocked |= {view.targets[server].name: server for server in held if view.facts[server].links}
     return blocked
 
 
-def _stopped(ctx: context.RequestContext) -> list[Record]:
+def _stopped_releases(ctx: context.RequestContext) -> list[Record]:
     return [one for one in ctx.state.latest_rollout.owed if one.state is State.STOPPED]
 
 
-async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str) -> None:
+async def _exempt_from_keep(ctx: context.RequestContext, caller: context.Caller, name: str) -> None:
     """Let one server restart although too few other replicas are up. The operator must name the server, because
     the restart may take the last replica of its site down.
     """
-    blocked, record = _blocked(ctx), ctx.state.latest_rollout.in_progress
+    blocked, record = _servers_waiting_for_replicas(ctx), ctx.state.latest_rollout.in_progress
     if (server := blocked.get(names.ServerName(name))) is None:
         waiting = (
             f"these servers are waiting for other replicas of their site: {wording.listing(sorted(blocked))}"
@@ -347,8 +353,8 @@ async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str
         )
     txn = transaction.Transaction(ctx, caller)
     txn.detail = f"{name} may restart regardless of --keep"
-    exempt = engine.exempt(txn, (server,))
-    for release in _stopped(ctx):
+    exempt = engine.exempt_from_keep(txn, (server,))
+    for release in _stopped_releases(ctx):
         txn.save_owed(msgspec.structs.replace(release, exempt=(*release.exempt, server)))
     if record is not None:
         txn.save(msgspec.structs.replace(record, exempt=exempt))
@@ -369,23 +375,23 @@ async def confirm(
         if record is None or record.confirmation is None or not _covers_revision(record, request.revision):
             raise errors.NotFoundError("no revision needs a confirmation", hint=views.SHOW_HISTORY)
         if record.confirmation.state != "confirmed":
-            _check_in_time(ctx, record)
+            _check_confirm_deadline(ctx, record)
             confirmation = msgspec.structs.replace(record.confirmation, state="confirmed", by=caller.name)
             record = msgspec.structs.replace(record, confirmation=confirmation)
             txn = transaction.Transaction(ctx, caller)
             txn.detail = f"revision {record.version.revision} confirmed"
-            txn.retarget(unconfirmed=None)
-            txn.announce(record, "confirmed", f"by {caller.name}")
+            txn.sign_new_target(unconfirmed=None)
+            txn.add_event(record, "confirmed", f"by {caller.name}")
             txn.save(record)
             await txn.commit()
-        return status.confirmation(ctx, record)
+        return status.confirmation_view(ctx, record)
 
 
 def _covers_revision(record: Record, revision: int) -> bool:
     return revision == 0 or record.base.revision < revision <= record.version.revision
 
 
-def _check_in_time(ctx: context.RequestContext, record: Record) -> None:
+def _check_confirm_deadline(ctx: context.RequestContext, record: Record) -> None:
     confirm_by, revision = ctx.rollout_progress.confirm_by, record.version.revision
     if record.awaits_confirmation and (confirm_by is None or ctx.clock.monotonic() < confirm_by):
         return
@@ -421,7 +427,7 @@ async def withdraw(
             )
         for latest in ctx.state.tracks.values():
             if running := latest.staged or ctx.state.latest_rollout.in_progress:
-                raise guards.conflict(running)
+                raise guards.rollout_conflict_error(running)
         txn = transaction.Transaction(ctx, caller, digest)
         txn.remember(names.Version(prepared.generation, prepared.revision), prepared.digest)
         txn.detail = f"revision {prepared.revision} withdrawn"

@@ -88,9 +88,9 @@ async def submit(
         return await _submit(ctx, caller, change)
     except errors.TiercastError as error:
         cause = error if isinstance(error, request.RuleViolationError) else error.__cause__
-        is_about_absence = isinstance(cause, request.RuleViolationError) and returning.may_resolve(
-            cause.refusals
-        )
+        is_about_absence = isinstance(
+            cause, request.RuleViolationError
+        ) and returning.may_pass_after_reconnect(cause.refusals)
         if not is_about_absence or not await returning.wait_for_reconnect(ctx):
             raise
     return await _submit(ctx, caller, change)
@@ -103,7 +103,7 @@ async def _submit(
         return idempotency.cached_response(ctx, caller) or earlier
     document = change.adopted
     if not (document or change.is_rollback or change.rotations or change.application):
-        document = await _resolve(ctx, change.source)
+        document = await _load_pinned_document(ctx, change.source)
     async with ctx.write_lock:
         ctx.require_writable()
         if earlier := earlier_response(
@@ -121,19 +121,21 @@ async def _submit(
             and not change.options.replace
         ):
             txn = transaction.Transaction(ctx, caller, change.digest)
-            response = await _finish(txn, change, await starting.abort_migration(txn, record, change))
+            response = await _commit_unless_dry_run(
+                txn, change, await starting.abort_migration(txn, record, change)
+            )
         else:
             if document is None:
-                change, document = await _resolve_stored(ctx, change)
-            change = await _without_expectations(ctx, caller, change, document)
-            response = await _start_all(ctx, caller, await routing.parts(ctx, caller, change, document))
+                change, document = await _document_from_history(ctx, change)
+            change = await _check_and_drop_base(ctx, caller, change, document)
+            response = await _start_releases(ctx, caller, await routing.parts(ctx, caller, change, document))
         if not change.dry_run:
             idempotency.cache_response(ctx, caller, response)
         return response
 
 
-async def _start_all(
-    ctx: context.RequestContext, caller: context.Caller, parts: Sequence[routing.Part]
+async def _start_releases(
+    ctx: context.RequestContext, caller: context.Caller, parts: Sequence[routing.ReleasePart]
 ) -> base.Applied:
     """Start the releases of a change, one transaction each, if all of them pass their checks. Only the last one stores
     the idempotency key, so that a retry completes an interrupted change.
@@ -159,18 +161,20 @@ async def _start_all(
     return combined_responses.combine_applied(responses)
 
 
-async def _start(caller: context.Caller, part: routing.Part) -> base.Applied:
+async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Applied:
     ctx = part.ctx
     proposal = await proposing.propose(ctx, caller, part.change, part.document)
     await planning.yield_if_large(proposal.document)
     with guards.scoped_hints(ctx):
-        guards.check(ctx, proposal)
+        guards.run_all(ctx, proposal)
     await planning.yield_if_large(proposal.document)
-    built = await starting.build(ctx, proposal)
-    return await _finish(built.txn, part.change, await starting.with_plan(ctx, proposal, built))
+    built = await starting.build_transaction(ctx, proposal)
+    return await _commit_unless_dry_run(
+        built.txn, part.change, await starting.response_with_plan(ctx, proposal, built)
+    )
 
 
-async def _finish(
+async def _commit_unless_dry_run(
     txn: transaction.Transaction, change: request.ChangeRequest, response: base.Applied
 ) -> base.Applied:
     if not change.dry_run:
@@ -183,7 +187,7 @@ async def _finish(
     return response
 
 
-async def _without_expectations(
+async def _check_and_drop_base(
     ctx: context.RequestContext,
     caller: context.Caller,
     change: request.ChangeRequest,
@@ -197,20 +201,23 @@ async def _without_expectations(
     expected, planned = change, ctx.state.records.get(change.if_revision)
     if change.application and planned is not None and change.if_revision < ctx.state.version.revision:
         basis = await document_source.load_stored_revision(ctx, change.if_revision)
-        is_same_base = change.if_base_digest in {"", planned.digest} and composition.are_sources(basis)
+        is_same_base = change.if_base_digest in {"", planned.digest} and composition.all_have_sources(basis)
         if (
             is_same_base
-            and tracks.view(ctx, change.application).state.last_change.revision <= change.if_revision
+            and tracks.context_for_track(ctx, change.application).state.last_change.revision
+            <= change.if_revision
         ):
             expected = msgspec.structs.replace(change, if_revision=0, if_base_digest="")
             if change.if_digest:
                 texts = await composition.splice_sections(basis.texts, document.texts, (change.application,))
                 document = await composition.compile_source(ctx, texts)
-    guards.check_base(ctx, expected, await _digest(ctx, caller, change, document) if change.if_digest else "")
+    guards.check_base(
+        ctx, expected, await _pinned_digest(ctx, caller, change, document) if change.if_digest else ""
+    )
     return msgspec.structs.replace(change, if_revision=0, if_generation=0, if_digest="", if_base_digest="")
 
 
-async def _digest(
+async def _pinned_digest(
     ctx: context.RequestContext,
     caller: context.Caller,
     change: request.ChangeRequest,
@@ -223,7 +230,7 @@ async def _digest(
 
 async def _commit_apply(txn: transaction.Transaction, application: str) -> None:
     """Commit an apply. It settles the automatic reverts, even if the corrected document is the active one."""
-    settling = await reverts.settle_operations(txn.ctx, application)
+    settling = await reverts.mark_settled_operations(txn.ctx, application)
     txn.operations += settling
     if settling and txn.state is txn.ctx.state:  # a transaction that keeps the state would not be committed
         txn.state, txn.detail = msgspec.structs.replace(txn.state), "settled the automatic revert"
@@ -246,9 +253,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     )
     policy.check_options(change.kind, change.options)
     if change.application:
-        change, document = await _resolve_stored(ctx, change)
+        change, document = await _document_from_history(ctx, change)
     else:
-        document = await _resolve(ctx, change.source)
+        document = await _load_pinned_document(ctx, change.source)
     parts = await routing.parts(ctx, caller, change, document)
     plans = [await _plan(caller, part, arguments) for part in parts]
     if not tracks.application_names(ctx.state):
@@ -256,7 +263,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     planned = plans[0]
     if len(plans) > 1:
         whole = await planning.plan(
-            ctx, await routing.without_staged(ctx, caller, change, document), caller.entry
+            ctx, await routing.document_with_all_releases(ctx, caller, change, document), caller.entry
         )
         content = await planning.run_in_thread_if_large(
             planning.larger_document(ctx, document), excerpt.plan, whole, full=arguments.full
@@ -264,22 +271,22 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         planned = combined_responses.combine_plans(
             plans, msgspec.structs.replace(plans[-1], verdict=whole.verdict, plan=content.data)
         )
-    return msgspec.structs.replace(planned, digest=await _digest(ctx, caller, change, document))
+    return msgspec.structs.replace(planned, digest=await _pinned_digest(ctx, caller, change, document))
 
 
-async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan) -> base.Planned:
+async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: base.Plan) -> base.Planned:
     ctx, change, document = part.ctx, part.change, part.document
     proposal = await proposing.propose(ctx, caller, change, document)
-    if _depends_on_returning(ctx, proposal) and await returning.wait_for_reconnect(ctx):
+    if _is_delayed_by_reconnects(ctx, proposal) and await returning.wait_for_reconnect(ctx):
         proposal = await proposing.propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
     exposures = await planning.run_in_thread_if_large(
         planning.larger_document(ctx, document),
-        secret_pins.root_warnings,
+        secret_pins.root_access_warnings,
         state.expanded,
         proposal.document.document,
     )
-    rejections = guards.warnings(ctx, proposal)
+    rejections = guards.run_as_warnings(ctx, proposal)
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
@@ -288,7 +295,7 @@ async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan
     ):
         is_possible = False
     predicted = (
-        await starting.forecast_of(ctx, (await starting.build(ctx, proposal)).txn, proposal)
+        await starting.forecast_of(ctx, (await starting.build_transaction(ctx, proposal)).txn, proposal)
         if is_possible
         else None
     )
@@ -319,13 +326,13 @@ async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan
     )
 
 
-def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
+def _is_delayed_by_reconnects(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
     """Return whether servers that are currently reconnecting would block or delay the change."""
     if proposal.way is None:
         return False
     servers = returning.reconnecting_servers(ctx)
     gates = (gate for step in proposal.way.steps for gate in step.gates)
-    return returning.may_resolve(proposal.way.refusals) or any(
+    return returning.may_pass_after_reconnect(proposal.way.refusals) or any(
         not servers.isdisjoint(gate.servers) for gate in gates
     )
 
@@ -357,11 +364,11 @@ def earlier_response(
     return None
 
 
-async def _resolve(ctx: context.RequestContext, source: base.Source) -> document_source.Prepared:
+async def _load_pinned_document(ctx: context.RequestContext, source: base.Source) -> document_source.Prepared:
     return await pinning.resolve(ctx, await document_source.prepare_document(ctx, source))
 
 
-async def _resolve_stored(
+async def _document_from_history(
     ctx: context.RequestContext, change: request.ChangeRequest
 ) -> tuple[request.ChangeRequest, document_source.Prepared]:
     """Return the document of a request that depends on the stored revisions: a rollback, or a change of one application."""

@@ -34,7 +34,7 @@ async def rotate(
     `RefusedError` if a pattern matches a secret that is not a password, or any error of applying a revision.
     """
     options = stages.options_of(arguments)
-    access.check_overrides(caller, options)
+    access.check_may_override_rollout(caller, options)
     policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
@@ -75,16 +75,18 @@ async def _new_versions(
     caller: context.Caller,
     arguments: secrets.Rotate,
     active: Mapping[str, secret_references.Reference],
-) -> tuple[versions.Rotation, ...]:
+) -> tuple[versions.VersionToRollOut, ...]:
     stored = await records.load(ctx)
-    names = _matching(caller, arguments.patterns, stored.keys() | active.keys())
+    names = _matching_secret_names(caller, arguments.patterns, stored.keys() | active.keys())
     if urls := sorted((await revisions.receivers_by_secret(ctx)).keys() & set(names)):
         raise errors.RefusedError(
             f"a generated password cannot replace the URL of a receiver of notifications: {wording.listing(urls)}",
             hint="use a narrower pattern; to change a URL, run `tiercast secret put`",
         )
     secrets_ = [stored.get(name) or secret_index.Secret(name, 0, ()) for name in names]
-    await _check_passwords(ctx, [one for one in secrets_ if one.name not in arguments.patterns], active)
+    await _check_only_passwords_match(
+        ctx, [one for one in secrets_ if one.name not in arguments.patterns], active
+    )
     live = await revisions.live_references(ctx)
     if upcoming := sorted({reference.name for reference in live}.intersection(names) - active.keys()):
         raise errors.ConflictError(
@@ -94,7 +96,7 @@ async def _new_versions(
     key, in_use = ctx.deps.authority.secret_keys()[0], await revisions.pins_to_keep(ctx)
     occasion = f"request {caller.name} {caller.request or ctx.deps.random.token(16)}"
     rotations = [
-        await versions.with_value(
+        await versions.version_for_value(
             ctx,
             caller.name,
             one,
@@ -108,7 +110,9 @@ async def _new_versions(
     return tuple(rotations)
 
 
-def _matching(caller: context.Caller, patterns: tuple[str, ...], known: Collection[str]) -> list[str]:
+def _matching_secret_names(
+    caller: context.Caller, patterns: tuple[str, ...], known: Collection[str]
+) -> list[str]:
     """Return the sorted names that match a pattern. The caller must be allowed to change each of these secrets."""
     if not 0 < len(patterns) <= PATTERNS or max(map(len, patterns)) > PATTERN_CHARACTERS:
         raise errors.UsageError(
@@ -128,13 +132,13 @@ def _matching(caller: context.Caller, patterns: tuple[str, ...], known: Collecti
             )
             raise errors.NotFoundError(f"no secret matches {pattern!r}", hint=hint)
         names.update(matched)
-    versions.check_count(len(names), "use narrower patterns, and run the command for each")
+    versions.check_fits_transaction(len(names), "use narrower patterns, and run the command for each")
     for name in sorted(names):
-        access.check(caller, name)
+        access.check_may_change_secret(caller, name)
     return sorted(names)
 
 
-async def _check_passwords(
+async def _check_only_passwords_match(
     ctx: context.RequestContext,
     matched: Collection[secret_index.Secret],
     active: Mapping[str, secret_references.Reference],
@@ -142,8 +146,8 @@ async def _check_passwords(
     """Raise `RefusedError` if a pattern matches a secret that a random password cannot replace, such as a TLS key."""
     settings, unsuitable = await sso.load(ctx.store), []
     for secret in matched:
-        version = versions.current_of(secret, active.get(secret.name))
-        payload = None if version is None else await records.payload(ctx, version.pin)
+        version = versions.effective_version(secret, active.get(secret.name))
+        payload = None if version is None else await records.read_decrypted_payload(ctx, version.pin)
         is_password = payload is None or _is_password(secret_values.value_of(payload))
         if not is_password or (settings is not None and settings.secret_name == secret.name):
             unsuitable.append(secret.name)

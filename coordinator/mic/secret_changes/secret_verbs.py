@@ -29,7 +29,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     """
     name, options = arguments.name, stages.options_of(arguments)
     _check(caller, arguments)
-    access.check_overrides(caller, options)
+    access.check_may_override_rollout(caller, options)
     policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
@@ -71,7 +71,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
 
 
 def _check(caller: context.Caller, arguments: secrets.Put) -> None:
-    access.check(caller, arguments.name)
+    access.check_may_change_secret(caller, arguments.name)
     if len(arguments.value) > limits.SECRET_BYTES:
         raise errors.TooLargeError(
             f"the secret's value is too large: {len(arguments.value):,} bytes (limit {limits.SECRET_BYTES:,})"
@@ -87,11 +87,11 @@ async def _new_version(
     caller: context.Caller,
     arguments: secrets.Put,
     active: secret_references.Reference | None,
-) -> versions.Rotation:
+) -> versions.VersionToRollOut:
     stored = await records.load(ctx)
     secret = stored.get(arguments.name) or secret_index.Secret(arguments.name, 0, ())
     in_use = await revisions.pins_to_keep(ctx)
-    rotation = await versions.with_value(ctx, caller.name, secret, arguments.value, active, in_use)
+    rotation = await versions.version_for_value(ctx, caller.name, secret, arguments.value, active, in_use)
     versions.check_quota(stored, [rotation])
     return rotation
 
@@ -101,7 +101,7 @@ async def _restore_lost(
     caller: context.Caller,
     arguments: secrets.Put,
     active: secret_references.Reference,
-) -> versions.Rotation | None:
+) -> versions.VersionToRollOut | None:
     """If the store has lost the active version and the request has exactly its value, store that version again and
     return it. The document then stays the same, so no role restarts.
     """
@@ -118,7 +118,7 @@ async def _restore_lost(
             detail = f"secret {name}: version {number} restored"
             await ctx.commit(context.Change(writes, ctx.state, caller=caller, detail=detail))
             ctx.component(losses.Losses).target = None
-        return versions.Rotation(secret, version)
+        return versions.VersionToRollOut(secret, version)
     return None
 
 
@@ -126,12 +126,12 @@ async def _store_unused(
     ctx: context.RequestContext,
     caller: context.Caller,
     arguments: secrets.Put,
-    rotation: versions.Rotation,
+    rotation: versions.VersionToRollOut,
 ) -> secrets.Stored:
     """Store a secret that the active revision does not use. `write_lock` must be held."""
     name, number = rotation.secret.name, rotation.version.number
     unchanged = not rotation.operations and rotation.secret.current == number
-    if not unchanged and await _users(ctx, name):
+    if not unchanged and await _roles_using_secret(ctx, name):
         raise errors.ConflictError(
             f"cannot change the secret {name}, because a prepared revision or a rollout in progress uses it",
             hint="wait until the new revision is active, or abort its rollout with `tiercast rollout abort`",
@@ -145,7 +145,7 @@ async def _store_unused(
     return secrets.Stored(name, number, unchanged)
 
 
-async def _users(ctx: context.RequestContext, name: str) -> set[str]:
+async def _roles_using_secret(ctx: context.RequestContext, name: str) -> set[str]:
     """Return the roles that use a secret in the active revision, a prepared revision or the rollout in progress."""
     live = await revisions.live_references(ctx)
     return {role for reference, roles in live.items() if reference.name == name for role in roles}
@@ -158,15 +158,15 @@ async def remove(
     `RefusedError` if it is in use.
     """
     name = arguments.name
-    access.check(caller, name)
+    access.check_may_change_secret(caller, name)
     async with ctx.component(records.Lock).writing, ctx.write_lock:
         ctx.require_writable()
-        if roles := sorted(await _users(ctx, name)):
+        if roles := sorted(await _roles_using_secret(ctx, name)):
             raise errors.RefusedError(
                 f"the secret {name} is used by {wording.listing(roles)}",
                 hint="first apply a document in which no role uses the secret",
             )
-        waiting = (await revisions.waiting_references(ctx)).items()
+        waiting = (await revisions.versions_of_waiting_servers(ctx)).items()
         if servers := sorted({one for reference, used in waiting if reference.name == name for one in used}):
             raise errors.RefusedError(
                 f"the secret {name} is still used on {wording.listing(servers)}",
@@ -182,7 +182,7 @@ async def remove(
                 f"the secret {name} is the client secret of single sign-on",
                 hint="first name another secret with `tiercast sso configure --secret-name`, or run `tiercast sso disable`",
             )
-        secret = await _existing(ctx, name)
+        secret = await _require_secret(ctx, name)
         await ctx.commit(
             context.Change(records.delete(secret), ctx.state, caller=caller, detail=f"secret {name}")
         )
@@ -196,17 +196,17 @@ async def reveal(
     requested version is not stored.
     """
     name = arguments.name
-    access.check(caller, name)
+    access.check_may_change_secret(caller, name)
     async with ctx.write_lock:
         ctx.require_writable()
-        secret, active = await _existing(ctx, name), revisions.active_pins(ctx).get(name)
+        secret, active = await _require_secret(ctx, name), revisions.active_pins(ctx).get(name)
         number = arguments.version or (secret.current if active is None else active.version)
         version = (
             secret.version(number)
             if arguments.version or active is None
             else secret.version_by_pin(active.pin)
         )
-        payload = None if version is None else await records.payload(ctx, version.pin)
+        payload = None if version is None else await records.read_decrypted_payload(ctx, version.pin)
         if payload is None:
             stored_versions = ", ".join(str(one.number) for one in secret.versions)
             raise errors.NotFoundError(
@@ -219,7 +219,7 @@ async def reveal(
     return secrets.Value(name, number, secret_values.value_of(payload))
 
 
-async def _existing(ctx: context.RequestContext, name: str) -> secret_index.Secret:
+async def _require_secret(ctx: context.RequestContext, name: str) -> secret_index.Secret:
     secret = await records.get(ctx, name)
     if secret is None:
         raise errors.NotFoundError(

@@ -15,7 +15,7 @@ def may_see(caller: context.Caller, name: str) -> bool:
     return scopes.can_access_key(caller.person.scopes, AREA, name.encode(), writes=False)
 
 
-def check(caller: context.Caller, name: str) -> None:
+def check_may_change_secret(caller: context.Caller, name: str) -> None:
     """Raise `UsageError` if the name is invalid, or `NotAllowedError` if the token may not change the secret."""
     if _NAME.fullmatch(name) is None:
         raise errors.UsageError(f"invalid secret name {name[:80]!r}", hint=role.SECRET_NAME_RULE)
@@ -28,7 +28,7 @@ def check(caller: context.Caller, name: str) -> None:
         )
 
 
-def check_overrides(caller: context.Caller, options: stages.Options) -> None:
+def check_may_override_rollout(caller: context.Caller, options: stages.Options) -> None:
     """Raise `NotAllowedError` if a caller who is not an administrator overrides the document's rollout settings."""
     overrides = options.replace or options.at_once or options.window or options.urgent
     if overrides and caller.person.rank < accounts.Rank.ADMINISTRATOR:

@@ -4,7 +4,7 @@ Invariants:
 
 - A server receives a version of a secret only if a revision specifies that version for one of the server's roles.
   That revision must already have been sent to the servers, and must be current or still run at the server's site.
-- Each delivery is recorded in the store before the secret is sent, so the list that `known_to` returns is always
+- Each delivery is recorded in the store before the secret is sent, so the list that `secrets_delivered_to` returns is always
   complete.
 """
 
@@ -74,12 +74,12 @@ async def deliver(
     """
     wanted, signer = secret_transfer.verify_request(ctx.deps.cluster, body)
     server = authenticate(ctx, wanted.server_id, signer)
-    copies.check(ctx, caller, wanted.server_id)
+    copies.reject_cloned_server(ctx, caller, wanted.server_id)
     reference = secret_references.Reference(wanted.name, wanted.pin)
     documents = await revisions.distributed_documents(ctx)
     if server.state is not objects.AdmissionState.PLACED or not (
         any(reference in secret_references.of_server(document, server.name) for document in documents)
-        or reference in await revisions.used_at_site(ctx, server)
+        or reference in await revisions.earlier_secrets_used_at_site(ctx, server)
     ):
         return secret_transfer.SecretChunk(
             problem="no role of this server uses this version of the secret in the current revision"
@@ -125,12 +125,17 @@ def authenticate(ctx: context.RequestContext, server_id: names.ServerId, signer:
 async def _payload(ctx: context.RequestContext, deliveries: _Deliveries, pin: str) -> bytes | None:
     if pin not in deliveries.payloads:
         async with deliveries.reading:
-            if pin not in deliveries.payloads and (payload := await records.payload(ctx, pin)) is not None:
+            if (
+                pin not in deliveries.payloads
+                and (payload := await records.read_decrypted_payload(ctx, pin)) is not None
+            ):
                 deliveries.payloads = dict([*deliveries.payloads.items(), (pin, payload)][-PAYLOADS_KEPT:])
     return deliveries.payloads.get(pin)
 
 
-async def known_to(ctx: context.RequestContext, server_id: names.ServerId) -> tuple[secrets.Known, ...]:
+async def secrets_delivered_to(
+    ctx: context.RequestContext, server_id: names.ServerId
+) -> tuple[secrets.Known, ...]:
     """Return every secret that a server has ever received."""
     prefix = _prefix(server_id)
     items = (await ctx.store.scan(prefix)).items

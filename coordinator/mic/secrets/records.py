@@ -40,7 +40,7 @@ async def get(ctx: context.RequestContext, name: str) -> secret_index.Secret | N
     return None if item is None else secret_index.SECRET.decode(item.value)
 
 
-async def payload(ctx: context.RequestContext, pin: str) -> bytes | None:
+async def read_decrypted_payload(ctx: context.RequestContext, pin: str) -> bytes | None:
     """Return the decrypted payload of the secret version that `pin` identifies. Return None if the store lacks that
     version or no known key decrypts it.
     """
@@ -58,7 +58,7 @@ def newest_key_id(ctx: context.RequestContext) -> str:
 
 def put_payload(ctx: context.RequestContext, pin: str, data: bytes) -> tuple[commands.Operation, ...]:
     """Encrypt the payload of a secret version with the newest key, and return the writes that store it."""
-    return chunks.split(
+    return chunks.chunk_write_operations(
         _value_prefix(pin), secret_values.encrypt(ctx.deps.authority.secret_keys()[0], data, pin)
     )
 

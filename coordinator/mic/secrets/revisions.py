@@ -14,7 +14,7 @@ from coordinator.propagation.protocol import effective, objects
 _ByServer = Mapping[names.ServerName, frozenset[secret_references.Reference]]
 
 
-class _Expansions:
+class _ExpandedDocumentCache:
     """Caches expanded documents, so that they are not expanded again for each server that requests a secret.
 
     The cache covers the prepared revision, and the revision that servers restore if a change is not confirmed.
@@ -49,7 +49,7 @@ async def distributed_documents(ctx: context.RequestContext) -> tuple[expansion.
     - The prepared revision.
     - The revision that servers restore if a change is not confirmed.
     """
-    state, cache = ctx.state, ctx.component(_Expansions)
+    state, cache = ctx.state, ctx.component(_ExpandedDocumentCache)
     pointers = () if state.content.target is None else effective.other_revisions(state.content.target.content)
     if cache.by_digest.keys() != {pointer.digest for pointer in pointers}:
         async with cache.lock:
@@ -62,7 +62,7 @@ async def distributed_documents(ctx: context.RequestContext) -> tuple[expansion.
     return (state.expanded, *cache.by_digest.values())
 
 
-class _Earlier:
+class _EarlierSecretsCache:
     """Caches the secrets of each server in the earlier revisions that servers still run."""
 
     def __init__(self) -> None:
@@ -70,26 +70,28 @@ class _Earlier:
         self.by_digest: dict[names.Digest, _ByServer] = {}
 
 
-async def still_used(ctx: context.RequestContext) -> list[tuple[names.ServerId, _ByServer]]:
+async def secrets_of_waiting_servers(ctx: context.RequestContext) -> list[tuple[names.ServerId, _ByServer]]:
     """Return the servers that wait for a change, each with the secrets of all servers in the revision that it runs."""
-    cache, result = ctx.component(_Earlier), list[tuple[names.ServerId, _ByServer]]()
+    cache, result = ctx.component(_EarlierSecretsCache), list[tuple[names.ServerId, _ByServer]]()
     async with cache.lock:
         running, records, known = (
-            pending.still_running(ctx),
+            pending.earlier_running_revisions(ctx),
             ctx.state.records,
             dict[names.Digest, _ByServer](),
         )
         for revision, servers in running.items():
             digest = records[revision].digest
             known[digest] = (
-                cache.by_digest[digest] if digest in cache.by_digest else await _by_server(ctx, revision)
+                cache.by_digest[digest]
+                if digest in cache.by_digest
+                else await _secrets_by_server(ctx, revision)
             )
             result += ((server, known[digest]) for server in servers)
         cache.by_digest = known
     return [one for one in result if one[0] in ctx.convergence.targets]
 
 
-async def _by_server(ctx: context.RequestContext, revision: int) -> _ByServer:
+async def _secrets_by_server(ctx: context.RequestContext, revision: int) -> _ByServer:
     body = await ctx.body(revision)
     if body is None or not secret_references.may_be_in(body):
         return {}
@@ -101,21 +103,21 @@ async def _by_server(ctx: context.RequestContext, revision: int) -> _ByServer:
     }
 
 
-async def used_at_site(
+async def earlier_secrets_used_at_site(
     ctx: context.RequestContext, server: objects.Admission
 ) -> set[secret_references.Reference]:
     """Return the secret versions that a server needs for the earlier revisions that its site still runs."""
-    running, targets = await still_used(ctx), ctx.convergence.targets
+    running, targets = await secrets_of_waiting_servers(ctx), ctx.convergence.targets
     at_site = (used for one, used in running if targets[one].site == server.site)
     return {reference for used in at_site for reference in used.get(server.name, ())}
 
 
-async def waiting_references(
+async def versions_of_waiting_servers(
     ctx: context.RequestContext,
 ) -> dict[secret_references.Reference, set[names.ServerName]]:
     """Return the secret versions that servers use while they wait for a change, each with the names of those servers."""
     result: dict[secret_references.Reference, set[names.ServerName]] = {}
-    for server, used in await still_used(ctx):
+    for server, used in await secrets_of_waiting_servers(ctx):
         name = ctx.convergence.targets[server].name
         for reference in used.get(name, ()):
             result.setdefault(reference, set()).add(name)
@@ -124,7 +126,9 @@ async def waiting_references(
 
 async def pins_to_keep(ctx: context.RequestContext) -> set[str]:
     """Return the pins of the versions that must stay in the store, because a server runs them or may have to."""
-    return {reference.pin for reference in (*await live_references(ctx), *await waiting_references(ctx))}
+    return {
+        reference.pin for reference in (*await live_references(ctx), *await versions_of_waiting_servers(ctx))
+    }
 
 
 async def live_documents(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
@@ -159,4 +163,4 @@ async def receivers_by_secret(ctx: context.RequestContext) -> dict[str, str]:
         for item in receivers.of_document(expanded.document).items()
     ]
     in_documents = {receiver.secret: name for name, receiver in listed if receiver.secret}
-    return await alert_destinations.load_secret_users(ctx.store) | in_documents
+    return await alert_destinations.load_receivers_by_secret(ctx.store) | in_documents

@@ -24,7 +24,9 @@ class _EncryptionStatus:
     key_id = ""
 
 
-async def on_activation(ctx: context.RequestContext, after: state.State) -> list[commands.Operation]:
+async def last_used_version_writes(
+    ctx: context.RequestContext, after: state.State
+) -> list[commands.Operation]:
     """For each secret that the next revision stops using, return the writes that record which version was last in
     use.
     """
@@ -48,12 +50,12 @@ async def reencrypt(ctx: context.RequestContext) -> float:
     if encrypted.key_id != key_id:
         for name, secret in (await records.load(ctx)).items():
             if any(version.key_id != key_id for version in secret.versions):
-                await _encrypt(ctx, name)
+                await _reencrypt_secret(ctx, name)
         encrypted.key_id = key_id
     return CHECK_KEY_S
 
 
-async def _encrypt(ctx: context.RequestContext, name: str) -> None:
+async def _reencrypt_secret(ctx: context.RequestContext, name: str) -> None:
     async with ctx.component(records.Lock).writing, ctx.write_lock:
         secret, key_id = await records.get(ctx, name), records.newest_key_id(ctx)
         if secret is None:
@@ -61,7 +63,7 @@ async def _encrypt(ctx: context.RequestContext, name: str) -> None:
         operations: list[commands.Operation] = []
         versions = list(secret.versions)
         for index, version in enumerate(secret.versions):
-            payload = await records.payload(ctx, version.pin)
+            payload = await records.read_decrypted_payload(ctx, version.pin)
             if payload is None:
                 _LOG.warning("cannot decrypt a secret with any known key", name=name, version=version.number)
             else:

@@ -108,7 +108,7 @@ def _uses(
                 "current"
                 if wanted.get(key) == reported[key]
                 else "staged"
-                if _is_ahead(version, current)
+                if _is_newer_than_current(version, current)
                 else "outdated"
             )
         yield secrets.Use(name, server, role_name, version, current, state, is_online, detail)
@@ -124,7 +124,7 @@ def _listed_version(
     return next((version.number for pin in pins if (version := secret.version_by_pin(pin))), 0)
 
 
-def _is_ahead(version: int, current: int) -> bool:
+def _is_newer_than_current(version: int, current: int) -> bool:
     return 0 < current < version
 
 

@@ -14,7 +14,7 @@ from coordinator.store import commands
 from coordinator.trust import secret_values
 
 
-class Rotation(msgspec.Struct, frozen=True):
+class VersionToRollOut(msgspec.Struct, frozen=True):
     """The version of a secret that a change rolls out."""
 
     secret: secret_index.Secret
@@ -23,25 +23,25 @@ class Rotation(msgspec.Struct, frozen=True):
     """The writes that store the secret's version. They are committed together with the revision."""
 
 
-async def with_value(
+async def version_for_value(
     ctx: context.RequestContext,
     author: str,
     secret: secret_index.Secret,
     value: bytes,
     active: secret_references.Reference | None,
     in_use: Collection[str],
-) -> Rotation:
+) -> VersionToRollOut:
     """Return the secret version for a value, and the writes that store that version. `in_use` lists the pins that
     must be kept.
 
     If the current or the newest version already has the value, that version is reused. No version is therefore
     added if a request is repeated, or if an aborted rotation is tried again.
     """
-    current = current_of(secret, active)
+    current = effective_version(secret, active)
     for version in filter(None, (current, *secret.versions[-1:])):
-        payload = await records.payload(ctx, version.pin)
+        payload = await records.read_decrypted_payload(ctx, version.pin)
         if payload is not None and hmac.compare_digest(secret_values.value_of(payload), value):
-            return Rotation(secret, version)
+            return VersionToRollOut(secret, version)
     oldest = secret.versions[: max(0, len(secret.versions) + 1 - limits.SECRET_VERSIONS)]
     dropped = [one for one in oldest if one != current and one.pin not in in_use]
     number = 1 + max([0 if active is None else active.version, *(one.number for one in secret.versions)])
@@ -51,7 +51,7 @@ async def with_value(
     return _add_version(ctx, author, kept, value, records.delete_versions(dropped))
 
 
-def generate_first(ctx: context.RequestContext, author: str, name: str) -> Rotation:
+def generate_first(ctx: context.RequestContext, author: str, name: str) -> VersionToRollOut:
     """Return the first version of a secret that a role wants to have generated.
 
     The value depends on the latest revision, so a plan and the apply that follows it get the same document.
@@ -67,18 +67,18 @@ def _add_version(
     secret: secret_index.Secret,
     value: bytes,
     deletions: tuple[commands.Operation, ...],
-) -> Rotation:
+) -> VersionToRollOut:
     """Add a value to a secret as the version `secret.current`."""
     key = ctx.deps.authority.secret_keys()[0]
     payload = secret_values.derived_payload(key, secret.name, secret.current, value)
     version = index_entry(ctx, author, secret.current, payload)
     secret = msgspec.structs.replace(secret, versions=(*secret.versions, version))
-    return Rotation(
+    return VersionToRollOut(
         secret, version, (*records.put_payload(ctx, version.pin, payload), *deletions, records.put(secret))
     )
 
 
-def current_of(
+def effective_version(
     secret: secret_index.Secret, active: secret_references.Reference | None
 ) -> secret_index.Version | None:
     """Return the version that the active revision uses or, for an unused secret, the version that a role would get."""
@@ -96,7 +96,7 @@ def index_entry(
     )
 
 
-def check_count(count: int, hint: str) -> None:
+def check_fits_transaction(count: int, hint: str) -> None:
     """Raise `TooLargeError` if one change would write more secrets than fit into a transaction."""
     if count > limits.SECRETS_PER_CHANGE:
         raise errors.TooLargeError(
@@ -104,7 +104,7 @@ def check_count(count: int, hint: str) -> None:
         )
 
 
-def check_quota(stored: Mapping[str, secret_index.Secret], rotations: Collection[Rotation]) -> None:
+def check_quota(stored: Mapping[str, secret_index.Secret], rotations: Collection[VersionToRollOut]) -> None:
     """Raise `NoSpaceError` if the new versions exceed the limits of all secrets."""
     if not any(rotation.operations for rotation in rotations):
         return

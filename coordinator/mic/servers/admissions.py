@@ -28,7 +28,7 @@ def sign_all(
     )
 
 
-def puts(seats: tuple[mirror.SignedAdmission, ...]) -> tuple[commands.Put, ...]:
+def put_operations(seats: tuple[mirror.SignedAdmission, ...]) -> tuple[commands.Put, ...]:
     return tuple(
         commands.put(keys.admission(admission.content.server_id), admission.raw) for admission in seats
     )
@@ -45,4 +45,6 @@ def change(
     """
     signed_admissions = sign_all(ctx, admissions)
     new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_objects(signed_admissions))
-    return context.Change(puts(signed_admissions), new_state, caller=caller, detail=detail, publish=True)
+    return context.Change(
+        put_operations(signed_admissions), new_state, caller=caller, detail=detail, publish=True
+    )

@@ -17,7 +17,7 @@ from coordinator.mic.state import keys
 from coordinator.trust import certificates, secret_transfer
 
 
-async def collect(
+async def encrypt_secrets_for_servers(
     ctx: context.RequestContext, servers: Mapping[names.ServerId, names.ServerName]
 ) -> tuple[dict[str, bytes], list[str]]:
     """Encrypt every secret that these servers need, in the form of the responses that a connected server would
@@ -26,7 +26,9 @@ async def collect(
     responses, warnings = dict[str, bytes](), list[str]()
     documents = await revisions.distributed_documents(ctx)
     for server_id, name in servers.items():
-        earlier = await revisions.used_at_site(ctx, ctx.state.content.admissions[server_id].content)
+        earlier = await revisions.earlier_secrets_used_at_site(
+            ctx, ctx.state.content.admissions[server_id].content
+        )
         needed = sorted(
             earlier.union(*(secret_references.of_server(document, name) for document in documents))
         )

@@ -34,9 +34,9 @@ async def create(
     """
     ctx.require_writable()
     state, site = ctx.state, names.SiteName(request.site)
-    content, members = state.content, _members(ctx, site)
+    content, members = state.content, _enrolled_site_servers(ctx, site)
     if not members:
-        _raise_unknown(ctx, site)
+        _check_site_exists(ctx, site)
     assert content.target is not None
     assert content.record is not None
     if content.target.content.unconfirmed is not None:
@@ -46,7 +46,7 @@ async def create(
         )
     documents = [state.body, *(() if state.prepared is None else (state.prepared.body,))]
     admissions = sorted(content.admissions.values(), key=lambda admission: admission.content.serial)
-    secrets, warnings = await bundle_secrets.collect(ctx, members)
+    secrets, warnings = await bundle_secrets.encrypt_secrets_for_servers(ctx, members)
     bundle = bundles.Bundle(
         site,
         content.version,
@@ -64,7 +64,7 @@ async def create(
             for role in state.expanded.by_type.get(core_params.IC, ())
             if role.site == site and role.server and role.enabled
         },
-        _artifacts(ctx, site),
+        _needed_artifact_names(ctx, site),
         secrets,
         _published_keys(ctx, site),
         ctx.clock.wall(),
@@ -77,7 +77,7 @@ async def create(
     artifacts = tuple(sorted(bundle.artifacts.values()))
     servers, owes = (
         tuple(sorted(members.values())),
-        restart_status.of_servers(ctx, members, is_delivered=True),
+        restart_status.describe_for_site(ctx, members, is_delivered=True),
     )
     has_window = not members.keys().isdisjoint(restart_status.waiting_for_windows(ctx))
     return api.BundleView(
@@ -85,7 +85,7 @@ async def create(
     )
 
 
-def _artifacts(ctx: context.RequestContext, site: names.SiteName) -> dict[str, str]:
+def _needed_artifact_names(ctx: context.RequestContext, site: names.SiteName) -> dict[str, str]:
     """Return the names of the artifacts that a site needs, by digest. The release of Tiercast is left out once all
     servers of the site have reported it.
     """
@@ -115,7 +115,9 @@ def _published_keys(ctx: context.RequestContext, site: names.SiteName) -> bytes:
     return update
 
 
-def _members(ctx: context.RequestContext, site: names.SiteName) -> dict[names.ServerId, names.ServerName]:
+def _enrolled_site_servers(
+    ctx: context.RequestContext, site: names.SiteName
+) -> dict[names.ServerId, names.ServerName]:
     """Return the enrolled servers of a site."""
     admissions = (signed.content for signed in ctx.state.content.admissions.values())
     return {
@@ -125,7 +127,7 @@ def _members(ctx: context.RequestContext, site: names.SiteName) -> dict[names.Se
     }
 
 
-def _raise_unknown(ctx: context.RequestContext, site: names.SiteName) -> None:
+def _check_site_exists(ctx: context.RequestContext, site: names.SiteName) -> None:
     if site not in ctx.state.document.sites:
         hint = findings.suggest(
             site[:64], ctx.state.document.sites, "run `tiercast sites` to see the existing sites"
@@ -154,7 +156,10 @@ async def record_acks(
         receipt = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.RefusedError("the content of the receipt cannot be read") from error
-    members, roles = _members(ctx, author.site), ctx.state.expanded.by_server.get(author.name, ())
+    members, roles = (
+        _enrolled_site_servers(ctx, author.site),
+        ctx.state.expanded.by_server.get(author.name, ()),
+    )
     is_relay = any(role.type == core_params.IC and role.enabled for role in roles)
     acks = {
         row.server: row.ack
@@ -168,7 +173,7 @@ async def record_acks(
         key_write = commands.put(keys.public_key(author.server_id), statement.public_pem)
         await ctx.commit(context.Change((key_write,), ctx.state, caller=caller, detail=detail))
     servers = sorted(
-        (_record(ctx, server, members[server], ack) for server, ack in acks.items()),
+        (_record_server_ack(ctx, server, members[server], ack) for server, ack in acks.items()),
         key=lambda one: one.server,
     )
     current = {one.server for one in servers if not one.outdated}
@@ -202,7 +207,7 @@ def _verify_receipt(
     return statement, signed.content
 
 
-def _record(
+def _record_server_ack(
     ctx: context.RequestContext, server: names.ServerId, name: names.ServerName, ack: messages.AckState
 ) -> api.Acknowledged:
     convergence = ctx.convergence

@@ -38,7 +38,7 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
         if member is not None and member.key_digest != key_digest:
             raise admissions.name_taken_error(name)
         if member is None:
-            new = admission(ctx, name, key_digest)
+            new = new_membership_record(ctx, name, key_digest)
             change = admissions.change(ctx, (new,), caller, f"server {name} enrolled")
             operations = (*change.operations, commands.put(keys.public_key(new.server_id), public))
             await ctx.commit(msgspec.structs.replace(change, operations=operations))
@@ -87,7 +87,9 @@ def check_name(name: str) -> None:
         )
 
 
-def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: str) -> objects.Admission:
+def new_membership_record(
+    ctx: context.RequestContext, name: names.ServerName, key_digest: str
+) -> objects.Admission:
     """Create the membership record of a new server. The server is assigned to a site if the active document lists
     it, and is unassigned (parked) otherwise. If `name` is empty, the server gets a placeholder name until an
     administrator names it.
@@ -135,7 +137,9 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
         ):
             return
         if name_owner is not None and name_owner.server_id != server:
-            if name_owner.server_id == ctx.deps.server_id or not membership.is_successor(shown, name_owner):
+            if name_owner.server_id == ctx.deps.server_id or not membership.received_name_after(
+                shown, name_owner
+            ):
                 return
             detail = f"server {shown.name} ({name_owner.server_id}) had been replaced by {server}"
             await ctx.commit(revoke.change(ctx, name_owner.server_id, revoke.RECOVERY, detail))

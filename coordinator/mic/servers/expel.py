@@ -31,18 +31,18 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
         ctx.require_writable()
         admission = _find_admission(ctx, request.server)
         undelivered = backlogs.warning(ctx, admission.server_id, admission.name)
-        warning = "; ".join(filter(None, (_still_running(ctx, admission), undelivered)))
+        warning = "; ".join(filter(None, (_still_running_warning(ctx, admission), undelivered)))
         if admission.state is not objects.AdmissionState.EXPELLED:
             _check_not_coordinator(ctx, admission)
             reason = f": {request.reason[:REASON_CHARACTERS]}" if request.reason else ""
             detail = f"server {admission.name} ({admission.server_id}) expelled{reason}"
             await ctx.commit(revoke.change(ctx, admission.server_id, caller, detail))
-    secrets = await delivery.known_to(ctx, admission.server_id)
+    secrets = await delivery.secrets_delivered_to(ctx, admission.server_id)
     state = objects.AdmissionState.EXPELLED.value
     return servers.Seat(admission.server_id, admission.name, state, admission.site, secrets, warning)
 
 
-def _still_running(ctx: context.RequestContext, admission: objects.Admission) -> str:
+def _still_running_warning(ctx: context.RequestContext, admission: objects.Admission) -> str:
     """Return a warning if a server has not reported that it has stopped its programs. No change reaches the server
     after its revocation.
     """
@@ -51,11 +51,11 @@ def _still_running(ctx: context.RequestContext, admission: objects.Admission) ->
     if admission.state is objects.AdmissionState.EXPELLED:
         return ""
     if admission.state is not objects.AdmissionState.PLACED or facts is None:
-        return _may_revert(ctx, name)
+        return _unconfirmed_stop_warning(ctx, name)
     is_listed = name in ctx.state.document.servers
     has_stopped = facts.ack is not None and facts.ack.level is messages.Level.RELEASED
     if has_stopped or (is_listed and not ctx.state.expanded.by_server.get(name)):
-        return _may_revert(ctx, name)
+        return _unconfirmed_stop_warning(ctx, name)
     running = f"{name} {'still runs' if facts.links else 'may still run'} its programs"
     restart = pending.restart_of(ctx, admission.server_id)
     if restart is None or not restart.conditions.period or not view.is_deferring(admission.server_id):
@@ -64,7 +64,7 @@ def _still_running(ctx: context.RequestContext, admission: objects.Admission) ->
     return f"{running}, and waits for the maintenance window {window} to start revision {restart.revision}"
 
 
-def _may_revert(ctx: context.RequestContext, name: names.ServerName) -> str:
+def _unconfirmed_stop_warning(ctx: context.RequestContext, name: names.ServerName) -> str:
     """Return a warning if the revision that has stopped a server's programs still needs a confirmation."""
     target = ctx.state.content.target
     if target is None or target.content.unconfirmed is None:
@@ -112,7 +112,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             raise errors.UnauthenticatedError(
                 "the request to leave the system is not signed with the key of the leaving server"
             )
-        copies.check(ctx, caller, request.server_id)
+        copies.reject_cloned_server(ctx, caller, request.server_id)
         member = admission.content
         placed = topology.placement_of(ctx.state.document, member.name) is not None
         left = join_messages.Left(member.name, placed, ctx.state.version)
@@ -126,7 +126,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             await ctx.commit(msgspec.structs.replace(change, publish=False))
             ctx.publish_after_response()
             return left
-    undelivered = await backlogs.fresh_warning(ctx, member.server_id, member.name)
+    undelivered = await backlogs.query_and_describe_backlog(ctx, member.server_id, member.name)
     return msgspec.structs.replace(left, backlog=undelivered)
 
 

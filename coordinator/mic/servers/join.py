@@ -64,7 +64,7 @@ async def create(
         await ctx.commit(
             context.Change((*deletes, join_tokens.put(token)), ctx.state, (key_is_absent,), caller, detail)
         )
-    line = _line(ctx, line_id)
+    line = _issue_join_token(ctx, line_id)
     return servers.LineMade(line_id, line.text, name, token.expires, _coordinator_addresses(ctx, name))
 
 
@@ -79,7 +79,7 @@ def format_address(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
-def _line(ctx: context.RequestContext, line_id: str) -> join_lines.JoinToken:
+def _issue_join_token(ctx: context.RequestContext, line_id: str) -> join_lines.JoinToken:
     ca = ctx.deps.authority
     return join_lines.issue_token(ca.ca_pem, ca.ca_key_pem, ctx.deps.cluster, line_id)
 
@@ -145,7 +145,7 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     request = join_messages.decode_request(body)
     public, public_der = _parse_signing_request(request.csr)
     key_digest = join_lines.key_digest(public_der)
-    line = _line(ctx, request.line[: 2 * join_lines.ID_BYTES])
+    line = _issue_join_token(ctx, request.line[: 2 * join_lines.ID_BYTES])
     proof = join_lines.request_proof(line, ctx.deps.cluster, public_der, request.wall)
     if line.id != request.line or not join_lines.proofs_equal(proof, request.proof):
         raise errors.UnauthenticatedError(
@@ -156,8 +156,12 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     async with ctx.write_lock:
         ctx.require_writable()
         token = _check_usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
-        server_id = token.server_id if token.key_digest else await _admit(ctx, caller, token, key_digest)
-        grant = _grant(ctx, server_id, public)
+        server_id = (
+            token.server_id
+            if token.key_digest
+            else await _commit_first_token_use(ctx, caller, token, key_digest)
+        )
+        grant = _build_join_grant(ctx, server_id, public)
     return join_messages.Sealed(grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant))
 
 
@@ -216,14 +220,14 @@ def _check_usable(token: join_tokens.JoinToken | None, key_digest: str, wall: fl
             return token
 
 
-async def _admit(
+async def _commit_first_token_use(
     ctx: context.RequestContext, caller: context.Caller, token: join_tokens.JoinToken, key_digest: str
 ) -> names.ServerId:
     """Commit the first use of a join token. The caller must hold the write lock. Raises `ConflictError` if the
     server's name is taken.
     """
     _check_name_is_free(ctx, token.server)
-    new = enroll.admission(ctx, token.server, key_digest)
+    new = enroll.new_membership_record(ctx, token.server, key_digest)
     used = msgspec.structs.replace(
         token, key_digest=key_digest, server_id=new.server_id, used=ctx.clock.wall()
     )
@@ -234,7 +238,7 @@ async def _admit(
     return new.server_id
 
 
-def _grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes) -> bytes:
+def _build_join_grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes) -> bytes:
     content, deps = ctx.state.content, ctx.deps
     admission = content.admissions.get(server_id)
     if admission is None or admission.content.state is objects.AdmissionState.EXPELLED:
@@ -259,7 +263,7 @@ def _grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes
 # --- servers without a name -------------------------------------------------------------------------------------------
 
 
-async def accept(
+async def name_unnamed_server(
     ctx: context.RequestContext, caller: context.Caller, request: servers.Accept
 ) -> servers.Seat:
     """Assign a name to a server that joined without one. Raises `NotFoundError` for an unknown server id,
@@ -269,7 +273,7 @@ async def accept(
     name = names.ServerName(request.name)
     async with ctx.write_lock:
         ctx.require_writable()
-        admission = _by_id(ctx, request.server)
+        admission = _find_server_by_id_prefix(ctx, request.server)
         if admission.name == name:
             return _membership_view(admission)
         if not membership.is_unnamed(admission.name):
@@ -290,7 +294,7 @@ async def accept(
         return _membership_view(new[0])
 
 
-def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
+def _find_server_by_id_prefix(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     """Find a current server by its id or a unique prefix of its id. Raises `NotFoundError` if no server matches,
     and `ConflictError` if the prefix is ambiguous.
     """

@@ -26,7 +26,7 @@ async def renew(
     wanted = certificate_renewal.read(ctx.deps.cluster, body)
     async with ctx.write_lock:
         admission = _authenticate(ctx, wanted)
-        copies.check(ctx, caller, wanted.server_id)
+        copies.reject_cloned_server(ctx, caller, wanted.server_id)
         after = _updated_admission(admission, wanted)
         if after != admission:
             ctx.require_writable()

@@ -1,7 +1,7 @@
 """Revokes a server's identity. A revocation can never be undone.
 
-One transaction issues a new `trust` object that lists the server as revoked, and marks the server's membership
-record as `expelled`. Every parent closes the server's connections when the new `trust` object arrives.
+One transaction issues a new `sign_trust_bundle` object that lists the server as revoked, and marks the server's membership
+record as `expelled`. Every parent closes the server's connections when the new `sign_trust_bundle` object arrives.
 """
 
 import msgspec
@@ -43,21 +43,21 @@ def change(
     content = ctx.state.content
     body = content.trust.content
     revoked = (*(server_id for server_id in body.revoked if server_id != server), server)
-    signed: list[mirror.AnySigned] = [trust(ctx, msgspec.structs.replace(body, revoked=revoked))]
+    signed: list[mirror.AnySigned] = [sign_trust_bundle(ctx, msgspec.structs.replace(body, revoked=revoked))]
     admission = content.admissions.get(server)
     if admission is not None:
         last_ran = pending.last_version(ctx, server)
         expelled = msgspec.structs.replace(
             membership.mark_expelled(admission.content),
             last_ran=last_ran,
-            applications_ran=_applications_ran(ctx, server, last_ran),
+            applications_ran=_last_application_versions(ctx, server, last_ran),
         )
         signed += admissions.sign_all(ctx, membership.assign_serials(content, (expelled,)))
     new_state = msgspec.structs.replace(ctx.state, content=content.with_objects(tuple(signed)))
-    return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)
+    return context.Change(put_operations(signed), new_state, caller=caller, detail=detail, publish=True)
 
 
-def _applications_ran(
+def _last_application_versions(
     ctx: context.RequestContext, server: names.ServerId, oldest: names.Version | None
 ) -> dict[str, names.Version]:
     """Return the applications for which a server has last reported another revision than its oldest."""
@@ -73,8 +73,8 @@ def _applications_ran(
     }
 
 
-def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
-    """Sign `body` as the new `trust` object, with the next serial number. The `trust` object lists the trusted CAs,
+def sign_trust_bundle(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
+    """Sign `body` as the new `sign_trust_bundle` object, with the next serial number. The `sign_trust_bundle` object lists the trusted CAs,
     the signing keys and the revoked servers.
     """
     last = ctx.state.content.trust.content.serial
@@ -84,7 +84,7 @@ def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.Signed
     return mirror.SignedTrust(ctx.sign(objects.Kind.TRUST, numbered), numbered)
 
 
-def puts(signed: list[mirror.AnySigned]) -> tuple[commands.Operation, ...]:
+def put_operations(signed: list[mirror.AnySigned]) -> tuple[commands.Operation, ...]:
     """Return the writes that store these signed objects, each under the store key for its kind."""
     operations: list[commands.Operation] = []
     for record in signed:
@@ -96,5 +96,5 @@ def puts(signed: list[mirror.AnySigned]) -> tuple[commands.Operation, ...]:
             case mirror.SignedTarget():
                 operations.append(commands.put(keys.TARGET, record.raw))
             case mirror.SignedRecord():
-                operations.append(commands.put(keys.record(record.content.revision), record.raw))
+                operations.append(commands.put(keys.revision_record_key(record.content.revision), record.raw))
     return tuple(operations)

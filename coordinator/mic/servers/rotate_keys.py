@@ -44,7 +44,7 @@ class LaggingServer(msgspec.Struct, frozen=True):
     """Whether the server keeps an earlier revision, and therefore an old signing key, until it may restart."""
 
 
-class Progress(msgspec.Struct, frozen=True):
+class RotationProgress(msgspec.Struct, frozen=True):
     """The progress of the CA and signing key rotations that are not finished yet."""
 
     roots: int
@@ -109,13 +109,13 @@ async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: conte
         ctx.require_writable()
         body = ctx.state.content.trust.content
         if len(body.roots) >= AT_A_TIME:
-            raise errors.RefusedError(_too_many("CAs", len(body.roots)), hint=_EXPEL)
+            raise errors.RefusedError(_too_many_keys_message("CAs", len(body.roots)), hint=_EXPEL)
         after = ctx.deps.authority.with_new_ca(ctx.clock.wall())
         announced = msgspec.structs.replace(body, roots=(*body.roots, after.ca_pem))
-        await _announce(ctx, announced, after, publics, caller, "rotated the CA")
+        await _commit_new_trust_bundle(ctx, announced, after, publics, caller, "rotated the CA")
 
 
-async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
+async def rotate_signing_key(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
     """Create a new signing key, announce it to all servers, and use it to re-sign everything that the old key
     signed. Raises the same errors as `rotate_ca`.
     """
@@ -124,22 +124,22 @@ async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: con
         body = ctx.state.content.trust.content
         active = len(body.keys) - len(body.retired)
         if active >= AT_A_TIME or len(body.keys) >= signing.KEYS:
-            raise errors.RefusedError(_too_many("signing keys", active), hint=_EXPEL)
+            raise errors.RefusedError(_too_many_keys_message("signing keys", active), hint=_EXPEL)
         after = ctx.deps.authority.with_new_signer()
         endorsed = ctx.signer.endorse(after.signer().public)
         announced = msgspec.structs.replace(body, keys=(*body.keys, endorsed))
-        await _announce(ctx, announced, after, publics, caller, "rotated the signing key")
+        await _commit_new_trust_bundle(ctx, announced, after, publics, caller, "rotated the signing key")
     await sign_with_current_key(ctx)
 
 
 _EXPEL = "wait until all servers have adopted the previous rotation, or expel the servers that are lost; run `tiercast server rotation` to see which servers are behind"
 
 
-def _too_many(what: str, count: int) -> str:
+def _too_many_keys_message(what: str, count: int) -> str:
     return f"too many {what} are in use: {count} (limit {AT_A_TIME})"
 
 
-async def _announce(
+async def _commit_new_trust_bundle(
     ctx: context.RequestContext,
     body: signing.TrustBody,
     after: authority.Authority,
@@ -147,14 +147,16 @@ async def _announce(
     caller: context.Caller,
     detail: str,
 ) -> None:  # signed by the old key: servers that trust only that one must be able to verify this object
-    signed = revoke.trust(ctx, body)
+    signed = revoke.sign_trust_bundle(ctx, body)
     key_writes = tuple(
-        commands.put(state_keys.sealed(server), sealing.encrypt(public, after.encode(), server))
+        commands.put(
+            state_keys.encrypted_ca_keys_key(server), sealing.encrypt(public, after.encode(), server)
+        )
         for server, public in publics.items()
     )
     new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
     change = context.Change(
-        (*key_writes, *revoke.puts([signed])), new_state, caller=caller, detail=detail, publish=True
+        (*key_writes, *revoke.put_operations([signed])), new_state, caller=caller, detail=detail, publish=True
     )
     await ctx.commit(change)
     ctx.rekey(after)
@@ -185,7 +187,7 @@ async def sign_with_current_key(ctx: context.RequestContext) -> None:
             if not signed:
                 return
             new_state = msgspec.structs.replace(ctx.state, content=content.with_objects(tuple(signed)))
-            await ctx.commit(context.Change(revoke.puts(signed), new_state, publish=True))
+            await ctx.commit(context.Change(revoke.put_operations(signed), new_state, publish=True))
 
 
 def _sign_target_again(ctx: context.RequestContext, target: objects.Target) -> list[mirror.AnySigned]:
@@ -208,7 +210,9 @@ async def _sign_records_again(ctx: context.RequestContext) -> None:
         raws = [item.value for item in (await ctx.store.scan(state_keys.RECORDS)).items]
         stale = [ctx.state.records.get(_revision(raw)) for raw in raws if _has_old_signature(ctx, raw)]
         puts = tuple(
-            commands.put(state_keys.record(record.revision), ctx.sign(objects.Kind.RECORD, record))
+            commands.put(
+                state_keys.revision_record_key(record.revision), ctx.sign(objects.Kind.RECORD, record)
+            )
             for record in stale
             if record is not None
         )
@@ -227,7 +231,7 @@ def _has_old_signature(ctx: context.RequestContext, raw: bytes) -> bool:
 # --- retiring -----------------------------------------------------------------------------------------------------------
 
 
-def progress(ctx: context.RequestContext) -> Progress:
+def progress(ctx: context.RequestContext) -> RotationProgress:
     """Report the progress of key rotations: how many CAs and signing keys are trusted, and which servers have not
     adopted the newest ones.
     """
@@ -242,7 +246,7 @@ def progress(ctx: context.RequestContext) -> Progress:
     missing = [admission for admission in live if not _has_newest_keys(ctx, admission)]
     listed = tuple(_describe_waiting(ctx, admission) for admission in missing[:NAMED])
     newest = ctx.deps.authority.public_ca_pem.decode()
-    return Progress(len(body.roots), active, listed, len(missing), newest)
+    return RotationProgress(len(body.roots), active, listed, len(missing), newest)
 
 
 def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> LaggingServer:
@@ -290,9 +294,9 @@ async def retire(ctx: context.RequestContext) -> bool:
             return False
         body = ctx.state.content.trust.content
         new_trust = msgspec.structs.replace(body, roots=(ctx.deps.authority.ca_pem,), retired=retired)
-        signed = revoke.trust(ctx, new_trust)
+        signed = revoke.sign_trust_bundle(ctx, new_trust)
         new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
-        await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
+        await ctx.commit(context.Change(revoke.put_operations([signed]), new_state, publish=True))
     _LOG.info("old keys retired", roots=1, retired=len(retired))
     return True
 
@@ -311,7 +315,9 @@ async def restore_retirements(ctx: context.RequestContext, raw: bytes) -> None:
         return
     await sign_with_current_key(ctx)
     async with ctx.write_lock:
-        signed = revoke.trust(ctx, signing.with_retirements(ctx.state.content.trust.content, known))
+        signed = revoke.sign_trust_bundle(
+            ctx, signing.with_retirements(ctx.state.content.trust.content, known)
+        )
         new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
-        await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
+        await ctx.commit(context.Change(revoke.put_operations([signed]), new_state, publish=True))
     _LOG.info("old keys retired again after a recovery")

@@ -38,7 +38,7 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
     server = admission.server_id
     link = describe_connection(ctx, server)
     reason = "waiting for a name" if membership.is_unnamed(admission.name) else "not listed in the document"
-    parts = [_note(ctx, server), reason, link]
+    parts = [_server_warning(ctx, server), reason, link]
     return base.ServerView(
         server=admission.name,
         site="",
@@ -84,7 +84,7 @@ def ack(ctx: context.RequestContext, server: names.ServerId) -> messages.AckStat
     return ctx.servers.ack(server)
 
 
-def _note(ctx: context.RequestContext, server: names.ServerId) -> str:
+def _server_warning(ctx: context.RequestContext, server: names.ServerId) -> str:
     if server in ctx.convergence.facts and (own := ctx.convergence.warning(server)):
         return own
     return ctx.master.sightings.warning(server)

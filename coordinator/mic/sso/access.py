@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _PACE = rate_limit.RateLimit(limits.SSO_CALLS_BURST, limits.SSO_CALL_S)
 
 
-class _Calls:
+class _ProviderCallCounter:
     """Counts the calls to the identity provider that are in progress, and the recent calls for each client address."""
 
     def __init__(self) -> None:
@@ -34,13 +34,13 @@ class _Calls:
 
 
 @contextlib.asynccontextmanager
-async def provider(
+async def connect_to_provider(
     ctx: context.RequestContext, caller: context.Caller, settings: sso.Settings
 ) -> AsyncIterator["provider_client.Provider"]:
     """Connect to the identity provider for the duration of one request. Raises `TooManyAttemptsError` if there are too many
-    calls to the provider, or any error of `provider.discover`.
+    calls to the provider, or any error of `connect_to_provider.discover`.
     """
-    calls = ctx.component(_Calls)
+    calls = ctx.component(_ProviderCallCounter)
     if not calls.by_source.try_acquire(
         login_limits.source_key_of(caller.source), _PACE, ctx.clock.monotonic()
     ):
@@ -83,9 +83,9 @@ async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> 
             if secret.name in pinned
             else secret.version(secret.current)
         )
-        payload = None if version is None else await records.payload(ctx, version.pin)
+        payload = None if version is None else await records.read_decrypted_payload(ctx, version.pin)
     if payload is None:
-        raise missing_secret()
+        raise missing_secret_error()
     try:
         return decoding.document(secret_values.value_of(payload)).strip()
     except decoding.NotTextError:
@@ -95,7 +95,7 @@ async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> 
         ) from None
 
 
-def missing_secret() -> errors.NotFoundError:
+def missing_secret_error() -> errors.NotFoundError:
     """Return the error for a client secret that is not stored."""
     return errors.NotFoundError(
         "the client secret is missing: no secret is stored under the configured name",

@@ -29,7 +29,7 @@ def claim(claims: Mapping[str, object], name: str) -> object:
     return value
 
 
-def is_complete(claims: Mapping[str, object], settings: sso.Settings) -> bool:
+def has_required_claims(claims: Mapping[str, object], settings: sso.Settings) -> bool:
     """Return whether the claims contain the user's name and the user's groups. If the name is an email address, the
     claims must also say whether the address is verified.
     """

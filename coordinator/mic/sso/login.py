@@ -24,7 +24,9 @@ _ERROR_CODE = re.compile(r"[a-z_]{1,40}", re.ASCII)
 _SUBJECT_CHARACTERS = 100
 
 
-async def offer(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> api.Offer:
+async def get_login_offer(
+    ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
+) -> api.Offer:
     """Tell the login page whether to offer single sign-on. The provider is not contacted."""
     current = await sso.load(ctx.store)
     return api.Offer(enabled=False) if current is None else api.Offer(True, current.display_name)
@@ -33,7 +35,7 @@ async def offer(ctx: context.RequestContext, _caller: context.Caller, _request: 
 async def start(ctx: context.RequestContext, caller: context.Caller, request: api.Start) -> api.Started:
     """Start a single sign-on login, and return the address of the provider's login page. Raises `NotFoundError` if
     single sign-on is off, `UsageError` if the web UI's address is malformed, `RefusedError` if that address is not
-    configured, or any error of `access.provider`.
+    configured, or any error of `access.connect_to_provider`.
     """
     current, origin = await settings.require_settings(ctx), urls.origin(request.origin)
     if origin not in current.web_urls and not _COMMAND_LINE.fullmatch(origin):
@@ -43,7 +45,7 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: ap
             "`tiercast sso configure --web-url`",
         )
     random = ctx.deps.random
-    pending = tickets.Pending(
+    pending = tickets.PendingLogin(
         state=random.token(16),
         nonce=random.token(16),
         verifier=random.token(32),
@@ -51,8 +53,8 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: ap
         identity_source=current.identity_settings,
         expires=ctx.clock.wall() + limits.SSO_LOGIN_S,
     )
-    async with access.provider(ctx, caller, current) as provider:
-        url = provider.login_page(pending)
+    async with access.connect_to_provider(ctx, caller, current) as provider:
+        url = provider.login_page_url(pending)
     ticket = tickets.encrypt(ctx.deps.authority.secret_keys(), pending)
     return api.Started(url, pending.state, ticket, limits.SSO_LOGIN_S)
 
@@ -61,26 +63,33 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: a
     """Finish a single sign-on login, and issue a session token.
 
     Raises `UnauthenticatedError` if the login is invalid or has expired, `NotAllowedError` if none of the user's
-    groups is mapped to a role, and `NoSpaceError` if there are too many sessions. Errors of `access.provider` and
+    groups is mapped to a role, and `NoSpaceError` if there are too many sessions. Errors of `access.connect_to_provider` and
     of the commit are passed on.
     """
     ctx.require_writable()  # before the code is used up, so that the client can retry with the next coordinator
-    ttl_s = tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
+    ttl_s = tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     pending = tickets.decrypt(ctx.deps.authority.secret_keys(), request.ticket)
     if pending is None or ctx.clock.wall() >= pending.expires:
         raise errors.UnauthenticatedError(
             f"this login is unknown, or was started more than {limits.SSO_LOGIN_S / 60:.0f} minutes ago",
             hint="log in again",
         )
-    current = await _unchanged_settings(ctx, pending)
-    code, secret = _code(request.query, pending, current.issuer), await access.client_secret(ctx, current)
-    async with access.provider(ctx, caller, current) as provider:
+    current = await _require_unchanged_settings(ctx, pending)
+    code, secret = (
+        _extract_authorization_code(request.query, pending, current.issuer),
+        await access.client_secret(ctx, current),
+    )
+    async with access.connect_to_provider(ctx, caller, current) as provider:
         identity = await provider.identify(pending, code, secret, ctx.clock.wall())
     async with ctx.write_lock:
-        return await _issue(ctx, caller, await _unchanged_settings(ctx, pending), identity, ttl_s)
+        return await _issue_session(
+            ctx, caller, await _require_unchanged_settings(ctx, pending), identity, ttl_s
+        )
 
 
-async def _unchanged_settings(ctx: context.RequestContext, pending: tickets.Pending) -> sso.Settings:
+async def _require_unchanged_settings(
+    ctx: context.RequestContext, pending: tickets.PendingLogin
+) -> sso.Settings:
     current = await settings.require_settings(ctx)
     if current.identity_settings != pending.identity_source:
         raise errors.UnauthenticatedError(
@@ -89,7 +98,7 @@ async def _unchanged_settings(ctx: context.RequestContext, pending: tickets.Pend
     return current
 
 
-def _code(query: str, pending: tickets.Pending, issuer: str) -> str:
+def _extract_authorization_code(query: str, pending: tickets.PendingLogin, issuer: str) -> str:
     """Return the authorization code in the provider's redirect. Raises `UnauthenticatedError` if the redirect has
     no valid code.
     """
@@ -113,7 +122,7 @@ def _code(query: str, pending: tickets.Pending, issuer: str) -> str:
     return values["code"]
 
 
-async def _issue(
+async def _issue_session(
     ctx: context.RequestContext,
     caller: context.Caller,
     current: sso.Settings,
@@ -123,7 +132,7 @@ async def _issue(
     """Store a session with the rights of the user's groups. The caller must hold the write lock."""
     grant = current.grant(identity.groups)
     if grant is None:
-        raise _no_role(identity, current)
+        raise _no_role_error(identity, current)
     groups = tuple(sorted(current.groups.keys() & set(identity.groups)))
     user = accounts.PersonRecord(ctx.master_domain, identity.name, grant.rank, sites=grant.sites)
     wanted = tokens.TokenOptions(
@@ -132,14 +141,14 @@ async def _issue(
     caller = msgspec.structs.replace(caller, name=identity.name)
     record, token, operations = await tokens.build_token(ctx, caller, wanted)
     detail = (
-        f"logged in as {grant.rank.label}{site_limits.suffix(grant.sites)} with token {record.id} "
+        f"logged in as {grant.rank.label}{site_limits.format_suffix(grant.sites)} with token {record.id} "
         f"(subject {identity.subject[:_SUBJECT_CHARACTERS]!r}, groups: {wording.listing(groups)})"
     )
     await keeping.commit(ctx, caller, operations, detail)
     return tokens.issued_response(record, token)
 
 
-def _no_role(identity: identities.Identity, current: sso.Settings) -> authentication.DeniedError:
+def _no_role_error(identity: identities.Identity, current: sso.Settings) -> authentication.DeniedError:
     if not identity.groups:
         return authentication.DeniedError(
             identity.name,

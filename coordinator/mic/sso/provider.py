@@ -1,7 +1,7 @@
 """Talks to the identity provider: discovery, the exchange of an authorization code, keys and user information.
 
 Nothing that the provider sends is cached, so a rotated key is used and a withdrawn key is rejected from the next
-login on. Errors never quote the provider's free text, which could repeat the client secret. Only `access.provider`
+login on. Errors never quote the provider's free text, which could repeat the client secret. Only `access.connect_to_provider`
 imports this module, so a coordinator that does not use single sign-on never loads its libraries.
 """
 
@@ -32,16 +32,16 @@ class _Metadata(msgspec.Struct, frozen=True):
     token_endpoint_auth_methods_supported: tuple[str, ...] | None = None
 
 
-class _Keys(msgspec.Struct, frozen=True):
+class _KeySetResponse(msgspec.Struct, frozen=True):
     keys: tuple[dict[str, Any], ...]
 
 
-class _Tokens(msgspec.Struct, frozen=True):
+class _TokenResponse(msgspec.Struct, frozen=True):
     id_token: str
     access_token: str = ""
 
 
-class _Failure(msgspec.Struct, frozen=True):
+class _ErrorResponse(msgspec.Struct, frozen=True):
     error: str
 
 
@@ -52,7 +52,7 @@ class Provider:
         self._settings = settings
         self._metadata = metadata
 
-    def login_page(self, pending: tickets.Pending) -> str:
+    def login_page_url(self, pending: tickets.PendingLogin) -> str:
         """Return the address at which the user logs in."""
         challenge = base64.urlsafe_b64encode(hashlib.sha256(pending.verifier.encode()).digest())
         query = {
@@ -73,7 +73,7 @@ class Provider:
         id_tokens.signing_keys(await self._published_keys())
 
     async def identify(
-        self, pending: tickets.Pending, code: str, secret: str, wall: float
+        self, pending: tickets.PendingLogin, code: str, secret: str, wall: float
     ) -> identities.Identity:
         """Exchange an authorization code for an ID token, and return the user whom the token identifies. Raises
         `UnauthenticatedError` if the code or the token is rejected, `ProtocolError` if the provider's response is
@@ -82,17 +82,17 @@ class Provider:
         tokens = await self._exchange(pending, code, secret)
         keys = id_tokens.signing_keys(await self._published_keys())
         claims = id_tokens.verify(tokens.id_token, keys, self._settings, pending.nonce, wall)
-        if not identities.is_complete(claims, self._settings):
+        if not identities.has_required_claims(claims, self._settings):
             known = {name: value for name, value in claims.items() if value is not None}
             claims = {**await self._user_information(tokens.access_token, claims["sub"]), **known}
         return identities.identity(claims, self._settings)
 
     async def _published_keys(self) -> tuple[dict[str, Any], ...]:
         return _decode(
-            await transport.request(self._metadata.jwks_uri, self._settings), _Keys, "signing keys"
+            await transport.request(self._metadata.jwks_uri, self._settings), _KeySetResponse, "signing keys"
         ).keys
 
-    async def _exchange(self, pending: tickets.Pending, code: str, secret: str) -> _Tokens:
+    async def _exchange(self, pending: tickets.PendingLogin, code: str, secret: str) -> _TokenResponse:
         client_id, methods = self._settings.client_id, self._metadata.token_endpoint_auth_methods_supported
         headers = {}
         form = {
@@ -111,7 +111,7 @@ class Provider:
         response = await transport.request(self._metadata.token_endpoint, self._settings, headers, form)
         if response.status in {400, 401, 403}:
             raise _token_error(response)
-        return _decode(response, _Tokens, "ID token")
+        return _decode(response, _TokenResponse, "ID token")
 
     async def _user_information(self, access_token: str, subject: str) -> dict[str, Any]:
         """Return the claims that some providers offer only at their UserInfo endpoint."""
@@ -171,7 +171,7 @@ def _token_error(response: transport.Response) -> errors.UnauthenticatedError:
     """Explain an error response of the token endpoint (RFC 6749, section 5.2)."""
     code = ""
     with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        code = msgspec.json.decode(response.body, type=_Failure).error
+        code = msgspec.json.decode(response.body, type=_ErrorResponse).error
     if code == "invalid_grant":
         return errors.UnauthenticatedError(
             "the identity provider rejected the authorization code, which may have expired or been used already",

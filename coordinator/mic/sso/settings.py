@@ -58,7 +58,7 @@ async def configure(
 
     Raises `UsageError` for an invalid setting, `NotAllowedError` if the caller may not change the settings,
     `NotFoundError` if the client secret is not stored, `ConflictError` after a concurrent change, or any error of
-    `access.provider`.
+    `access.connect_to_provider`.
     """
     keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     ctx.require_writable()
@@ -67,12 +67,12 @@ async def configure(
     after = _validate(msgspec.structs.replace(before or sso.Settings(), **changes))
     if after.secret_name:
         if not re.fullmatch(role.SECRET_NAME, after.secret_name):
-            raise access.missing_secret()
+            raise access.missing_secret_error()
         await access.client_secret(ctx, after)
-        secret_access.check(
+        secret_access.check_may_change_secret(
             caller, after.secret_name
         )  # the secret is sent to the issuer that the caller names
-    async with access.provider(ctx, caller, after) as provider:
+    async with access.connect_to_provider(ctx, caller, after) as provider:
         await provider.check_keys()
     detail = f"single sign-on uses {after.issuer} with the client ID {after.client_id}"
     if after.secret_name:
@@ -86,7 +86,7 @@ async def configure(
             return people.Done(detail, unchanged=True)
         same_users = before is None or before.identity_settings == after.identity_settings
         ended = () if same_users else await accounts.sso_sessions(ctx.store)
-        return await _commit(ctx, caller, [_put(after)], ended, detail)
+        return await _commit_and_end_sessions(ctx, caller, [_put(after)], ended, detail)
 
 
 def _validate(new: sso.Settings) -> sso.Settings:
@@ -111,7 +111,7 @@ def _validate(new: sso.Settings) -> sso.Settings:
             raise errors.UsageError(
                 f"invalid OpenID Connect scope {scope[:80]!r}", hint="give each scope its own --oidc-scope"
             )
-    tokens.ttl(new.session_ttl_s, limits.LOGIN_TTL_MAX_S, "--session-ttl 12h")
+    tokens.validate_ttl(new.session_ttl_s, limits.LOGIN_TTL_MAX_S, "--session-ttl 12h")
     return msgspec.structs.replace(new, web_urls=tuple(dict.fromkeys(map(urls.origin, new.web_urls))))
 
 
@@ -132,7 +132,9 @@ async def disable(ctx: context.RequestContext, caller: context.Caller, _request:
         if await sso.load(ctx.store) is None:
             return people.Done("single sign-on is already off", unchanged=True)
         ended = await accounts.sso_sessions(ctx.store)
-        return await _commit(ctx, caller, [commands.delete(sso.SETTINGS)], ended, "turned single sign-on off")
+        return await _commit_and_end_sessions(
+            ctx, caller, [commands.delete(sso.SETTINGS)], ended, "turned single sign-on off"
+        )
 
 
 async def map_group(
@@ -156,7 +158,9 @@ async def map_group(
             "administrators cannot be limited to sites",
             hint="use the role operator, or omit --site and --label",
         )
-    detail = f"members of {request.group} have the role {grant.rank.label}{site_limits.suffix(grant.sites)}"
+    detail = (
+        f"members of {request.group} have the role {grant.rank.label}{site_limits.format_suffix(grant.sites)}"
+    )
     if grant.scopes:
         detail += f", with the scopes {', '.join(map(str, grant.scopes))}"
     async with ctx.write_lock:
@@ -170,7 +174,9 @@ async def map_group(
                 f"too many mapped groups: {len(groups):,} (limit {limits.SSO_GROUPS:,})",
                 hint="remove a mapping with `tiercast sso unmap GROUP`",
             )
-        return await _remap(ctx, caller, msgspec.structs.replace(current, groups=groups), detail)
+        return await _store_group_mappings(
+            ctx, caller, msgspec.structs.replace(current, groups=groups), detail
+        )
 
 
 async def unmap_group(
@@ -190,10 +196,10 @@ async def unmap_group(
             raise errors.NotFoundError(f"the group {unknown!r} is not mapped", hint=hint)
         groups = {group: grant for group, grant in current.groups.items() if group != request.group}
         after = msgspec.structs.replace(current, groups=groups)
-        return await _remap(ctx, caller, after, f"removed the mapping of {request.group}")
+        return await _store_group_mappings(ctx, caller, after, f"removed the mapping of {request.group}")
 
 
-async def _remap(
+async def _store_group_mappings(
     ctx: context.RequestContext, caller: context.Caller, after: sso.Settings, detail: str
 ) -> people.Done:
     """Store new group mappings, and update each single sign-on session to the rights that its groups now grant. A
@@ -205,12 +211,12 @@ async def _remap(
         if grant is None:
             ended.append(session)
         elif grant != sso.Grant(session.rank, session.sites, session.scopes):
-            operations += keeping.puts(
+            operations += keeping.put_operations(
                 msgspec.structs.replace(
                     session, rank=grant.rank, cap=grant.rank, sites=grant.sites, scopes=grant.scopes
                 )
             )
-    return await _commit(ctx, caller, operations, tuple(ended), detail)
+    return await _commit_and_end_sessions(ctx, caller, operations, tuple(ended), detail)
 
 
 async def revoke(ctx: context.RequestContext, caller: context.Caller, request: api.Revoke) -> people.Done:
@@ -234,14 +240,14 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: a
             )
         keeping.check_token_scopes(caller, *(session.rank for session in ended))
         user = "all single sign-on users" if request.everyone else ended[0].name
-        return await _commit(ctx, caller, [], ended, f"logged out {user}")
+        return await _commit_and_end_sessions(ctx, caller, [], ended, f"logged out {user}")
 
 
 def _put(new: sso.Settings) -> commands.Operation:
     return commands.put(sso.SETTINGS, msgspec.msgpack.encode(new))
 
 
-async def _commit(
+async def _commit_and_end_sessions(
     ctx: context.RequestContext,
     caller: context.Caller,
     operations: list[commands.Operation],
@@ -252,5 +258,5 @@ async def _commit(
     wall = ctx.clock.wall()
     if active := sum(not session.is_expired(wall) for session in ended):
         detail += f"; ended {wording.count(active, 'session')}"
-    await keeping.commit(ctx, caller, operations + keeping.deletes(ended), detail)
+    await keeping.commit(ctx, caller, operations + keeping.delete_operations(ended), detail)
     return people.Done(detail)

@@ -17,7 +17,7 @@ from coordinator.trust import secret_values
 _PURPOSE = "tiercast/1 single sign-on ticket"
 
 
-class Pending(msgspec.Struct, frozen=True):
+class PendingLogin(msgspec.Struct, frozen=True):
     """A login that has started and waits for the provider's redirect."""
 
     state: str
@@ -35,7 +35,7 @@ class Pending(msgspec.Struct, frozen=True):
         return "Pending()"
 
 
-def encrypt(keys: Sequence[bytes], pending: Pending) -> str:
+def encrypt(keys: Sequence[bytes], pending: PendingLogin) -> str:
     """Encrypt the state of an unfinished login into a ticket for the client. `keys` are the coordinator's keys for
     secrets, newest first.
     """
@@ -43,12 +43,12 @@ def encrypt(keys: Sequence[bytes], pending: Pending) -> str:
     return base64.urlsafe_b64encode(data).decode()
 
 
-def decrypt(keys: Sequence[bytes], ticket: str) -> Pending | None:
+def decrypt(keys: Sequence[bytes], ticket: str) -> PendingLogin | None:
     """Decrypt a ticket into the state of an unfinished login. Return None if this system did not issue the ticket."""
     for key in keys:
         with contextlib.suppress(errors.DamagedError, ValueError, msgspec.DecodeError):
             data = secret_values.decrypt(_derive_key(key), base64.urlsafe_b64decode(ticket), _PURPOSE)
-            return msgspec.msgpack.decode(data, type=Pending)
+            return msgspec.msgpack.decode(data, type=PendingLogin)
     return None
 
 

@@ -35,11 +35,11 @@ async def request(
     if body is not None:
         headers["Content-Type"] = "application/x-www-form-urlencoded"
     is_local = urllib.parse.urlsplit(url).scheme == "http"  # see `urls.is_secure`
-    route = https.Route(settings.ca_pem, "" if is_local else settings.proxy)
+    route = https.ConnectionOptions(settings.ca_pem, "" if is_local else settings.proxy)
     origin = f"{url} (through the proxy {route.proxy})" if route.proxy else url
     try:
         response = await https.request(url, route, headers, body, RESPONSE_BYTES + 1)
-    except connections.FailedError as failure:
+    except connections.ServiceRequestError as failure:
         raise _error(origin, failure) from None
     if response.status >= 500 or response.status == 429:
         raise unavailable_error(url, f"the provider responded with HTTP status {response.status}")
@@ -48,14 +48,14 @@ async def request(
     return Response(origin, response.status, response.body)
 
 
-def _error(url: str, failure: connections.FailedError) -> errors.TiercastError:
+def _error(url: str, failure: connections.ServiceRequestError) -> errors.TiercastError:
     match failure:
         case connections.InvalidCaError():
             return errors.UsageError(
                 "the identity provider's CA is not a valid certificate",
                 hint="use a PEM file, which begins with -----BEGIN CERTIFICATE-----",
             )
-        case connections.UntrustedError():
+        case connections.UntrustedCertificateError():
             return errors.ProtocolError(
                 f"the certificate of the identity provider at {url} is not trusted: {failure.cause}",
                 hint="if the provider uses a private CA, give it to `tiercast sso configure` with --ca FILE",

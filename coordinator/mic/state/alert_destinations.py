@@ -40,7 +40,7 @@ def describe(receiver: receivers.Receiver) -> Destination | None:
     return Destination(url, receiver.secret, is_api, receiver.ca, receiver.proxy, receiver.web_url)
 
 
-async def load_secret_users(store: port.Store) -> dict[str, str]:
+async def load_receivers_by_secret(store: port.Store) -> dict[str, str]:
     """Return the secrets that hold the URL of a destination, each with the name of one receiver."""
     return {
         secret: item.key.removeprefix(PREFIX).decode()

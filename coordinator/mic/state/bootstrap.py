@@ -35,7 +35,7 @@ class Seed(msgspec.Struct, frozen=True, array_like=True):
     token: accounts.TokenRecord
 
 
-class _File(msgspec.Struct, frozen=True, array_like=True):
+class _SeedFile(msgspec.Struct, frozen=True, array_like=True):
     format: int
     seed: Seed
 
@@ -51,7 +51,7 @@ class FirstServer(msgspec.Struct, frozen=True):
     """
 
 
-def first_objects(
+def create_signed_seed(
     authority: authority.Authority,
     server: FirstServer,
     document: model.Document,
@@ -100,7 +100,7 @@ def coordinator_addresses(
     )
 
 
-def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
+def verify_seed(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
     """Verify the initial configuration (the seed) and return its content. Raises `SignatureError` if a signature
     or the document's digest is wrong.
     """
@@ -117,7 +117,7 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
 
 def encode(seed: Seed) -> bytes:
     """Encode the initial configuration (the seed) as the content of a single file."""
-    return msgspec.msgpack.encode(_File(_FORMAT, seed))
+    return msgspec.msgpack.encode(_SeedFile(_FORMAT, seed))
 
 
 def decode(data: bytes) -> Seed:
@@ -126,7 +126,7 @@ def decode(data: bytes) -> Seed:
     """
     format_number.check(FILE, format_number.read(data), _FORMAT)
     try:
-        file = msgspec.msgpack.decode(data, type=_File)
+        file = msgspec.msgpack.decode(data, type=_SeedFile)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.DamagedError(
             f"the initial configuration from `server init` cannot be read: {redaction.reason(error)}"

@@ -12,7 +12,7 @@ from coordinator.support import redaction, zstd
 _LEVEL = 1  # an apply waits for the compression
 
 
-def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
+def chunk_write_operations(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
     """Compress the data, and return the writes that store it in chunks under `prefix`. There is always at least one
     chunk.
     """

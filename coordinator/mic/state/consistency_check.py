@@ -71,7 +71,7 @@ def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> CheckRe
     ]
     version = _check_target(signed, problems) if by_key else names.NO_VERSION
     for start in _TEXTS:
-        for prefix, group in _groups(items, start):
+        for prefix, group in _keys_by_parent_path(items, start):
             _call_or_report(prefix, problems, lambda group=group: chunks.join(group))  # type: ignore[misc]
     _check_values(items, problems)
     return CheckResult(len(items), len(signed), len(digests), version, tuple(problems))
@@ -109,7 +109,7 @@ def _verify(item: port.KeyValue, keyring: signing.Keyring) -> mirror.AnySigned:
             kind, place = "the target record", state_keys.TARGET
         case mirror.SignedRecord():
             kind = f"the record of revision {signed.content.revision}"
-            place = state_keys.record(signed.content.revision)
+            place = state_keys.revision_record_key(signed.content.revision)
         case mirror.SignedAdmission():
             kind = f"the membership record of server {signed.content.name}"
             place = state_keys.admission(signed.content.server_id)
@@ -154,7 +154,7 @@ def _check_target(signed: Iterable[mirror.AnySigned], problems: list[str]) -> na
 def _check_documents(items: Sequence[port.KeyValue], problems: list[str]) -> frozenset[str]:
     """Return the digests of the stored documents whose content matches the digest in their key."""
     good = []
-    for prefix, group in _groups(items, BODIES):
+    for prefix, group in _keys_by_parent_path(items, BODIES):
         digest = prefix.removeprefix(BODIES).rstrip(b"/").decode(errors="replace")
         body = _call_or_report(prefix, problems, lambda group=group: chunks.join(group))  # type: ignore[misc]
         if body is None:
@@ -168,7 +168,7 @@ def _check_documents(items: Sequence[port.KeyValue], problems: list[str]) -> fro
     return frozenset(good)
 
 
-def _groups(
+def _keys_by_parent_path(
     items: Sequence[port.KeyValue], start: bytes
 ) -> Iterable[tuple[bytes, tuple[port.KeyValue, ...]]]:
     """Return the keys with the prefix `start`, grouped by their parent path."""

@@ -70,7 +70,7 @@ class Journal:
         """
         before, self._last = self._last, now
         if before is not None:
-            for event in _differences(before, now, reasons):
+            for event in _events_between_snapshots(before, now, reasons):
                 self.add(event)
 
     def add(self, event: views.Event) -> None:
@@ -101,14 +101,14 @@ class JournalState:
         """The monotonic time of the last observation, in seconds."""
 
 
-def _differences(
+def _events_between_snapshots(
     before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, str]
 ) -> Iterator[views.Event]:
     if now.version != before.version:
         yield views.Event(
             "", "revision", now.wall, now.version, rollout=now.rollout, author=now.author, message=now.message
         )
-    yield from _servers(before, now, reasons)
+    yield from _server_events(before, now, reasons)
     if (now.rollout, now.state, now.numbers) != (before.rollout, before.state, before.numbers):
         ready, reachable, targeted = now.numbers
         previous_state = before.state if before.rollout == now.rollout else ""
@@ -118,14 +118,16 @@ def _differences(
         )  # fmt: skip
 
 
-def _servers(before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, str]) -> Iterator[views.Event]:
+def _server_events(
+    before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, str]
+) -> Iterator[views.Event]:
     moved = [
         server
         for server in now.servers.keys() | before.servers.keys()
         if now.servers.get(server) != before.servers.get(server)
     ]
     if len(moved) > SERVERS_AT_ONCE:
-        yield from _sites(before, now, moved)
+        yield from _site_summary_events(before, now, moved)
         return
     for server in sorted(moved):
         old, new = before.servers.get(server), now.servers.get(server)
@@ -139,7 +141,9 @@ def _servers(before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, s
         )  # fmt: skip
 
 
-def _sites(before: Snapshot, now: Snapshot, moved: list[names.ServerId]) -> Iterator[views.Event]:
+def _site_summary_events(
+    before: Snapshot, now: Snapshot, moved: list[names.ServerId]
+) -> Iterator[views.Event]:
     """Yield one event for each affected site, with the number of its servers in each state. These events replace
     the per-server events if too many servers have changed.
     """

@@ -48,7 +48,7 @@ class FailoverState(msgspec.Struct):
             key=group_states.sort_key,
         )
 
-    def dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:
+    def coordinator_dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:
         """Return the standby groups that depend on the coordinator, each with the reason. The active instance of
         such a group stops if the coordinator becomes unreachable.
 

@@ -34,7 +34,7 @@ class Mark(msgspec.Struct, frozen=True, array_like=True):
 
 
 @runtime_checkable
-class Staging(Protocol):
+class StagingDisk(Protocol):
     """A disk that can replace a file in two steps: first write the new content to a staging file, and later swap
     that file in.
     """
@@ -88,7 +88,7 @@ class HighWater:
         """Replace the high-water mark file with the staging file. Return False if the staging file is missing, for
         example because a cleanup job for temporary files has removed it.
         """
-        assert isinstance(self._disk, Staging)
+        assert isinstance(self._disk, StagingDisk)
         try:
             self._disk.swap(NAME)
         except FileNotFoundError:
@@ -103,7 +103,7 @@ class HighWater:
         read-only since the file was written.
         """
         mark = self._merge_with_current(mark)
-        if mark == self.mark or not isinstance(self._disk, Staging):
+        if mark == self.mark or not isinstance(self._disk, StagingDisk):
             return True
         return mark == self._staged and self._disk.is_staged(NAME)
 
@@ -117,7 +117,7 @@ class HighWater:
             if self.is_prepared(mark):
                 return
             mark, self._staged = self._merge_with_current(mark), None
-            assert isinstance(self._disk, Staging)
+            assert isinstance(self._disk, StagingDisk)
             try:
                 self._disk.stage(NAME, msgspec.json.encode(mark))
             except OSError as problem:

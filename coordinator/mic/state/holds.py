@@ -17,15 +17,15 @@ from coordinator.propagation.protocol import objects
 MAINTENANCE, FREEZE = "maintenance", "freeze"
 
 
-def in_force(held: Iterable[records.Hold], wall: float, kind: str = "") -> tuple[records.Hold, ...]:
+def unexpired_holds(held: Iterable[records.Hold], wall: float, kind: str = "") -> tuple[records.Hold, ...]:
     """Return the maintenance periods and freezes that have not expired."""
     return tuple(one for one in held if one.until > wall and kind in {"", one.kind})
 
 
-def for_target(held: Iterable[records.Hold], wall: float) -> tuple[objects.Freeze, ...]:
+def freezes_for_target(held: Iterable[records.Hold], wall: float) -> tuple[objects.Freeze, ...]:
     """Return the freezes in force in the form for a signed target, with one entry for the sites that thaw together."""
     by_end: dict[tuple[float, bool], list[names.SiteName]] = {}
-    for one in in_force(held, wall, FREEZE):
+    for one in unexpired_holds(held, wall, FREEZE):
         by_end.setdefault((one.until, bool(one.site)), []).append(names.SiteName(one.site))
     return tuple(
         objects.Freeze(end, tuple(sorted(filter(None, sites)))) for (end, _), sites in sorted(by_end.items())
@@ -51,7 +51,7 @@ def servers_in_maintenance(
     held: Iterable[records.Hold], asked: Mapping[names.ServerId, convergence.TargetServer], wall: float
 ) -> frozenset[names.ServerId]:
     """Return the servers that are in maintenance, either individually or through their site."""
-    current = in_force(held, wall, MAINTENANCE)
+    current = unexpired_holds(held, wall, MAINTENANCE)
     if not current:
         return frozenset()
     servers, sites = {one.server for one in current}, {one.site for one in current if not one.server}
@@ -64,7 +64,7 @@ def maintenance_of(
     """Return the maintenance period that covers a server. If both the server and its site are in maintenance,
     return the server's period.
     """
-    current = in_force(held, wall, MAINTENANCE)
+    current = unexpired_holds(held, wall, MAINTENANCE)
     own = (one for one in current if one.server == item.name)
     return next(own, next((one for one in current if not one.server and one.site == item.site), None))
 

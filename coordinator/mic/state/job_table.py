@@ -44,7 +44,7 @@ class QueuedRequest(msgspec.Struct, frozen=True):
 Jobs = Mapping[str, job_messages.Status]
 
 
-class Table:
+class JobReportTable:
     """Holds the servers' latest job reports and the queued runs in the coordinator's memory."""
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ class Table:
         if server in self._due:
             self._due[server] = (now + RUNNING_POLL_S[0], self._due[server][1])
 
-    def request_for(self, server: names.ServerName) -> job_messages.ReportRequest:
+    def next_report_request(self, server: names.ServerName) -> job_messages.ReportRequest:
         """Return the request for a server's next report, which omits the runs that are known."""
         jobs = self.reports.get(server, {}) if server in self._complete else {}
         return job_messages.ReportRequest(
@@ -119,7 +119,7 @@ class Table:
 
     def record_report(self, server: names.ServerName, report: job_messages.Report, now: float) -> None:
         """Record a server's job report, queue the events that it causes, and schedule the server's next poll."""
-        before, known = self.reports.get(server, {}), self.request_for(server).known
+        before, known = self.reports.get(server, {}), self.next_report_request(server).known
         self._complete.add(server)
         for role, status in report.jobs.items():
             self.pending_events += (
@@ -128,15 +128,17 @@ class Table:
             if status.last_finished is not None and status.last_finished.id != known.get(role):
                 runs = job_history.from_report(server, status, report.last_lines.get(role, {}))
                 self.new_runs[role] = job_history.merge_runs(self.new_runs.get(role, ()), runs)
-        jobs = {role: _brief(status, before.get(role)) for role, status in report.jobs.items()}
+        jobs = {role: _trim_to_latest_runs(status, before.get(role)) for role, status in report.jobs.items()}
         if jobs != before:
             self.reports[server] = jobs
             self.unsaved.add(server)
-        pause_s = min([IDLE_POLL_S, *(_pause_s(status, report.now) for status in jobs.values())])
+        pause_s = min([IDLE_POLL_S, *(_poll_delay_s(status, report.now) for status in jobs.values())])
         self._due[server] = (now + pause_s, self._due.get(server, (now, None))[1])
 
 
-def _brief(status: job_messages.Status, before: job_messages.Status | None) -> job_messages.Status:
+def _trim_to_latest_runs(
+    status: job_messages.Status, before: job_messages.Status | None
+) -> job_messages.Status:
     """Return a job's status, reduced to only the last finished run and the current run. A replaced server does not
     know the job's last success, so that time is taken from the earlier status.
     """
@@ -146,7 +148,7 @@ def _brief(status: job_messages.Status, before: job_messages.Status | None) -> j
     return msgspec.structs.replace(status, runs=tuple(run for run in status.runs[-2:] if run in latest_runs))
 
 
-def _pause_s(status: job_messages.Status, server_now: float) -> float:
+def _poll_delay_s(status: job_messages.Status, server_now: float) -> float:
     """Return the seconds to wait before a job is polled again. The wait depends on the age of the job's current
     run, or else on the time of its next scheduled run.
     """
@@ -164,7 +166,7 @@ def _runs_needing_event(
     finished = [run for run in after.runs if run.result != job_messages.RUNNING]
     ids = [run.id for run in finished]
     for run in finished[ids.index(previous.id) + 1 if previous and previous.id in ids else 0 :]:
-        if _outcome(run) != _outcome(previous) or (
+        if _failure_result(run) != _failure_result(previous) or (
             previous is not None
             and run.result in job_messages.FAILURES
             and run.started // REPEATED_FAILURE_S != previous.started // REPEATED_FAILURE_S
@@ -173,7 +175,7 @@ def _runs_needing_event(
         previous = run
 
 
-def _outcome(run: job_messages.Run | None) -> str:
+def _failure_result(run: job_messages.Run | None) -> str:
     return run.result if run is not None and run.result in job_messages.FAILURES else ""
 
 

@@ -122,8 +122,8 @@ class Log:
                     now.wall, "revision", now.version, author=now.author, message=now.message, changed=changed
                 )
             )
-        new_events += self._of_servers(now, reasons)
-        if now.state and now.state != _RUNNING and not self._has_recorded_end(now):
+        new_events += self._server_events(now, reasons)
+        if now.state and now.state != _RUNNING and not self._has_recorded_rollout_end(now):
             summary = wording.servers_ready(*now.numbers)
             before = self._rollout[1] if self._rollout[0] == now.version else ""
             new_events.append(
@@ -131,14 +131,14 @@ class Log:
             )
         return tuple(new_events)
 
-    def _has_recorded_end(self, now: event_log.Snapshot) -> bool:
+    def _has_recorded_rollout_end(self, now: event_log.Snapshot) -> bool:
         """Return whether the event log already records the end of the rollout. Once a rollout has converged,
         later changes are logged only as events of individual servers.
         """
         version, state = self._rollout
         return version == now.version and state in {now.state, _WELL}
 
-    def _of_servers(
+    def _server_events(
         self, now: event_log.Snapshot, reasons: Mapping[names.ServerId, str]
     ) -> Iterator[records.Event]:
         moved = {
@@ -147,7 +147,7 @@ class Log:
             if one.sync in _SETTLED and one.sync != self._servers.get(one.name, _WELL)
         }
         if len(moved) > event_log.SERVERS_AT_ONCE:
-            yield from self._of_sites(now, moved)
+            yield from self._site_summary_events(now, moved)
             return
         for server, one in sorted(moved.items(), key=lambda pair: pair[1].name):
             before = self._servers.get(one.name, "")
@@ -155,7 +155,7 @@ class Log:
                 now.wall, "server", now.version, one.site, one.name, before, one.sync, reasons.get(server, "")
             )
 
-    def _of_sites(
+    def _site_summary_events(
         self, now: event_log.Snapshot, moved: Mapping[names.ServerId, event_log.Server]
     ) -> Iterator[records.Event]:
         """Yield one summary event per site, for use when many servers change their state simultaneously. The log
@@ -176,8 +176,11 @@ def writes(log: Log, happened: tuple[records.Event, ...]) -> tuple[commands.Oper
     """
     if not happened:
         return ()
-    written = commands.put(keys.events(log.next), msgspec.msgpack.encode(happened))
-    return (written, *(commands.delete(keys.events(first)) for first in log.expired_batches(len(happened))))
+    written = commands.put(keys.event_batch_key(log.next), msgspec.msgpack.encode(happened))
+    return (
+        written,
+        *(commands.delete(keys.event_batch_key(first)) for first in log.expired_batches(len(happened))),
+    )
 
 
 class Cache:

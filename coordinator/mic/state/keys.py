@@ -72,11 +72,11 @@ NOWHERE = "-"
 """The site name that is used for servers without a site."""
 
 
-def record(revision: int) -> bytes:
+def revision_record_key(revision: int) -> bytes:
     return RECORDS + _number(revision)
 
 
-def body(digest: str) -> bytes:
+def document_body_prefix(digest: str) -> bytes:
     """Return the key prefix for the chunks of the document with this digest."""
     return b"/config/bodies/" + digest.encode() + b"/"
 
@@ -89,7 +89,7 @@ def rollout(rollout_id: names.RolloutId) -> bytes:
     return ROLLOUTS + rollout_id.encode()
 
 
-def seen(site: str) -> bytes:
+def last_seen_key(site: str) -> bytes:
     return SEEN + (site or NOWHERE).encode()
 
 
@@ -103,12 +103,12 @@ def document(revision: int) -> bytes:
     return b"/private/documents/" + _number(revision) + b"/"
 
 
-def events(number: int) -> bytes:
+def event_batch_key(number: int) -> bytes:
     """Return the key of the event batch that starts with this number."""
     return EVENTS + _number(number)
 
 
-def changes(revision: int) -> bytes:
+def change_summary_prefix(revision: int) -> bytes:
     """Return the key prefix for the chunks of a revision's change summary."""
     return CHANGES + _number(revision) + b"/"
 
@@ -148,7 +148,7 @@ def draft_body(draft_id: str) -> bytes:
 
 
 def migration_document(kind: str, digest: str) -> bytes:
-    """Return the key prefix under which a migration stores the chunks of a document. `kind` is `body` for the
+    """Return the key prefix under which a migration stores the chunks of a document. `kind` is `document_body_prefix` for the
     document itself, and `text` for its uploaded files.
     """
     return MIGRATION_DOCUMENTS + f"{kind}-{digest}/".encode()
@@ -165,7 +165,7 @@ def public_key(server: names.ServerId) -> bytes:
     return b"/private/public-keys/" + server.encode()
 
 
-def sealed(server: names.ServerId) -> bytes:
+def encrypted_ca_keys_key(server: names.ServerId) -> bytes:
     """Return the store key for an encrypted copy of the certificate authority's private keys. Each coordinator
     server has its own copy.
     """

@@ -51,11 +51,11 @@ class MovedError(DeposedError):
     """
 
 
-class HeldError(errors.ConflictError):
+class LeadershipHeldError(errors.ConflictError):
     """Another coordinator is the leader."""
 
 
-async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | None:
+async def other_leader_id(store: port.Store, server: names.ServerId) -> names.ServerId | None:
     """Return the id of the leader's server, or None if no other server holds the leadership lease. Raises
     `NoQuorumError` if the store has no quorum.
 
@@ -69,7 +69,7 @@ async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | 
     return None if lease_holder == server else lease_holder
 
 
-async def name_of(store: port.Store, server: names.ServerId) -> str:
+async def server_display_name(store: port.Store, server: names.ServerId) -> str:
     """Return a server's name for messages, or its id if the store has no membership record for it. Raises
     `NoQuorumError` if the store has no quorum.
     """
@@ -126,13 +126,13 @@ class Leadership:
     async def acquire(cls, store: port.Store, means: LeadershipEnv) -> "Leadership":
         """Become the leader by incrementing the leadership term and acquiring the leadership lease.
 
-        Raises `HeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing the
+        Raises `LeadershipHeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing the
         term, or any error of the store.
         """
         for _ in range(TRIES):
-            other = await holder(store, means.server)
+            other = await other_leader_id(store, means.server)
             if other is not None:
-                raise HeldError(f"another coordinator is the leader (server {other})")
+                raise LeadershipHeldError(f"another coordinator is the leader (server {other})")
             item, leased = await store.get(keys.TERM), await store.get(keys.LEASE)
             term = 1 if item is None else records.TERM.decode(item.value).term + 1
             entry = records.Term(term, means.server, means.random.token(NONCE_BYTES))
@@ -143,13 +143,13 @@ class Leadership:
             puts = (commands.put(keys.TERM, value), commands.put(keys.LEASE, value, lease=lease))
             if await _try_acquire(store, commands.Txn(guards, puts), value):
                 leader = cls(store, means.clock, entry, await store.open_session())
-                await leader._hold(lease, begun, factor)
+                await leader._record_lease(lease, begun, factor)
                 return leader
         raise errors.ConflictError(
             "this coordinator could not become the leader, because other coordinators keep competing for the leadership"
         )
 
-    async def _hold(self, lease: int, begun: float, factor: int = 1) -> None:
+    async def _record_lease(self, lease: int, begun: float, factor: int = 1) -> None:
         self._lease, self._factor, self._until = lease, factor, begun + factor * ACTS_S
         status = await self._store.status()
         self.is_alone = len(status.members) == 1 and not status.shared

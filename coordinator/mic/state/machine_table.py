@@ -25,7 +25,7 @@ def interval_s(facts: machine_facts.Facts, servers: int, heartbeat_s: float) -> 
     return max(SHORTEST_S, cost_bytes * servers * heartbeat_s / (HEARTBEAT_BYTES * SHARE))
 
 
-class Table:
+class MachineFactsTable:
     """The facts about the machines, by server id, so that a replaced machine does not inherit them."""
 
     def __init__(self) -> None:

@@ -24,7 +24,7 @@ _UNNAMED = "unnamed:"
 NOT_ENROLLED = "not installed"
 
 
-def placeholder(server: names.ServerName) -> names.ServerId:
+def placeholder_id(server: names.ServerName) -> names.ServerId:
     """Return the placeholder id of a server that has not joined yet."""
     return names.ServerId(_PLACEHOLDER + server)
 
@@ -58,7 +58,7 @@ def target_servers(
     """Return all servers that must acknowledge this configuration."""
     places, live = topology.site_by_server(expanded.document), by_name(content)
     result = {
-        live[server].server_id if server in live else placeholder(server): convergence.TargetServer(
+        live[server].server_id if server in live else placeholder_id(server): convergence.TargetServer(
             server, site
         )
         for server, site in places.items()
@@ -140,7 +140,7 @@ def restore_record(
     return msgspec.structs.replace(new, generation=shown.generation, seq=shown.seq + 1)
 
 
-def is_successor(admission: objects.Admission, other: objects.Admission) -> bool:
+def received_name_after(admission: objects.Admission, other: objects.Admission) -> bool:
     """Return whether the server of `admission` received its name after the server of `other`, which has the same
     name. A name becomes free only by a revocation, so the other server must have been revoked.
     """
@@ -157,7 +157,7 @@ def replaced_servers(admissions: Iterable[objects.Admission]) -> set[names.Serve
     owners: dict[names.ServerName, objects.Admission] = {}
     live = [admission for admission in admissions if admission.state is not objects.AdmissionState.EXPELLED]
     for admission in live:
-        if admission.name not in owners or is_successor(admission, owners[admission.name]):
+        if admission.name not in owners or received_name_after(admission, owners[admission.name]):
             owners[admission.name] = admission
     return {admission.server_id for admission in live if owners[admission.name] is not admission}
 

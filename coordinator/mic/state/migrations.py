@@ -82,7 +82,7 @@ def writes(before: Documents | None, after: Documents | None) -> tuple[commands.
         commands.delete_prefix(prefix) for prefix in sorted(old.keys() - new.keys())
     ]
     for prefix in sorted(new.keys() - old.keys()):
-        operations += chunks.split(prefix, new[prefix])
+        operations += chunks.chunk_write_operations(prefix, new[prefix])
     return tuple(operations)
 
 

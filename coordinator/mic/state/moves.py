@@ -15,7 +15,7 @@ from coordinator import names
 from coordinator.store import membership
 
 
-class Move(msgspec.Struct, frozen=True, array_like=True):
+class StoreMove(msgspec.Struct, frozen=True, array_like=True):
     members: tuple[str, ...]
     """The ids of the store's members after the move. An id consists of a server and an address, or only of a server
     if the store is in etcd.
@@ -39,10 +39,10 @@ class Move(msgspec.Struct, frozen=True, array_like=True):
         return set(members) == set(self.members)
 
 
-MOVE = msgspec.msgpack.Decoder(Move)
+MOVE = msgspec.msgpack.Decoder(StoreMove)
 
 
-class Progress(Protocol):
+class CopyProgress(Protocol):
     """The most recent progress report of a server that is copying the store."""
 
     @property
@@ -64,7 +64,7 @@ class Progress(Protocol):
 class Copies(Protocol):
     """The interface through which this coordinator sends copies of the store to the store's future members."""
 
-    def progress_of(self, server: names.ServerId) -> Progress | None:
+    def progress_of(self, server: names.ServerId) -> CopyProgress | None:
         """Return a server's progress in copying the store, or None if the server has not reported recently."""
         ...
 

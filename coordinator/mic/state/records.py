@@ -117,7 +117,7 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
         return self.kind, self.server, self.site
 
 
-class Holder(msgspec.Struct, frozen=True, array_like=True):
+class ActiveInstance(msgspec.Struct, frozen=True, array_like=True):
     """The active instance of a standby group."""
 
     server: names.ServerName
@@ -145,7 +145,7 @@ class Cohort(msgspec.Struct, frozen=True, array_like=True):
     servers: tuple[names.ServerId, ...]
 
 
-class Staged(msgspec.Struct, frozen=True, array_like=True):
+class LegacyStagedRollout(msgspec.Struct, frozen=True, array_like=True):
     """The most recent staged rollout, as release 0.2.0 stores it."""
 
     version: names.Version
@@ -192,7 +192,7 @@ class UnconfirmedRevision(msgspec.Struct, frozen=True, array_like=True):
     """The user who confirmed the revision."""
 
 
-class Migration(msgspec.Struct, frozen=True, array_like=True):
+class LegacyMigration(msgspec.Struct, frozen=True, array_like=True):
     """The most recent migration, as release 0.2.0 stores it. `rollout_record` describes the fields."""
 
     id: str
@@ -229,7 +229,7 @@ class Text(msgspec.Struct, frozen=True, array_like=True):
     text: str
 
 
-class SiteSeen(msgspec.Struct, frozen=True, array_like=True):
+class LastKnownSiteState(msgspec.Struct, frozen=True, array_like=True):
     """The last known state of a site's servers."""
 
     servers: Mapping[names.ServerId, convergence.Seen]
@@ -320,12 +320,12 @@ DRAFT = msgspec.msgpack.Decoder(Draft)
 TEXTS = msgspec.msgpack.Decoder(tuple[Text, ...])
 PREPARATIONS = msgspec.msgpack.Decoder(tuple[Preparation, ...])
 HOLDS = msgspec.msgpack.Decoder(tuple[Hold, ...])
-STAGED = msgspec.msgpack.Decoder(Staged)
+STAGED = msgspec.msgpack.Decoder(LegacyStagedRollout)
 UNCONFIRMED = msgspec.msgpack.Decoder(UnconfirmedRevision)
-MIGRATION = msgspec.msgpack.Decoder(Migration)
+MIGRATION = msgspec.msgpack.Decoder(LegacyMigration)
 TRIED = msgspec.msgpack.Decoder(LoginAttempts)
-HOLDER = msgspec.msgpack.Decoder(Holder)
-SITE_SEEN = msgspec.msgpack.Decoder(SiteSeen)
+HOLDER = msgspec.msgpack.Decoder(ActiveInstance)
+SITE_SEEN = msgspec.msgpack.Decoder(LastKnownSiteState)
 AUDIT_ENTRY = msgspec.msgpack.Decoder(AuditEntry)
 EVENTS = msgspec.msgpack.Decoder(tuple[Event, ...])
 USER_LEASE = msgspec.msgpack.Decoder(UserLease)

@@ -31,7 +31,7 @@ async def load(store: port.Store) -> Removed:
     return Removed() if item is None else DECODER.decode(item.value)
 
 
-async def on_activation(
+async def record_removal_writes(
     store: port.Store, old: expansion.Expanded, new: expansion.Expanded
 ) -> list[commands.Put]:
     """Return the write that records what a new revision removes."""

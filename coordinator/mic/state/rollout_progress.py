@@ -9,7 +9,7 @@ from coordinator.config.migration import kinds
 from coordinator.mic.state import rollout_record
 
 
-class Waiting(msgspec.Struct, frozen=True):
+class WaitReason(msgspec.Struct, frozen=True):
     """What a rollout is waiting for, and how an operator can end the wait."""
 
     code: str = ""
@@ -26,7 +26,7 @@ class Progress:
     def __init__(self) -> None:
         self.activated_at: dict[names.RolloutId, float] = {}
         """When this coordinator activated each revision."""
-        self.waiting = Waiting()
+        self.waiting = WaitReason()
         self.replica_notes: dict[names.ServerId, str] = {}
         """What the latest pass has found out about the replicas on which each server's restart depends."""
         self.since = 0.0
@@ -42,7 +42,7 @@ class Progress:
         position = record and (record.id, record.version, record.step, record.state, record.activated)
         if position != self._position:
             self._position, self.since = position, clock.monotonic()
-        self.waiting = Waiting()
+        self.waiting = WaitReason()
         if record is None or record.confirmation is None or not record.confirmation.until:
             self._deadline = self.confirm_by = None
         elif (record.id, record.confirmation.until) != self._deadline:

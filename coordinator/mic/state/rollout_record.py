@@ -47,7 +47,7 @@ class OnFailure(enum.StrEnum):
     REVERT = "revert"
 
 
-class Origin(enum.StrEnum):
+class PolicyValueSource(enum.StrEnum):
     """Where a value of a policy comes from."""
 
     OPTION = "option"
@@ -85,7 +85,7 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     from_document: bool = False
     """Whether each site uses the window that the document sets for it. `window` then only describes those windows."""
     skip_frozen: bool = False
-    origins: Mapping[str, Origin] = {}
+    origins: Mapping[str, PolicyValueSource] = {}
     """The origin of each setting, by its name in the `rollout` section."""
 
     @property
@@ -328,14 +328,14 @@ def finished_if_complete(record: Record, active: names.Digest) -> Record:
     """End the rollout if nothing is left to do. `active` is the digest of the active document."""
     if not record.in_progress or record.current is not None or record.awaits_confirmation:
         return record
-    if not has_arrived(record, active):
+    if not is_final_document_active(record, active):
         return record
     if record.migration is not None and record.migration.back:
         return with_state(record, State.ABORTED, record.reason)
     return with_state(record, State.DONE)
 
 
-def has_arrived(record: Record, active: names.Digest) -> bool:
+def is_final_document_active(record: Record, active: names.Digest) -> bool:
     """Return whether the active document is the rollout's final document."""
     migration = record.migration
     return migration is None or active == (migration.before if migration.back else migration.goal)

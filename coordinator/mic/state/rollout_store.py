@@ -31,7 +31,7 @@ class Latest(msgspec.Struct, frozen=True):
     record: rollout_record.Record | None = None
     documents: migrations.Documents | None = None
     """The original and the goal document of the migration in progress, or None if there is no migration."""
-    summaries: rollout_summaries.Summaries = rollout_summaries.Summaries()
+    summaries: rollout_summaries.LegacySummaries = rollout_summaries.LegacySummaries()
     owed: tuple[rollout_record.Record, ...] = ()
     """The releases that servers still owe after their rollout, oldest first; see `rollout.planning.owed_releases`."""
 
@@ -81,20 +81,20 @@ async def load(store: port.Store, target: objects.Target) -> Latest:
     staged = await _read(store, keys.STAGED, records.STAGED)
     unconfirmed = await _read(store, keys.UNCONFIRMED, records.UNCONFIRMED)
     migration = await _read(store, keys.MIGRATION, records.MIGRATION)
-    summaries = rollout_summaries.Summaries(staged, unconfirmed, migration)
+    summaries = rollout_summaries.LegacySummaries(staged, unconfirmed, migration)
     stored = await _read(store, keys.ROLLOUT, STORED)
     if stored is not None and stored.fingerprint == summaries.fingerprint:
         record: rollout_record.Record | None = stored.record
     else:
         record = rollout_summaries.rebuild_record(summaries, target.active.digest)
-    owed = await _owed(store, target)
+    owed = await _load_owed_releases(store, target)
     if record is None or not record.in_progress:
         return Latest(record, None, summaries, owed)
     documents = None if record.migration is None else await migrations.load(store, record.migration)
     return Latest(record, documents, summaries, owed).with_record(_reconcile_record(record, target))
 
 
-async def _owed(store: port.Store, target: objects.Target) -> tuple[rollout_record.Record, ...]:
+async def _load_owed_releases(store: port.Store, target: objects.Target) -> tuple[rollout_record.Record, ...]:
     """Load the owed releases. A recovery ends them as it ends a rollout, because its backup may be outdated."""
     stored = (OWED.decode(item.value) for item in (await store.scan(keys.OWED_RELEASES)).items)
     current = (record for record in stored if record.version.generation == target.generation)

@@ -21,45 +21,45 @@ NEEDS_UPGRADE = (
 )
 
 
-class Summaries(msgspec.Struct, frozen=True, array_like=True):
+class LegacySummaries(msgspec.Struct, frozen=True, array_like=True):
     """The most recent staged rollout, confirmation and migration, in the format that 0.2.0 coordinators read."""
 
-    staged: records.Staged | None = None
+    staged: records.LegacyStagedRollout | None = None
     trial: records.UnconfirmedRevision | None = None
-    migration: records.Migration | None = None
+    migration: records.LegacyMigration | None = None
 
     @property
     def fingerprint(self) -> bytes:
         return hashlib.sha256(msgspec.msgpack.encode(self)).digest()
 
 
-def update_from_record(summaries: Summaries, record: Record) -> Summaries:
+def update_from_record(summaries: LegacySummaries, record: Record) -> LegacySummaries:
     """Update the summaries that 0.2.0 coordinators read, so that they match a rollout record.
 
     There are three summaries: one for stages, one for confirmations and one for migrations. If the rollout does not
     use a feature, the summary for that feature stays unchanged.
     """
-    return Summaries(
-        _staged(record) if record.is_staged else summaries.staged,
-        _unconfirmed(record) or summaries.trial,
-        _migration(record) or summaries.migration,
+    return LegacySummaries(
+        _staged_summary(record) if record.is_staged else summaries.staged,
+        _unconfirmed_summary(record) or summaries.trial,
+        _migration_summary(record) or summaries.migration,
     )
 
 
-def _needs_upgrade(record: Record) -> bool:
+def _exceeds_legacy_format(record: Record) -> bool:
     policy = record.policy
     kinds = sum(map(bool, (policy.stages, policy.confirm_s, record.migration)))
     is_new = policy.by_site or policy.keep_per == replica_sets.SITE or policy.window or policy.auto_revert
     return record.in_progress and bool(kinds > 1 or is_new)
 
 
-def _staged(record: Record) -> records.Staged:
+def _staged_summary(record: Record) -> records.LegacyStagedRollout:
     state, reason = record.state, record.reason
     if record.activated:
         state, reason = State.DONE, ""
-    elif _needs_upgrade(record):
+    elif _exceeds_legacy_format(record):
         state, reason = State.PAUSED, NEEDS_UPGRADE
-    return records.Staged(
+    return records.LegacyStagedRollout(
         version=record.version,
         digest=record.steps[0].digest,
         base=record.base,
@@ -80,7 +80,7 @@ def _staged(record: Record) -> records.Staged:
     )
 
 
-def _unconfirmed(record: Record) -> records.UnconfirmedRevision | None:
+def _unconfirmed_summary(record: Record) -> records.UnconfirmedRevision | None:
     confirmation = record.confirmation
     if confirmation is None or (record.awaits_confirmation and not record.activated):
         return None  # 0.2.0 can only revert an active revision
@@ -93,24 +93,24 @@ def _unconfirmed(record: Record) -> records.UnconfirmedRevision | None:
     )
 
 
-def _migration(record: Record) -> records.Migration | None:
+def _migration_summary(record: Record) -> records.LegacyMigration | None:
     if record.migration is None:
         return None
     state = {State.STOPPED: "paused", State.ABORTED: "cancelled"}.get(record.state, record.state.value)
-    return records.Migration(
+    return records.LegacyMigration(
         id=record.id,
         author=record.author,
         message=record.message,
         begun=record.started,
         base=record.base,
-        state="paused" if _needs_upgrade(record) and not record.migration.back else state,
+        state="paused" if _exceeds_legacy_format(record) and not record.migration.back else state,
         request=record.request,
         request_digest=record.request_digest,
         **msgspec.structs.asdict(record.migration),
     )
 
 
-def rebuild_record(summaries: Summaries, active: names.Digest) -> Record | None:
+def rebuild_record(summaries: LegacySummaries, active: names.Digest) -> Record | None:
     """Rebuild a rollout record from the summaries that a 0.2.0 coordinator has written. Choose the rollout in
     progress, or the most recent rollout if none is in progress. `active` is the digest of the active document.
     """
@@ -130,7 +130,7 @@ def rebuild_record(summaries: Summaries, active: names.Digest) -> Record | None:
     )
 
 
-def from_staged(summaries: Summaries) -> Record | None:
+def from_staged(summaries: LegacySummaries) -> Record | None:
     """Rebuild the record of the most recent staged rollout from its summary in the format of release 0.2.0. Return
     None if there has been no staged rollout.
     """
@@ -170,7 +170,7 @@ def from_staged(summaries: Summaries) -> Record | None:
     )
 
 
-def from_unconfirmed(summaries: Summaries, digest: names.Digest) -> Record | None:
+def from_unconfirmed(summaries: LegacySummaries, digest: names.Digest) -> Record | None:
     """Return the most recent rollout that used `--confirm`, in the form of a rollout record. The stored summary
     lacks the digest of the document, so the caller passes it as `digest`.
     """
@@ -194,7 +194,7 @@ def from_unconfirmed(summaries: Summaries, digest: names.Digest) -> Record | Non
     )
 
 
-def from_migration(summaries: Summaries) -> Record | None:
+def from_migration(summaries: LegacySummaries) -> Record | None:
     """Rebuild the rollout record of the most recent migration from its summary in the format of release 0.2.0.
     Return None if there has been no migration.
     """

@@ -25,7 +25,7 @@ class Secret(msgspec.Struct, frozen=True, array_like=True):
     current: int
     """The version that roles get when a revision starts to use the secret. The field is ignored while the active
     revision uses the secret, because that revision specifies the version. During that time the field may refer to
-    an aborted rotation, so `upkeep.on_activation` corrects it when the secret is no longer used.
+    an aborted rotation, so `upkeep.last_used_version_writes` corrects it when the secret is no longer used.
     """
     versions: tuple[Version, ...]
     """The versions of the secret, oldest first."""

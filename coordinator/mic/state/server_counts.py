@@ -19,7 +19,7 @@ AGAIN_S = 3600.0  # a certificate is renewed without an ack
 RETRY_S = 10.0  # of a server that did not answer
 
 
-class _Known(msgspec.Struct, frozen=True):
+class _LastServerCounts(msgspec.Struct, frozen=True):
     epoch: names.Epoch | None
     """The epoch (boot counter and sequence number) of the server's ack when the server last reported its metrics,
     or None if it never has.
@@ -33,7 +33,7 @@ class Totals:
 
     def __init__(self) -> None:
         self.restarts: Counter[str] = Counter(dict.fromkeys((*measurements.RESTARTS, OTHER), 0))
-        self._known: dict[names.ServerId, _Known] = {}
+        self._known: dict[names.ServerId, _LastServerCounts] = {}
 
     def due_servers(
         self, facts: Mapping[names.ServerId, convergence.Facts], now: float
@@ -50,8 +50,8 @@ class Totals:
 
     def record_miss(self, server: names.ServerId, now: float) -> None:
         """Record that a server did not respond to the request for its metrics."""
-        known = self._known.get(server, _Known(None, now, None))
-        self._known[server] = _Known(None, now, known.counts)
+        known = self._known.get(server, _LastServerCounts(None, now, None))
+        self._known[server] = _LastServerCounts(None, now, known.counts)
 
     def record_counts(
         self, server: names.ServerId, epoch: names.Epoch, counts: measurements.Counts, now: float
@@ -60,7 +60,7 @@ class Totals:
         identifies the server's latest ack at the time of the poll, by boot counter and sequence number.
         """
         known = self._known.get(server)
-        self._known[server] = _Known(epoch, now, counts)
+        self._known[server] = _LastServerCounts(epoch, now, counts)
         if known is None or known.counts is None:
             return
         for role, reasons in counts.restarts.items():

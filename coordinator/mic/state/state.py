@@ -43,7 +43,7 @@ class State(msgspec.Struct, frozen=True):
     records: Mapping[int, objects.Record]
     rollouts: Mapping[names.RolloutId, state_records.Rollout]
     drafts: Mapping[str, state_records.Draft]
-    seen: Mapping[str, state_records.SiteSeen]
+    seen: Mapping[str, state_records.LastKnownSiteState]
     """The last known state of each site, by the site's store key."""
     audit_next: int
     prepared: Prepared | None = None
@@ -115,7 +115,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     signed = [mirror.verify(raw, keyring) for raw in (target.value, *raws)]
     records = await _records(store, keyring)
     content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body)).with_objects(tuple(signed))
-    raw_record = await store.get(keys.record(content.version.revision))
+    raw_record = await store.get(keys.revision_record_key(content.version.revision))
     if raw_record is None:
         raise errors.DamagedError(f"the store is damaged: the record of {content.version} is missing")
     content = content.with_object(mirror.verify(raw_record.value, keyring))
@@ -132,9 +132,9 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         records=records,
         rollouts=await _rollouts(store),
         drafts=await _drafts(store),
-        seen=await _seen(store),
+        seen=await _load_last_seen(store),
         audit_next=0 if audit_counter is None else int(audit_counter.value),
-        prepared=await _prepared(store, content, keyring),
+        prepared=await _load_prepared_revision(store, content, keyring),
         preparations=await _preparations(store),
         latest_rollout=await rollout_store.load(store, content.target.content),
         holds=await _holds(store),
@@ -147,11 +147,13 @@ async def expand_document(data: bytes) -> expansion.Expanded:
     return await anyio.to_thread.run_sync(lambda: expansion.expand(model.from_canonical(data)))
 
 
-async def _prepared(store: port.Store, content: mirror.Content, keyring: signing.Keyring) -> Prepared | None:
+async def _load_prepared_revision(
+    store: port.Store, content: mirror.Content, keyring: signing.Keyring
+) -> Prepared | None:
     pointer = None if content.target is None else content.target.content.prepared
     if pointer is None or pointer.revision < content.version.revision:  # an earlier revision is an urgent fix
         return None
-    raw, data = await store.get(keys.record(pointer.revision)), await body(store, pointer.digest)
+    raw, data = await store.get(keys.revision_record_key(pointer.revision)), await body(store, pointer.digest)
     if raw is None or data is None:
         raise errors.DamagedError(
             f"the store is damaged: the document of the prepared revision {pointer.revision} is missing"
@@ -176,7 +178,7 @@ async def body(store: port.Store, digest: names.Digest) -> bytes | None:
     """Read the document with this digest from the store, or return None if it is not stored. Raises `DamagedError`
     if the stored bytes do not match the digest.
     """
-    data = await chunks.read(store, keys.body(digest))
+    data = await chunks.read(store, keys.document_body_prefix(digest))
     if data is not None and model.digest(data) != digest:
         raise errors.DamagedError(f"the stored document {digest} does not match its digest")
     return data
@@ -212,7 +214,7 @@ async def _holds(store: port.Store) -> tuple[state_records.Hold, ...]:
     return () if item is None else state_records.HOLDS.decode(item.value)
 
 
-async def _seen(store: port.Store) -> dict[str, state_records.SiteSeen]:
+async def _load_last_seen(store: port.Store) -> dict[str, state_records.LastKnownSiteState]:
     items = (await store.scan(keys.SEEN)).items
     return {
         item.key.removeprefix(keys.SEEN).decode(): state_records.SITE_SEEN.decode(item.value)
@@ -220,7 +222,7 @@ async def _seen(store: port.Store) -> dict[str, state_records.SiteSeen]:
     }
 
 
-def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], State]:
+def prune_old_revisions(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], State]:
     """Remove old revisions from the history. Return the store operations and the resulting state.
 
     The last `REVISIONS_KEPT` revisions are kept. The revisions in `held` are also kept, because some server still
@@ -228,10 +230,10 @@ def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, 
     """
     newest = sorted(past.records)[-limits.REVISIONS_KEPT :]
     retained = held.union(newest)
-    return _without(past, [revision for revision in past.records if revision not in retained])
+    return _remove_revisions(past, [revision for revision in past.records if revision not in retained])
 
 
-def forget_unused(
+def delete_withdrawn_revisions(
     after: State, active: int, new: int, staged: Collection[int] = ()
 ) -> tuple[tuple[commands.Operation, ...], State]:
     """Delete the prepared revisions that were withdrawn. Return the store operations and the resulting state. Call
@@ -241,12 +243,12 @@ def forget_unused(
     are the `staged` revisions of other applications.
     """
     retained = {new, *staged, *(rollout.version.revision for rollout in after.rollouts.values())}
-    return _without(
+    return _remove_revisions(
         after, [revision for revision in after.records if revision > active and revision not in retained]
     )
 
 
-def _without(current: State, removed: Sequence[int]) -> tuple[tuple[commands.Operation, ...], State]:
+def _remove_revisions(current: State, removed: Sequence[int]) -> tuple[tuple[commands.Operation, ...], State]:
     if not removed:
         return (), current
     retained = current.records.keys() - set(removed)
@@ -255,13 +257,15 @@ def _without(current: State, removed: Sequence[int]) -> tuple[tuple[commands.Ope
     operations: list[commands.Operation] = []
     for revision in removed:
         operations += [
-            commands.delete(keys.record(revision)),
+            commands.delete(keys.revision_record_key(revision)),
             commands.delete_prefix(keys.document(revision)),
-            commands.delete_prefix(keys.changes(revision)),
+            commands.delete_prefix(keys.change_summary_prefix(revision)),
             commands.delete(keys.trace(revision)),
         ]
         if current.records[revision].digest not in digests:
-            operations.append(commands.delete_prefix(keys.body(current.records[revision].digest)))
+            operations.append(
+                commands.delete_prefix(keys.document_body_prefix(current.records[revision].digest))
+            )
     ended = [rollout.id for rollout in current.rollouts.values() if rollout.version.revision in removed]
     operations += [commands.delete(keys.rollout(rollout)) for rollout in ended]
     rollouts = {key: rollout for key, rollout in current.rollouts.items() if key not in ended}

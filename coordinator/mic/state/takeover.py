@@ -17,7 +17,7 @@ from coordinator.store import port
 CHECK_S = 0.1  # each check reads only this member's memory
 
 
-async def wait_for_change(store: port.Store, timeout_s: float) -> None:
+async def wait_for_lease_change(store: port.Store, timeout_s: float) -> None:
     """Wait until the leader lease has changed or its holder has failed, for at most `timeout_s`."""
     if not isinstance(store, port.Replicated):
         await anyio.sleep(timeout_s)

@@ -21,12 +21,15 @@ from coordinator.support import group_states, wording
 Obstacle = compatibility.Obstacle
 
 
-async def check(
+async def find_obstacles(
     ctx: context.RequestContext, _caller: context.Caller, request: compatibility.CheckDowngrade
 ) -> compatibility.Downgrade:
     """Return the obstacles to a downgrade, and what would merely stop working."""
     protocol = max(number for number, release in features.RELEASES.items() if release == request.release)
-    obstacles = [*_unfinished(ctx), *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)]]
+    obstacles = [
+        *_unfinished_work_obstacles(ctx),
+        *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)],
+    ]
     people = await accounts.list_accounts(ctx.store) if protocol < features.SITE_LIMITS.since else ()
     if limited := [person.name for person in people if person.sites is not None]:
         message = f"these accounts are limited to sites, and would get access to every site: {wording.listing(limited)}"
@@ -42,7 +45,7 @@ async def check(
     ]:
         message = f"these standby groups have no known active instance, and the release cannot choose one safely: {wording.listing(unsettled)}"
         obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
-    warnings = [warning async for warning in _ignored(ctx, protocol)]
+    warnings = [warning async for warning in _lost_feature_warnings(ctx, protocol)]
     view = ctx.convergence
     if offline := [one for one in restart_status.waiting_for_windows(ctx) if not view.facts[one].links]:
         listed = wording.listing(sorted(view.targets[one].name for one in offline))
@@ -60,7 +63,7 @@ async def unreadable_data(
     ctx: context.RequestContext, protocol: int, store_level: int
 ) -> AsyncIterator[Obstacle]:
     """Yield the data that a release with this protocol and this feature level of the store cannot read."""
-    async for obstacle in _documents(ctx, protocol):
+    async for obstacle in _unreadable_document_obstacles(ctx, protocol):
         yield obstacle
     if ctx.store.level > store_level:
         message = f"the store has feature level {ctx.store.level}, which the release cannot open"
@@ -73,7 +76,7 @@ def _has_weekly_window(document: model.Document) -> bool:
     return maintenance_windows.has_site_windows(document) or not is_daily
 
 
-def _unfinished(ctx: context.RequestContext) -> Iterator[Obstacle]:
+def _unfinished_work_obstacles(ctx: context.RequestContext) -> Iterator[Obstacle]:
     state, view = ctx.state, ctx.convergence
     if (record := next(iter(state.rollouts_in_progress), None)) is not None:
         hint = "let it finish, or run `tiercast rollout abort --any-kind`"
@@ -91,9 +94,11 @@ def _unfinished(ctx: context.RequestContext) -> Iterator[Obstacle]:
         )
 
 
-async def _documents(ctx: context.RequestContext, protocol: int) -> AsyncIterator[Obstacle]:
+async def _unreadable_document_obstacles(
+    ctx: context.RequestContext, protocol: int
+) -> AsyncIterator[Obstacle]:
     """Yield what the release cannot read in the active document, and in the documents that servers may still run."""
-    active = await anyio.to_thread.run_sync(_unreadable, ctx, ctx.state.expanded, protocol)
+    active = await anyio.to_thread.run_sync(_roles_by_unreadable_feature, ctx, ctx.state.expanded, protocol)
     for description, roles in active.items():
         where = f" in {wording.listing(roles)}" if roles else ""
         yield Obstacle(
@@ -106,7 +111,7 @@ async def _documents(ctx: context.RequestContext, protocol: int) -> AsyncIterato
             if (document := await ctx.document(revision)) is None:
                 continue
             expanded = await anyio.to_thread.run_sync(expansion.expand, document)
-            if await anyio.to_thread.run_sync(_unreadable, ctx, expanded, protocol):
+            if await anyio.to_thread.run_sync(_roles_by_unreadable_feature, ctx, expanded, protocol):
                 behind |= servers
                 break
     if behind:
@@ -114,7 +119,7 @@ async def _documents(ctx: context.RequestContext, protocol: int) -> AsyncIterato
         yield Obstacle("behind", message, "wait until they run the active revision, or expel them")
 
 
-def _unreadable(
+def _roles_by_unreadable_feature(
     ctx: context.RequestContext, expanded: expansion.Expanded, protocol: int
 ) -> dict[str, list[names.RoleName]]:
     result: dict[str, list[names.RoleName]] = {}
@@ -123,7 +128,7 @@ def _unreadable(
     return result
 
 
-async def _ignored(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
+async def _lost_feature_warnings(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
     if protocol < features.NOTIFICATIONS.since and receivers.of_document(ctx.state.document):
         yield "the release sends no notifications, and rejects a document with the section `notify`"
     if protocol < features.UPLINK.since and bandwidth.uplink_bytes_per_s(ctx.state.document):

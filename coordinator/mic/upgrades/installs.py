@@ -32,7 +32,7 @@ async def create_token(
         return await join.create(ctx, caller, request)
     name, reference = names.ServerName(request.server), await releases.for_new_servers(ctx, caller)
     converts = _is_unmanaged(ctx, name)
-    installer = hashlib.sha256(await _script(ctx, reference, converts=converts)).hexdigest()
+    installer = hashlib.sha256(await _build_install_script(ctx, reference, converts=converts)).hexdigest()
     made = await join.create(ctx, caller, request, str(reference), converts)
     relays = [one for one in topology.site_relays(ctx.state.expanded, name) if converts or one.server != name]
     places = (*(join.format_address(one.address, one.port) for one in relays), *made.at)
@@ -46,13 +46,13 @@ def _is_unmanaged(ctx: context.RequestContext, name: names.ServerName) -> bool:
     return member is not None and (facts is None or facts.ack is None or not facts.ack.platform)
 
 
-async def _script(
+async def _build_install_script(
     ctx: context.RequestContext, reference: artifact_references.Reference, *, converts: bool
 ) -> bytes:
     """Return the program that the line of a token runs. The line pins the program, the program pins the index of the
     release, and the index pins every file. Raises `NotFoundError` if the release is no longer stored.
     """
-    index, _ = await releases.index(ctx, reference)
+    index, _ = await releases.read_release_index(ctx, reference)
     path = catalogue.from_context(ctx).artifact_cache.store.files(reference.digest) / SCRIPT
     pinned = {"size": len(index), "digest": hashlib.sha256(index).hexdigest(), "joins": not converts}
     return await anyio.to_thread.run_sync(path.read_bytes) + f"\nmain(t, A, {pinned!r})\n".encode()
@@ -86,7 +86,7 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
         )
     place = topology.placement_of(ctx.state.document, token.server)
     limit = None if place is None else bandwidth.bytes_per_s(ctx.state.document, place.site)
-    script = await _script(ctx, reference, converts=token.converts)
+    script = await _build_install_script(ctx, reference, converts=token.converts)
     return messages.InstallPermit(
         reference.name, reference.digest, script, limit, place.site if place else ""
     )

@@ -28,7 +28,7 @@ BY_HAND = (
 )
 
 
-class _Progress(msgspec.Struct):
+class _ServerUpgradeProgress(msgspec.Struct):
     """How far one server is with one release."""
 
     release: Reference
@@ -43,7 +43,7 @@ class _Progress(msgspec.Struct):
     due: float = 0.0
 
 
-class _Servers(dict[names.ServerId, _Progress]):
+class _Servers(dict[names.ServerId, _ServerUpgradeProgress]):
     index = -1
     """The value of `Convergence.index` at the last check."""
 
@@ -53,12 +53,14 @@ def describe(ctx: context.RequestContext, server: names.ServerId) -> tuple[str, 
     ack of such a server says nothing about its upgrade.
     """
     progress = ctx.component(_Servers).get(server)
-    if progress is None or not _is_locked_out(ctx, server, progress.release):
+    if progress is None or not _cannot_read_active_revision(ctx, server, progress.release):
         return None
     return progress.state, f"cannot read revision {ctx.state.version.revision}; {progress.detail}"
 
 
-def _is_locked_out(ctx: context.RequestContext, server: names.ServerId, release: Reference) -> bool:
+def _cannot_read_active_revision(
+    ctx: context.RequestContext, server: names.ServerId, release: Reference
+) -> bool:
     facts = ctx.convergence.facts[server]
     ack = facts.ack
     if ack is None or ack.code != site_reader.UNREADABLE or not (facts.links and ack.platform):
@@ -80,23 +82,29 @@ async def reconcile(ctx: context.RequestContext) -> float:
             known[server].has_switched = True
             if ack.code != messages.UPGRADE_PENDING:
                 del known[server]
-    servers = [] if release is None else [one for one in view.targets if _is_locked_out(ctx, one, release)]
+    servers = (
+        []
+        if release is None
+        else [one for one in view.targets if _cannot_read_active_revision(ctx, one, release)]
+    )
     for server in servers:
         assert release is not None
-        known.setdefault(server, _Progress(release))
+        known.setdefault(server, _ServerUpgradeProgress(release))
     unsettled = {server: known[server] for server in servers if _may_proceed(ctx, server, known[server])}
     due = {server: (server, None) for server, progress in unsettled.items() if _is_due(ctx, server, progress)}
     for server, status in (await ctx.servers.call_each(operations.STATUS, due) if due else {}).items():
-        if not isinstance(status, server_requests.Failure) and _is_locked_out(
+        if not isinstance(status, server_requests.Failure) and _cannot_read_active_revision(
             ctx, server, known[server].release
         ):
-            await _send(ctx, server, known[server], status)
-    detours = (_detour(ctx, server, progress) for server, progress in unsettled.items())
+            await _send_interim_revision(ctx, server, known[server], status)
+    detours = (_silenced_relay_link(ctx, server, progress) for server, progress in unsettled.items())
     ctx.master.publisher.muted = frozenset(link for link in detours if link is not None)
     return CHECK_S
 
 
-def _may_proceed(ctx: context.RequestContext, server: names.ServerId, progress: _Progress) -> bool:
+def _may_proceed(
+    ctx: context.RequestContext, server: names.ServerId, progress: _ServerUpgradeProgress
+) -> bool:
     """Return whether the server still needs its interim revision and may start it now. Otherwise record the reason."""
     version = release_labels.version(progress.release)
     if progress.has_switched:
@@ -111,8 +119,8 @@ def _may_proceed(ctx: context.RequestContext, server: names.ServerId, progress: 
     return False
 
 
-def _is_due(ctx: context.RequestContext, server: names.ServerId, progress: _Progress) -> bool:
-    is_out_of_reach = progress.state == upgrades.FAILED and _old_relay(ctx, server) is not None
+def _is_due(ctx: context.RequestContext, server: names.ServerId, progress: _ServerUpgradeProgress) -> bool:
+    is_out_of_reach = progress.state == upgrades.FAILED and _outdated_relay_link(ctx, server) is not None
     return ctx.clock.monotonic() >= progress.due and not is_out_of_reach
 
 
@@ -136,7 +144,7 @@ def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     return "once the rollout continues" if hold.halts(server) and not restarts.overrides_halt(owed) else ""
 
 
-def _old_relay(ctx: context.RequestContext, server: names.ServerId) -> names.LinkId | None:
+def _outdated_relay_link(ctx: context.RequestContext, server: names.ServerId) -> names.LinkId | None:
     """Return the connection that leads to a server, if it belongs to a relay that cannot pass an interim revision on."""
     link = ctx.master.route_to(server)
     child = None if link is None else ctx.master.publisher.children.get(link)
@@ -144,9 +152,11 @@ def _old_relay(ctx: context.RequestContext, server: names.ServerId) -> names.Lin
     return link if child is not None and is_relay and child.hello.speaks < operations.INTERIM.since else None
 
 
-def _detour(ctx: context.RequestContext, server: names.ServerId, progress: _Progress) -> names.LinkId | None:
+def _silenced_relay_link(
+    ctx: context.RequestContext, server: names.ServerId, progress: _ServerUpgradeProgress
+) -> names.LinkId | None:
     """Return the connection of the relay that gets no heartbeats at present because of this server, if there is one."""
-    link, now = _old_relay(ctx, server), ctx.clock.monotonic()
+    link, now = _outdated_relay_link(ctx, server), ctx.clock.monotonic()
     if link is None or progress.is_settled:
         return None
     if progress.detour_since is None or now > progress.detour_since + CYCLE_S:
@@ -158,12 +168,15 @@ def _detour(ctx: context.RequestContext, server: names.ServerId, progress: _Prog
     return None
 
 
-async def _send(
-    ctx: context.RequestContext, server: names.ServerId, progress: _Progress, status: server_status.Status
+async def _send_interim_revision(
+    ctx: context.RequestContext,
+    server: names.ServerId,
+    progress: _ServerUpgradeProgress,
+    status: server_status.Status,
 ) -> None:
     """Send a server the interim revision for what it runs, unless it runs that already."""
     document, version = (
-        await _document(ctx, status, progress.release),
+        await _build_interim_document(ctx, status, progress.release),
         release_labels.version(progress.release),
     )
     if document is None:
@@ -175,7 +188,7 @@ async def _send(
         progress.detail = f"has been told to install Tiercast {version}, and cannot report progress or a failure before it runs that version"
         return
     content, link = ctx.state.content, ctx.master.route_to(server)
-    if link is None or content.target is None or _old_relay(ctx, server) is not None:
+    if link is None or content.target is None or _outdated_relay_link(ctx, server) is not None:
         return
     progress.attempts += 1
     progress.due = ctx.clock.monotonic() + (AGAIN_S if progress.attempts < ATTEMPTS else CYCLE_S)
@@ -189,7 +202,7 @@ async def _send(
         await ctx.servers.try_call(operations.INTERIM, link, delivery)
 
 
-async def _document(
+async def _build_interim_document(
     ctx: context.RequestContext, status: server_status.Status, release: Reference
 ) -> interim.Document | None:
     """Return the interim document for a server, or None if the revision that the server runs is not stored."""
@@ -208,6 +221,8 @@ async def _document(
         if labelled is running
         else await plan.run_in_thread_if_large(ctx.state, model.canonical, labelled)
     )
-    is_second = kept_source.has_second_schema(ctx, await kept_source.of_revision(ctx, record.revision))
+    is_second = kept_source.uses_tiercast2_rules(
+        ctx, await kept_source.files_of_revision(ctx, record.revision)
+    )
     known_base = base if record.digest == status.digest else None
     return interim.Document(record.revision, body, model.digest(body), running.servers, is_second, known_base)

@@ -43,12 +43,12 @@ async def upgrade(
         return idempotency.cached_response(ctx, caller) or earlier
     current = release_labels.version(release_labels.current(ctx.state.document))
     if arguments.refresh and arguments.version in {"", current}:
-        return await _refresh(ctx, caller, arguments, change, current or program.VERSION)
+        return await _request_worker_refresh(ctx, caller, arguments, change, current or program.VERSION)
     own = await releases.ensure_current_release(
         ctx, caller
     )  # the base of the deltas, and the rollback path from the first upgrade
     base_revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
-    wanted = _wanted(ctx, arguments, release_labels.of_document(active.document), own)
+    wanted = _desired_releases(ctx, arguments, release_labels.of_document(active.document), own)
     if wanted.current is not None:
         await _check(ctx, wanted.current)
         if arguments.refresh:
@@ -65,16 +65,16 @@ async def upgrade(
         message=arguments.message
         or f"{'roll Tiercast back' if arguments.rollback else 'upgrade Tiercast'} to {version}",
         if_revision=base_revision,
-        adopted=await anyio.to_thread.run_sync(document_source.of_document, labelled, active.texts),
+        adopted=await anyio.to_thread.run_sync(document_source.wrap_generated, labelled, active.texts),
     )
     applied = await submit.submit(ctx, caller, change)
-    servers = _servers(ctx, version)
+    servers = _server_releases(ctx, version)
     unmanaged = [server.server for server in servers if server.state == upgrades.UNMANAGED]
     warning = f"these servers were not installed from a release, so they keep their version: {wording.listing(unmanaged)}; to convert them, {CONVERT}"
     return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if unmanaged else applied
 
 
-async def _refresh(
+async def _request_worker_refresh(
     ctx: context.RequestContext,
     caller: context.Caller,
     arguments: upgrades.Upgrade,
@@ -84,14 +84,14 @@ async def _refresh(
     refresh = release_labels.WorkerRefreshRequest(
         version, ctx.state.version.revision, stages.options_of(arguments).window
     )
-    servers = worker_refresh.due_roles(ctx, refresh)
+    servers = worker_refresh.roles_in_outdated_workers(ctx, refresh)
     change = msgspec.structs.replace(change, options=stages.options_of(arguments), message=arguments.message)
     applied = await submit.submit(
         ctx, caller, await worker_refresh.build_change(ctx, change, refresh, servers)
     )
     later = [
         one.server
-        for one in _servers(ctx, version)
+        for one in _server_releases(ctx, version)
         if one.server not in servers
         and one.state != upgrades.NOT_ENROLLED
         and (one.old_workers or one.version != version)
@@ -100,7 +100,7 @@ async def _refresh(
     return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if later else applied
 
 
-def _wanted(
+def _desired_releases(
     ctx: context.RequestContext,
     arguments: upgrades.Upgrade,
     active: release_labels.Releases,
@@ -143,8 +143,10 @@ async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> 
 async def _check(ctx: context.RequestContext, reference: Reference) -> None:
     """Raise `RefusedError` unless the release can read the system's data, and runs on every managed server."""
     catalogue.from_context(ctx).find(reference.name)
-    _, description = await releases.index(ctx, reference)
-    known_versions.require(ctx, features.UPGRADE, ctx.state.document.servers, "convert those servers first")
+    _, description = await releases.read_release_index(ctx, reference)
+    known_versions.require_feature_support(
+        ctx, features.UPGRADE, ctx.state.document.servers, "convert those servers first"
+    )
     obstacles = [
         one async for one in downgrade.unreadable_data(ctx, description.protocol, description.store_level)
     ]
@@ -153,7 +155,7 @@ async def _check(ctx: context.RequestContext, reference: Reference) -> None:
             f"version {description.version} cannot read this system's data: {obstacles[0].message}",
             hint=obstacles[0].hint,
         )
-    servers = [server for server in _servers(ctx, "") if server.platform]
+    servers = [server for server in _server_releases(ctx, "") if server.platform]
     if not servers:
         raise errors.RefusedError(
             "no server can be upgraded, because none was installed from a release",
@@ -187,19 +189,24 @@ async def status(
         version,
         release_labels.version(wanted.previous),
         revision,
-        _servers(ctx, version),
+        _server_releases(ctx, version),
         wanted.refresh is not None,
     )
 
 
-def _servers(ctx: context.RequestContext, version: str) -> tuple[upgrades.ServerRelease, ...]:
+def _server_releases(ctx: context.RequestContext, version: str) -> tuple[upgrades.ServerRelease, ...]:
     listed = (server for server, entry in ctx.convergence.targets.items() if not entry.leaving)
     return tuple(
-        sorted((_server(ctx, server, version) for server in listed), key=lambda one: (one.site, one.server))
+        sorted(
+            (_server_release(ctx, server, version) for server in listed),
+            key=lambda one: (one.site, one.server),
+        )
     )
 
 
-def _server(ctx: context.RequestContext, server: names.ServerId, version: str) -> upgrades.ServerRelease:
+def _server_release(
+    ctx: context.RequestContext, server: names.ServerId, version: str
+) -> upgrades.ServerRelease:
     view = ctx.convergence
     entry, facts = view.targets[server], view.facts[server]
     ack, detail = facts.ack and by_application.ack_of(facts.ack, (applications.DEFAULT,)), ""

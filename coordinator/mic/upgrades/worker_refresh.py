@@ -38,7 +38,9 @@ class _Progress:
         """The request and the server of each automatic change, which is not repeated if an operator aborts it."""
 
 
-def due_roles(ctx: context.RequestContext, refresh: release_labels.WorkerRefreshRequest) -> Due:
+def roles_in_outdated_workers(
+    ctx: context.RequestContext, refresh: release_labels.WorkerRefreshRequest
+) -> Due:
     """Return the programs and jobs in outdated worker processes, for each upgraded server that the request has not
     labelled. A server that waits to start another change is left out, because that change must keep its own window.
     """
@@ -88,7 +90,7 @@ async def build_change(
         options=msgspec.structs.replace(change.options, keep=keep),
         message=change.message or f"replace the outdated worker processes{where}",
         if_revision=revision,
-        adopted=await anyio.to_thread.run_sync(document_source.of_document, labelled, active.texts),
+        adopted=await anyio.to_thread.run_sync(document_source.wrap_generated, labelled, active.texts),
     )
 
 
@@ -99,7 +101,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
         return CHECK_S
     servers = {
         name: roles
-        for name, roles in due_roles(ctx, refresh).items()
+        for name, roles in roles_in_outdated_workers(ctx, refresh).items()
         if (refresh.id, name) not in progress.submitted
     }
     rollouts = (latest.in_progress for latest in ctx.state.tracks.values())

@@ -35,11 +35,11 @@ async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
         if journal_state.seen >= 0 and rest_s > 0:
             await anyio.sleep(rest_s)
         journal_state.seen, journal_state.looked = long_poll.index(ctx), ctx.clock.monotonic()
-        journal_state.journal.record_snapshot(*observe(ctx))
+        journal_state.journal.record_snapshot(*take_snapshot(ctx))
     return journal_state.journal
 
 
-def observe(
+def take_snapshot(
     ctx: context.RequestContext, unwell: AbstractSet[str] | None = None
 ) -> tuple[event_log.Snapshot, dict[names.ServerId, str]]:
     """Take a snapshot of the active revision, its rollout and the servers' states. Return the snapshot, and the
@@ -82,7 +82,7 @@ def observe(
     return snapshot, reasons
 
 
-async def events(
+async def wait_for_events(
     ctx: context.RequestContext, caller: context.Caller, request: views.Events
 ) -> views.EventsView:
     """Return the events after a given event, waiting up to `wait_s` for the first one."""
@@ -109,11 +109,11 @@ async def diff_documents(
     """Return the differences between two documents. Raises `InvalidError` if a document has errors, `NotFoundError`
     if a draft or revision does not exist, and `UsageError` if the request is malformed.
     """
-    old, old_name = await _document(ctx, request.old)
-    new, new_name = await _document(ctx, request.new)
+    old, old_name = await _load_diff_side(ctx, request.old)
+    new, new_name = await _load_diff_side(ctx, request.new)
 
     are_sources = kept_source.is_source(old.texts) and kept_source.is_source(new.texts)
-    source_differs = are_sources and kept_source.differ(old.texts, new.texts)
+    source_differs = are_sources and kept_source.contents_differ(old.texts, new.texts)
 
     def render() -> excerpt.Rendered:
         difference = diff.difference(old.document, new.document, ctx.catalogue)
@@ -137,7 +137,7 @@ async def diff_documents(
     )
 
 
-async def _document(
+async def _load_diff_side(
     ctx: context.RequestContext, source: base.Source | None
 ) -> tuple[document_source.Prepared, str]:
     """Load one of the two documents of a diff, and return it with the name to show for it. The default is the

@@ -9,7 +9,7 @@ from coordinator.propagation import operations
 from coordinator.support import program_messages
 
 
-async def fetch(
+async def fetch_exit_history(
     ctx: context.RequestContext, server: names.ServerId, role: str = ""
 ) -> Mapping[str, program_messages.History]:
     """Return the exit history, keyed by role. If no role is given, return the history of all roles, but without
@@ -19,7 +19,7 @@ async def fetch(
     return {} if isinstance(histories, server_requests.Failure) else histories
 
 
-def brief(known: program_messages.History | None) -> base.ProgramView | None:
+def summarize_history(known: program_messages.History | None) -> base.ProgramView | None:
     if known is None:
         return None
     last = known.exits[-1] if known.exits else program_messages.Exit(0.0, "")

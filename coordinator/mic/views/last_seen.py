@@ -41,12 +41,12 @@ def load_states(ctx: context.RequestContext) -> dict[names.ServerId, convergence
     result: dict[names.ServerId, convergence.Seen] = {}
     for site in ctx.state.seen.values():
         for server, seen in site.servers.items():
-            if server not in result or _age(result[server]) < _age(seen):
+            if server not in result or _recency_key(result[server]) < _recency_key(seen):
                 result[server] = seen
     return result
 
 
-def _age(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
+def _recency_key(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
     return names.Epoch(0, 0) if seen.ack is None else seen.ack.epoch, seen.last, seen.oldest
 
 
@@ -77,7 +77,7 @@ class ServersBySite:
 
 def take_snapshot(
     ctx: context.RequestContext, places: ServersBySite | None = None
-) -> dict[str, records.SiteSeen]:
+) -> dict[str, records.LastKnownSiteState]:
     """Return the current state of all servers, grouped by the store key of their site."""
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
@@ -87,7 +87,7 @@ def take_snapshot(
         names.RolloutId(""),
         convergence.Seen,
     )
-    restated, result = versions.needs_ack_translation(protocol), dict[str, records.SiteSeen]()
+    restated, result = versions.needs_ack_translation(protocol), dict[str, records.LastKnownSiteState]()
     for site, servers in (places or ServersBySite()).sites(ctx).items():
         rows: dict[names.ServerId, convergence.Seen] = {}
         for server, facts in servers:
@@ -111,11 +111,11 @@ def take_snapshot(
             if ack is not None or seen != convergence.Seen(None, last):
                 rows[server] = seen
         if rows:
-            result[site] = records.SiteSeen(rows)
+            result[site] = records.LastKnownSiteState(rows)
     return result
 
 
-def _fit_into_value(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
+def _shrink_to_value_limit(whole: records.LastKnownSiteState) -> tuple[records.LastKnownSiteState, bytes]:
     """Shorten the record of a site's servers so that it fits into one store value. Return the shortened record and
     its encoding. The record counts the servers that were left out.
     """
@@ -128,7 +128,7 @@ def _fit_into_value(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
         if size <= free_bytes:
             included[server] = seen
             free_bytes -= size
-    part = records.SiteSeen(included, len(rows) - len(included))
+    part = records.LastKnownSiteState(included, len(rows) - len(included))
     return part, records.encode(part)
 
 
@@ -148,7 +148,7 @@ def _shortened(ack: _Ack) -> _Ack:
     return msgspec.structs.replace(ack, roles=(), code=code, detail=detail)
 
 
-def _is_unchanged(seen: records.SiteSeen, before: records.SiteSeen | None) -> bool:
+def _is_unchanged(seen: records.LastKnownSiteState, before: records.LastKnownSiteState | None) -> bool:
     """Return whether a site's current and stored server states are equal apart from their timestamps. A change of
     timestamps alone does not justify a commit.
     """
@@ -183,7 +183,7 @@ class Watcher:
             return None
         now = anyio.current_time()
         self._due = now + self._rest_s if self._due is None else self._due
-        if now < self._due and not request_rollout.has_unrecorded_end(ctx):
+        if now < self._due and not request_rollout.is_finish_unrecorded(ctx):
             return self._due - now
         self._due = None
         await self.commit()
@@ -205,10 +205,10 @@ class Watcher:
             return False
         ctx = self._ctx
         index, settled = ctx.convergence.index, ctx.settled
-        log = await past_events.log(ctx)
+        log = await past_events.load_event_log(ctx)
         changes, trace = None, ""
         if log.revision != ctx.state.version:
-            changes = await revision_changes.of_revision(ctx, ctx.state.version.revision)
+            changes = await revision_changes.load_summary(ctx, ctx.state.version.revision)
             trace = await revision_traces.trace_id_of(ctx, ctx.state.version.revision)
         async with ctx.write_lock:
             links = frozenset(s for s, facts in ctx.convergence.facts.items() if facts.links)
@@ -228,7 +228,7 @@ class Watcher:
         """
         if not self._ctx.settled:
             return ()
-        now, reasons = events.observe(self._ctx, log.unconverged_servers)
+        now, reasons = events.take_snapshot(self._ctx, log.unconverged_servers)
         return log.events_for_snapshot(now, reasons, changed)
 
     def _change(
@@ -240,19 +240,21 @@ class Watcher:
         since the last commit.
         """
         ctx = self._ctx
-        operations, changed = list[commands.Operation](), dict[str, records.SiteSeen]()
+        operations, changed = list[commands.Operation](), dict[str, records.LastKnownSiteState]()
         for site, item in take_snapshot(ctx, self._servers_by_site).items():
             before = ctx.state.seen.get(site)
-            part, encoded = _fit_into_value(item) if before is not None and before.left_out else (item, b"")
+            part, encoded = (
+                _shrink_to_value_limit(item) if before is not None and before.left_out else (item, b"")
+            )
             if _is_unchanged(part, before) and moved.isdisjoint(part.servers):
                 continue
-            changed[site], encoded = (part, encoded) if encoded else _fit_into_value(part)
-            operations.append(commands.put(keys.seen(site), encoded))
+            changed[site], encoded = (part, encoded) if encoded else _shrink_to_value_limit(part)
+            operations.append(commands.put(keys.last_seen_key(site), encoded))
         operations += happened
         new_state = msgspec.structs.replace(ctx.state, seen={**ctx.state.seen, **changed})
         rollout = new_state.rollouts.get(new_state.rollout)
         current = None if rollout is None else request_rollout.with_current_state(ctx, rollout)
-        if current is not None and rollout is not None and _differs(rollout, current):
+        if current is not None and rollout is not None and _rollout_needs_saving(rollout, current):
             operations.append(commands.put(keys.rollout(current.id), records.encode(current)))
             new_state = msgspec.structs.replace(
                 new_state, rollouts={**new_state.rollouts, current.id: current}
@@ -264,7 +266,7 @@ def _with_trace(event: records.Event, trace: str) -> records.Event:
     return msgspec.structs.replace(event, trace=trace) if trace and event.kind == "revision" else event
 
 
-def _differs(stored: records.Rollout, current: records.Rollout) -> bool:
+def _rollout_needs_saving(stored: records.Rollout, current: records.Rollout) -> bool:
     """Return whether the rollout must be stored again. A change of the rollout's state requires that, but the
     progress of a single server does not.
     """

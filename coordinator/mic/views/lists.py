@@ -47,7 +47,7 @@ class _ServerEntry(msgspec.Struct, frozen=True, gc=False):
     condition: conditions.Condition = conditions.PLANNED
 
     @property
-    def is_waiting(self) -> bool:
+    def is_waiting_to_start(self) -> bool:
         """Whether the server is connected and has stored a revision that it may not start yet."""
         return not self.speaks and self.condition[1:] == (conditions.SCHEDULED, conditions.ONLINE)
 
@@ -88,7 +88,7 @@ async def servers(
         for server, item in observed.targets.items()
         if selection.matches(item.site, request.site) and selection.matches(item.name, request.server)
         if (selected is None or item.name in selected)
-        and not (request.not_converged and status.is_good(ctx, server))
+        and not (request.not_converged and status.is_converged_without_warning(ctx, server))
         if visible_sites is None or item.site in visible_sites
     ]
     if unfiltered and not request.not_converged and visible_sites is None:
@@ -96,7 +96,8 @@ async def servers(
     result.sort(key=_first)
     page, next_cursor = _page(result, _first, request.after, request.limit)
     server_views = tuple(
-        server if isinstance(server, base.ServerView) else _with_machine(ctx, server) for _, server in page
+        server if isinstance(server, base.ServerView) else _view_with_machine_facts(ctx, server)
+        for _, server in page
     )
     sites = ctx.state.document.sites
     labels = {
@@ -104,12 +105,12 @@ async def servers(
         for view in server_views
         if (site := sites.get(names.SiteName(view.site))) and site.labels
     }
-    version, unmatched = ctx.state.version, _unmatched(ctx, caller, request)
+    version, unmatched = ctx.state.version, _unmatched_selectors(ctx, caller, request)
     details = await site_details.for_sites(ctx, {view.site for view in server_views})
     return views.ServersView(version, server_views, next_cursor, labels, unmatched, details)
 
 
-def _with_machine(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
+def _view_with_machine_facts(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
     view, reading = status.server_view(ctx, server), machines.last_known(ctx, server)
     replace = msgspec.structs.replace
     return view if reading is None else replace(view, machine=replace(reading, programs={}))
@@ -119,7 +120,7 @@ def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.S
     return selection.Selector(request.site, request.server, request.label, request.like)
 
 
-def _unmatched(
+def _unmatched_selectors(
     ctx: context.RequestContext, caller: context.Caller, request: views.Servers | views.Nodes | views.Roles
 ) -> tuple[str, ...]:
     return selection.unmatched(ctx.state.document, _selector(request), visibility.sites(ctx, caller.person))
@@ -147,8 +148,8 @@ def _server_entries(
             if (server := ids.get(laid.server)) is None:
                 result.append(_ServerEntry(laid.site, laid.server, None, only=selected.roles))
                 continue
-            facts, condition = observed.facts[server], health.of_server(ctx, server)
-            speaks = bool(facts.links and facts.ack and health.has_revision(ctx, server, facts.ack))
+            facts, condition = observed.facts[server], health.server_condition(ctx, server)
+            speaks = bool(facts.links and facts.ack and health.is_ack_current(ctx, server, facts.ack))
             result.append(_ServerEntry(laid.site, laid.server, facts, speaks, selected.roles, condition))
     return result
 
@@ -168,7 +169,7 @@ def _lists_all_problems(place: _ServerEntry) -> bool:
     return ack is not None and role_states.lists_all_problems(ack)
 
 
-def _state(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, str]:
+def _role_state_and_reason(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, str]:
     """Return the state of a role and the reason for that state."""
     if problem is not None:
         return role_states.from_ack(
@@ -176,7 +177,7 @@ def _state(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, 
         ).value, f"{problem.code}: {problem.detail}" if problem.detail else problem.code
     if place.sync is convergence.Sync.CONVERGED or (place.speaks and _lists_all_problems(place)):
         return READY, ""
-    if place.is_waiting and place.sync is convergence.Sync.FAILED and _lists_all_problems(place):
+    if place.is_waiting_to_start and place.sync is convergence.Sync.FAILED and _lists_all_problems(place):
         return str(convergence.Sync.HELD), ""  # another role has failed
     return str(place.sync), ""
 
@@ -184,7 +185,7 @@ def _state(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, 
 def _condition(
     place: _ServerEntry, role: names.RoleName, scheduled: Mapping[names.RoleName, bool] | None
 ) -> conditions.Condition:
-    """Return the condition of a role. `scheduled` is the result of `health.scheduled_roles` if its server waits."""
+    """Return the condition of a role. `scheduled` is the result of `health.roles_changed_by_awaited` if its server waits."""
     server = place.condition
     if scheduled is not None and role not in scheduled:  # the awaited revision adds the role
         return server._replace(health=conditions.UNKNOWN)
@@ -202,30 +203,40 @@ def _condition(
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
     """Return one page of the matching roles, and the number of matching roles by type and state."""
     uses: dict[tuple[str, ...], usage.RoleUsage] = {
-        (use.server, use.role): use for use in await usage.uses(ctx)
+        (use.server, use.role): use for use in await usage.role_usages(ctx)
     }
     await health.load_revisions(ctx)
-    await placement_index.update(ctx)
+    await placement_index.refresh_index(ctx)
     places = _server_entries(ctx, caller, request)
     counts: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     for place in places:
         if place.only is None:
             _count_roles(placement_index.for_server(ctx, place.server), place, request.type, counts)
         else:
-            for row in _roles(ctx, place, request.type):
+            for row in _role_rows(ctx, place, request.type):
                 counts[row.type][row.state] += 1
-    rows = (row for place in _from_cursor(places, request.after) for row in _roles(ctx, place, request.type))
+    rows = (
+        row for place in _from_cursor(places, request.after) for row in _role_rows(ctx, place, request.type)
+    )
     page, next_cursor = _paged(rows, _role_key, request.after, request.limit)
     counted = {kind: dict(by_state) for kind, by_state in sorted(counts.items())}
     total = sum(number for by_state in counted.values() for number in by_state.values())
     matching = (
-        _role_key(row)[1:] for place in (places if uses else ()) for row in _roles(ctx, place, request.type)
+        _role_key(row)[1:]
+        for place in (places if uses else ())
+        for row in _role_rows(ctx, place, request.type)
     )
     versions = usage.versions(uses[key] for key in matching if key in uses)
     page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
-    page = tuple(_with_failed_run(ctx, _with_group(ctx, row)) for row in page)
+    page = tuple(_with_failed_run(ctx, _with_standby_group(ctx, row)) for row in page)
     return views.RolesView(
-        ctx.state.version, total, counted, page, next_cursor, versions, _unmatched(ctx, caller, request)
+        ctx.state.version,
+        total,
+        counted,
+        page,
+        next_cursor,
+        versions,
+        _unmatched_selectors(ctx, caller, request),
     )
 
 
@@ -234,14 +245,14 @@ async def condition_of(
 ) -> conditions.Condition | None:
     """Return the condition that the list of roles shows for one role, or None if the role is not listed."""
     await health.load_revisions(ctx)
-    await placement_index.update(ctx)
+    await placement_index.refresh_index(ctx)
     places = _server_entries(ctx, caller, views.Roles(server=placed.server)) if placed.server else []
-    rows = (row for place in places for row in _roles(ctx, place, "") if row.role == placed.name)
+    rows = (row for place in places for row in _role_rows(ctx, place, "") if row.role == placed.name)
     row = next((_with_failed_run(ctx, one) for one in rows), None)
     return None if row is None else conditions.Condition(row.health, row.progress, row.presence)
 
 
-def _with_group(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRow:
+def _with_standby_group(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRow:
     placed = ctx.state.expanded.roles.get(names.RoleName(row.role))
     group = None if placed is None else ctx.component(failover.FailoverState).groups.get(placed.contest)
     return row if group is None else msgspec.structs.replace(row, group=group)
@@ -250,7 +261,7 @@ def _with_group(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRo
 def _with_failed_run(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRow:
     if row.type not in references.JOBS:
         return row
-    failed_run = ctx.component(job_table.Table).failed_run(row.server, row.role)
+    failed_run = ctx.component(job_table.JobReportTable).failed_run(row.server, row.role)
     return msgspec.structs.replace(
         row, failed_run=failed_run, health=conditions.FAILED if failed_run else row.health
     )
@@ -269,14 +280,14 @@ def _count_roles(
     """Add a server's roles to `counts`, by type and state. Only the roles that the server's ack lists are
     examined individually.
     """
-    state, problems = _state(place, None)[0], _reported_problems(place)
+    state, problems = _role_state_and_reason(place, None)[0], _reported_problems(place)
     for kind, number in laid.types.items():
         if not wanted or name_lists.matches(wanted, kind):
             counts[kind][state] += number
     for role, kind, _ in laid.roles if problems else ():
         if role in problems and name_lists.matches(wanted, kind):
             counts[kind][state] -= 1
-            counts[kind][_state(place, problems[role])[0]] += 1
+            counts[kind][_role_state_and_reason(place, problems[role])[0]] += 1
             if not counts[kind][state]:
                 del counts[kind][state]
 
@@ -285,14 +296,14 @@ def _role_key(row: views.RoleRow) -> _Key:
     return row.site, row.server, row.role
 
 
-def _roles(ctx: context.RequestContext, place: _ServerEntry, wanted: str) -> Iterator[views.RoleRow]:
+def _role_rows(ctx: context.RequestContext, place: _ServerEntry, wanted: str) -> Iterator[views.RoleRow]:
     problems, documented = _reported_problems(place), ctx.state.expanded.document.roles
     ack = None if place.facts is None else place.facts.ack
     is_scheduled = place.condition.progress == conditions.SCHEDULED
-    scheduled = health.scheduled_roles(ctx, place.server, ack) if ack and is_scheduled else None
+    scheduled = health.roles_changed_by_awaited(ctx, place.server, ack) if ack and is_scheduled else None
     for role, kind, node in placement_index.for_server(ctx, place.server).roles:
         if name_lists.matches(wanted, kind) and (place.only is None or role in place.only):
-            state, reason = _state(place, problems.get(role))
+            state, reason = _role_state_and_reason(place, problems.get(role))
             template = documented[role].like or ""
             own = ack and by_application.ack_of(
                 ack, (applications.of_template(ctx.state.document, template),)
@@ -314,19 +325,26 @@ def _roles(ctx: context.RequestContext, place: _ServerEntry, wanted: str) -> Ite
 
 async def nodes(ctx: context.RequestContext, caller: context.Caller, request: views.Nodes) -> views.NodesView:
     """Return one page of the matching worker processes, and the number of matching worker processes by state."""
-    await placement_index.update(ctx)
+    await placement_index.refresh_index(ctx)
     places = _server_entries(ctx, caller, request)
     counts: collections.Counter[str] = collections.Counter()
     for place in places:
         if _reported_problems(place) or place.only is not None:
-            counts.update(row.state for row in _nodes(ctx, place))
+            counts.update(row.state for row in _worker_rows(ctx, place))
         else:
-            counts[_state(place, None)[0]] += len(placement_index.for_server(ctx, place.server).nodes)
-    rows = (row for place in _from_cursor(places, request.after) for row in _nodes(ctx, place))
+            counts[_role_state_and_reason(place, None)[0]] += len(
+                placement_index.for_server(ctx, place.server).nodes
+            )
+    rows = (row for place in _from_cursor(places, request.after) for row in _worker_rows(ctx, place))
     page, next_cursor = _paged(rows, _node_key, request.after, request.limit)
     counted = {state: number for state, number in counts.items() if number}
     return views.NodesView(
-        ctx.state.version, sum(counted.values()), counted, page, next_cursor, _unmatched(ctx, caller, request)
+        ctx.state.version,
+        sum(counted.values()),
+        counted,
+        page,
+        next_cursor,
+        _unmatched_selectors(ctx, caller, request),
     )
 
 
@@ -334,10 +352,10 @@ def _node_key(row: views.NodeRow) -> _Key:
     return row.site, row.server, row.node
 
 
-def _nodes(ctx: context.RequestContext, place: _ServerEntry) -> Iterator[views.NodeRow]:
+def _worker_rows(ctx: context.RequestContext, place: _ServerEntry) -> Iterator[views.NodeRow]:
     problems = _reported_problems(place)
     for node in placement_index.for_server(ctx, place.server).nodes:
-        states = [_state(place, problems.get(role.name))[0] for role in node.roles]
+        states = [_role_state_and_reason(place, problems.get(role.name))[0] for role in node.roles]
         worst = next((state for state in states if state != READY), READY)
         placed = tuple(role.name for role in node.roles)
         if place.only is None or not place.only.isdisjoint(placed):
@@ -351,11 +369,11 @@ def _from_cursor(places: Sequence[_ServerEntry], after: str) -> Iterable[_Server
     if not after:
         return places
     return places[
-        bisect.bisect_left(places, _cursor(after)[:2], key=lambda place: (place.site, place.server)) :
+        bisect.bisect_left(places, _parse_cursor(after)[:2], key=lambda place: (place.site, place.server)) :
     ]
 
 
-def _cursor(after: str) -> _Key:
+def _parse_cursor(after: str) -> _Key:
     site, _, rest = after.partition("/")
     server, _, name = rest.partition("/")
     return site, server, name
@@ -367,7 +385,7 @@ def _paged(
     """Return the page of rows that follows the cursor `after`, and the cursor for the next page. `rows` is consumed
     lazily, so the rows beyond the page are not built.
     """
-    remaining = (row for row in rows if not after or key(row) > _cursor(after))
+    remaining = (row for row in rows if not after or key(row) > _parse_cursor(after))
     page = tuple(itertools.islice(remaining, min(max(limit, 1), PAGE)))
     more = next(remaining, None) is not None
     return page, "/".join(key(page[-1])) if more and page else ""
@@ -384,7 +402,7 @@ async def state(
     deviating = sorted(
         (f"{item.site}/{item.name}", server)
         for server, item in observed.targets.items()
-        if not status.is_good(ctx, server) or _reports_problems(observed.facts[server])
+        if not status.is_converged_without_warning(ctx, server) or _reports_problems(observed.facts[server])
     )
     page, next_cursor = _page(deviating, _first, request.after, request.limit)
     result = tuple(row for _, server in page for row in _deviations(ctx, server))
@@ -402,10 +420,10 @@ def _is_deviation(reported: messages.RoleAck) -> bool:
 def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator[views.Deviation]:
     item, facts = ctx.convergence.targets[server], ctx.convergence.facts[server]
     ago = status.since_s(ctx, server)
-    if not status.is_good(ctx, server):
+    if not status.is_converged_without_warning(ctx, server):
         reason = status.reason(ctx, server)
         yield views.Deviation(item.site, item.name, "", str(facts.sync), reason, ago)
     place = _ServerEntry(item.site, item.name, facts)
     for name, problem in sorted(_reported_problems(place).items()):
         if _is_deviation(problem):
-            yield views.Deviation(item.site, item.name, name, *_state(place, problem), ago)
+            yield views.Deviation(item.site, item.name, name, *_role_state_and_reason(place, problem), ago)

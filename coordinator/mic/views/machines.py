@@ -34,7 +34,11 @@ class _Progress:
 
 async def reconcile(ctx: context.RequestContext) -> float:
     """Ask the servers that are due, store the facts if necessary, and return the seconds until the next pass."""
-    table, progress, now = ctx.component(machine_table.Table), ctx.component(_Progress), ctx.clock.monotonic()
+    table, progress, now = (
+        ctx.component(machine_table.MachineFactsTable),
+        ctx.component(_Progress),
+        ctx.clock.monotonic(),
+    )
     if not table.is_loaded:
         table.load({item.key: item.value for item in (await ctx.store.scan(machine_table.PREFIX)).items})
         progress.saved_at = now - SAVE_S + machine_table.SHORTEST_S
@@ -55,7 +59,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
         sites = {server: observed.targets[server].site for server in due}
         responses = await refresh(ctx, due, WITHIN_S)
         for server in due:
-            pause_s = _pause_s(ctx, responses.get(server), sites[server], sizes[sites[server]])
+            pause_s = _poll_interval_s(ctx, responses.get(server), sites[server], sizes[sites[server]])
             table.record_poll(server, connections[server], now, pause_s)
     if now - progress.saved_at >= SAVE_S:
         await _save(ctx, table.unsaved | (table.readings.keys() - observed.targets.keys()))
@@ -65,7 +69,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
     return TICK_S
 
 
-def _pause_s(
+def _poll_interval_s(
     ctx: context.RequestContext, facts: machine_facts.Facts | None, site: names.SiteName, servers: int
 ) -> float:
     heartbeat_s = site_heartbeat.interval_s(ctx.state.document, site) or limits.HEARTBEAT_S
@@ -82,7 +86,7 @@ async def refresh(
     received = {
         server: one for server, one in responses.items() if not isinstance(one, server_requests.Failure)
     }
-    table = ctx.component(machine_table.Table)
+    table = ctx.component(machine_table.MachineFactsTable)
     low_before, to_wall = set(table.low), ctx.clock.wall() - ctx.clock.monotonic()
     for server, facts in received.items():
         table.record_response(server, facts, *(to_wall + time for time in times[server]))
@@ -93,7 +97,7 @@ async def refresh(
 
 async def _save(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> None:
     """Store the facts of these servers, or delete the facts of those that the document no longer lists."""
-    table, remaining = ctx.component(machine_table.Table), iter(sorted(servers))
+    table, remaining = ctx.component(machine_table.MachineFactsTable), iter(sorted(servers))
     while batch := tuple(itertools.islice(remaining, AT_ONCE)):
         async with ctx.write_lock:
             removed = {server for server in batch if server not in ctx.convergence.targets}
@@ -111,7 +115,7 @@ async def _save(ctx: context.RequestContext, servers: Collection[names.ServerId]
 
 def last_known(ctx: context.RequestContext, server: names.ServerId) -> machine_facts.Reading | None:
     """Return the last known facts about a server's machine, with their age."""
-    return ctx.component(machine_table.Table).reading_of(server, ctx.clock.wall())
+    return ctx.component(machine_table.MachineFactsTable).reading_of(server, ctx.clock.wall())
 
 
 def low_disks(ctx: context.RequestContext, sites: Collection[str] | None = None) -> list[base.LowDisk]:
@@ -119,7 +123,7 @@ def low_disks(ctx: context.RequestContext, sites: Collection[str] | None = None)
     listed = ctx.convergence.targets
     disks = [
         base.LowDisk(item.name, item.site, disk, reading.age_s, bool(ctx.convergence.facts[server].links))
-        for server in ctx.component(machine_table.Table).low
+        for server in ctx.component(machine_table.MachineFactsTable).low
         if (item := listed.get(server))
         and (sites is None or item.site in sites)
         and (reading := last_known(ctx, server))

@@ -13,7 +13,7 @@ from coordinator.support import name_lists
 PAGE = 1_000
 
 
-async def log(ctx: context.RequestContext) -> kept_events.Log:
+async def load_event_log(ctx: context.RequestContext) -> kept_events.Log:
     """Return the event log as it is stored."""
     cache = ctx.component(kept_events.Cache)
     if cache.log is None:
@@ -28,7 +28,7 @@ async def list_events(
     ctx: context.RequestContext, _caller: context.Caller, request: views.PastEvents
 ) -> views.PastEventsView:
     """Return the newest events that match the request, ordered from oldest to newest."""
-    stored_log = await log(ctx)
+    stored_log = await load_event_log(ctx)
     limit = min(max(request.limit, 1), PAGE)
     matches: list[views.Event] = []
     next_cursor = 0
@@ -37,7 +37,7 @@ async def list_events(
             break
         if request.before and number >= request.before:
             continue
-        match = await _matching(ctx, request, event)
+        match = await _filter_event(ctx, request, event)
         if match is None:
             continue
         if len(matches) == limit:
@@ -46,7 +46,9 @@ async def list_events(
         matches.append(_view(number, match))
     for server in name_lists.split(request.server):
         if not any(one.server == server for one in matches):
-            await revision_changes.check_server(ctx, server, {one.version.revision for one in matches})
+            await revision_changes.require_known_server(
+                ctx, server, {one.version.revision for one in matches}
+            )
     first = stored_log.batches[0][1][0].wall if stored_log.batches else 0.0
     return views.PastEventsView(
         tuple(reversed(matches)),
@@ -56,14 +58,14 @@ async def list_events(
     )
 
 
-async def _matching(
+async def _filter_event(
     ctx: context.RequestContext, request: views.PastEvents, event: records.Event
 ) -> records.Event | None:
     """Return the event if it matches the request, and None otherwise. If the request names a server, a revision
     event lists only the changes on that server.
     """
     if event.kind == "hold":
-        return event if _concerns(ctx, request, event) else None
+        return event if _is_hold_event_relevant(ctx, request, event) else None
     if event.kind in {"server", "site", "failover", "job"}:
         matches = name_lists.matches(request.site, event.site) and name_lists.matches(
             request.server, event.server
@@ -71,14 +73,16 @@ async def _matching(
         return event if matches else None
     if request.site or not request.server:
         return None if request.site else event
-    changes = await revision_changes.of_revision(ctx, event.version.revision)
+    changes = await revision_changes.load_summary(ctx, event.version.revision)
     changed = "" if changes is None else changes.for_server(request.server)
     if not changed:
         return None
     return event if event.kind != "revision" else _with_summary(event, changed)
 
 
-def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: records.Event) -> bool:
+def _is_hold_event_relevant(
+    ctx: context.RequestContext, request: views.PastEvents, event: records.Event
+) -> bool:
     """Return whether a maintenance or freeze event is relevant to the requested server and site. An event for the
     whole system is always relevant.
     """

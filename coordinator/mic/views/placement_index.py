@@ -1,7 +1,7 @@
 """Indexes the active document by site, server, worker process and role, in the order in which lists show them.
 
 Deriving the worker processes of 10,000 servers takes most of a second. After a new revision, only the changed servers
-are therefore indexed again, and `update` does that in a thread.
+are therefore indexed again, and `refresh_index` does that in a thread.
 """
 
 import collections
@@ -46,7 +46,7 @@ class _Cache:
     index: _Index = ((), {})
 
 
-async def update(ctx: context.RequestContext) -> None:
+async def refresh_index(ctx: context.RequestContext) -> None:
     """Index the active document without blocking the event loop. Call this before `all_servers` and `for_server`."""
     cache = ctx.component(_Cache)
     while cache.expanded is not (expanded := ctx.state.expanded):

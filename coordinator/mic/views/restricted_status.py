@@ -55,7 +55,7 @@ async def describe(
         raise errors.NotFoundError(f"server {name[:64]} does not exist")
     described = await views_status.describe(ctx, caller, request)
     name = names.ServerName(described.server.server)  # the request may give the ID
-    table, replace = ctx.component(job_table.Table), msgspec.structs.replace
+    table, replace = ctx.component(job_table.JobReportTable), msgspec.structs.replace
 
     def with_failed_runs(roles: tuple[base.RoleView, ...]) -> tuple[base.RoleView, ...]:
         return tuple(

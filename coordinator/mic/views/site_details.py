@@ -15,14 +15,14 @@ from coordinator.mic.views import status
 async def for_sites(ctx: context.RequestContext, sites: Collection[str]) -> dict[str, views.SiteDetails]:
     """Return the details of these sites. A site without releases, a window or a pending restart is omitted."""
     uses = collections.defaultdict[str, list[usage.RoleUsage]](list)
-    for use in await usage.uses(ctx, sites):
+    for use in await usage.role_usages(ctx, sites):
         uses[use.site].append(use)
     document, wall = ctx.state.document, ctx.clock.wall()
     details = {
         str(site): views.SiteDetails(
             tuple(usage.versions(uses[site])),
             window(document, site, wall),
-            restart_status.of_servers(ctx, servers),
+            restart_status.describe_for_site(ctx, servers),
         )
         for site, servers in status.by_site(ctx).items()
         if site in sites

@@ -53,7 +53,7 @@ async def rollout(
     ):  # other rollouts do not change any more
         await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     entry = request_rollout.find(ctx, request.rollout)
-    response = view(ctx, entry)
+    response = rollout_view(ctx, entry)
     if convergence.RolloutState.REACHED in {response.state, response.outcome}:
         reached_ms = await revision_traces.time_to_ready_ms(ctx, entry)
         response = msgspec.structs.replace(response, reached_after_ms=reached_ms)
@@ -83,10 +83,12 @@ def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.Serv
     return sites
 
 
-def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView:
+def rollout_view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView:
     """Return the current state of a rollout."""
     now = request_rollout.with_current_state(ctx, held)
-    blocking, absent = _missing(ctx, ahead=False) if request_rollout.is_active(ctx, held) else ((), ())
+    blocking, absent = (
+        _blocking_and_offline_servers(ctx, ahead=False) if request_rollout.is_active(ctx, held) else ((), ())
+    )
     return base.RolloutView(
         id=now.id,
         version=now.version,
@@ -106,8 +108,8 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
         scheduled=restart_status.count_scheduled(ctx) if blocking else 0,
         not_installed=_count_planned(ctx) if absent else 0,
         interrupted=tuple(restart_status.interrupted_servers(ctx)[:NAMED]) if absent else (),
-        left_waiting=restart_status.count_left_waiting(ctx) if blocking else 0,
-        waiting_for_window=_waiting_for_window(ctx)
+        left_waiting=restart_status.count_waiting_on_others(ctx) if blocking else 0,
+        waiting_for_window=_count_waiting_for_window(ctx)
         if blocking and blocking[0].sync in {"held", "failed"}
         else 0,
     )
@@ -115,7 +117,7 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
 
 def _is_planned(ctx: context.RequestContext, server: names.ServerId) -> bool:
     facts = ctx.convergence.facts[server]
-    return facts.ack is None and health.of_server(ctx, server).presence == conditions.NOT_INSTALLED
+    return facts.ack is None and health.server_condition(ctx, server).presence == conditions.NOT_INSTALLED
 
 
 def _count_planned(ctx: context.RequestContext) -> int:
@@ -125,7 +127,7 @@ def _count_planned(ctx: context.RequestContext) -> int:
     )
 
 
-def _waiting_for_window(ctx: context.RequestContext) -> int:
+def _count_waiting_for_window(ctx: context.RequestContext) -> int:
     known = ctx.convergence.facts
     return sum(
         (facts := known[server]).sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
@@ -137,7 +139,7 @@ def _waiting_for_window(ctx: context.RequestContext) -> int:
     )
 
 
-def _missing(
+def _blocking_and_offline_servers(
     ctx: context.RequestContext, *, ahead: bool
 ) -> tuple[tuple[base.Blocking, ...], tuple[base.Blocking, ...]]:
     """Return the servers that a rollout is waiting for, as two lists: the reachable servers that are not ready, and
@@ -172,7 +174,7 @@ def _worst_servers(
         remaining = NAMED - len(result)
         if remaining and sync in by_state:
             result += heapq.nsmallest(remaining, by_state[sync], key=lambda server: targets[server].name)
-    return tuple(blocking(ctx, server) for server in result)
+    return tuple(blocking_server_view(ctx, server) for server in result)
 
 
 def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
@@ -185,7 +187,7 @@ def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
     return max(0.0, ctx.clock.monotonic() - since)
 
 
-def blocking(ctx: context.RequestContext, server: names.ServerId) -> base.Blocking:
+def blocking_server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Blocking:
     observed = ctx.convergence
     facts, target = observed.facts[server], observed.targets[server]
     return base.Blocking(target.name, target.site, str(facts.sync), reason(ctx, server), since_s(ctx, server))
@@ -200,13 +202,13 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
         return "" if maintenance is None else holds.format_hold(maintenance)
     if observed.facts[server].links:
         timers = (
-            tracks.progress(ctx, name)
+            tracks.timers_of(ctx, name)
             for name in ctx.applications or tracks.application_names(ctx.state) or (tracks.JOINT,)
         )
         notes = (one.replica_notes.get(server, "") for one in timers) if observed.is_deferring(server) else ()
         owes = "; ".join(filter(None, notes))
     else:
-        owes = restart_status.of_server(ctx, server)
+        owes = restart_status.describe_for_server(ctx, server)
     return "; ".join(filter(None, (observed.reason(server), owes)))
 
 
@@ -216,7 +218,7 @@ def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -
     return waiting or ("" if record.state is rollout_record.State.RUNNING else record.reason)
 
 
-def confirmation(ctx: context.RequestContext, record: rollout_record.Record) -> stages.Trial:
+def confirmation_view(ctx: context.RequestContext, record: rollout_record.Record) -> stages.Trial:
     """Describe the confirmation that a rollout needs. The confirmation period starts when the first server gets
     the change.
     """
@@ -237,7 +239,7 @@ def _oldest_staged(
     if not staged:
         return None
     record, track = min(staged, key=lambda one: one[0].first_version)
-    return tracks.view(ctx, track, record.applications), record
+    return tracks.context_for_track(ctx, track, record.applications), record
 
 
 def _without_canaries(ctx: context.RequestContext, active: base.RolloutView) -> base.RolloutView:
@@ -265,7 +267,10 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
     if (staged := _oldest_staged(ctx)) is None:
         return None
     ctx, record = staged
-    counts, (blocking, absent) = ctx.convergence.expected.ahead_summary, _missing(ctx, ahead=True)
+    counts, (blocking, absent) = (
+        ctx.convergence.expected.ahead_summary,
+        _blocking_and_offline_servers(ctx, ahead=True),
+    )
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
         version=record.version,
@@ -295,23 +300,26 @@ async def status(
     coordinator's state to change since the `index` in the request. Raises `NotFoundError` for an unknown site.
     """
     await long_poll.wait_until_above(ctx, request.index, request.wait_s)
-    ctx = tracks.view_by_name(ctx, request.application)
+    ctx = tracks.context_for_application(ctx, request.application)
     sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
     _require_sites(wanted := sorted(name_lists.split(request.site) or sites), sites)
     entry, record = ctx.state.rollouts.get(ctx.state.rollout), ctx.root.state.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
     warned, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
-    failed_jobs = ctx.component(job_table.Table).failed_jobs(ctx.state.expanded, frozenset(wanted))
-    old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
+    failed_jobs = ctx.component(job_table.JobReportTable).failed_jobs(ctx.state.expanded, frozenset(wanted))
+    old_workers, low_disks = (
+        _servers_with_old_workers(ctx, wanted, sites),
+        machines.low_disks(ctx, frozenset(wanted)),
+    )
     failover_state = ctx.component(failover.FailoverState)
     shown = set(wanted) if only is not None or request.site else None
     groups, problems = failover_state.states(shown), tracking.current(ctx.root, shown, request.application)
     return base.StatusView(
         version=ctx.state.version,
         digest=ctx.state.content.digest,
-        rollout=None if entry is None else _without_canaries(ctx, view(ctx, entry)),
-        sites=tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted),
+        rollout=None if entry is None else _without_canaries(ctx, rollout_view(ctx, entry)),
+        sites=tuple(_site_view(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted),
         parked=parked[:DETAILED],
         coordinator=coordinator(ctx),
         index=long_poll.index(ctx),
@@ -325,17 +333,17 @@ async def status(
         low_disks=tuple(low_disks[:NAMED]),
         low_disks_count=len(low_disks),
         last_backup_age_s=export.age_s(ctx),
-        newer_sites=_undecided_sites(ctx),
+        newer_sites=_sites_with_newer_revision(ctx),
         lost_secrets=ctx.component(losses.Losses).secrets,
         missing_artifacts=tuple(one.name for one in ctx.component(losses.Losses).artifacts),
-        programs=_programs(ctx, wanted, sites),
-        trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
-        holds=verbs.views(ctx)[:NAMED],
-        dependent_groups=failover_state.dependent_groups(shown),
+        programs=_count_servers_by_version(ctx, wanted, sites),
+        trial=confirmation_view(ctx, record) if record is not None and record.awaits_confirmation else None,
+        holds=verbs.holds_in_force(ctx)[:NAMED],
+        dependent_groups=failover_state.coordinator_dependent_groups(shown),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
-        compatibility=next(iter(compatibility_mode.in_force(ctx)), ""),
-        compatibility_modes=compatibility_mode.in_force(ctx),
+        compatibility=next(iter(compatibility_mode.active_modes(ctx)), ""),
+        compatibility_modes=compatibility_mode.active_modes(ctx),
         old_workers=tuple(old_workers[:NAMED]),
         old_workers_count=len(old_workers),
         problems=tuple(problems[:DETAILED]),
@@ -346,7 +354,7 @@ async def status(
     )
 
 
-def _undecided_sites(ctx: context.RequestContext) -> dict[str, int]:
+def _sites_with_newer_revision(ctx: context.RequestContext) -> dict[str, int]:
     """Return the sites that keep a newer revision after a recovery, unless a rollout is already adopting it."""
     record = ctx.state.latest_rollout.in_progress
     signed = None if record is None else ctx.state.records.get(record.version.revision)
@@ -361,7 +369,7 @@ def _require_sites(wanted: Iterable[str], sites: dict[names.SiteName, list[names
             raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
 
 
-def _with_old_workers(
+def _servers_with_old_workers(
     ctx: context.RequestContext, wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]
 ) -> list[str]:
     """Return the servers of these sites that last reported a worker process of an older version."""
@@ -370,7 +378,7 @@ def _with_old_workers(
     return sorted(view.targets[one].name for one in servers if (ack := view.facts[one].ack) and ack.workers)
 
 
-def _programs(
+def _count_servers_by_version(
     ctx: context.RequestContext, wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]
 ) -> dict[str, int]:
     """Return the number of servers for each Tiercast version."""
@@ -415,7 +423,7 @@ class _ListingBudget:
         return listed
 
 
-def _site(
+def _site_view(
     ctx: context.RequestContext,
     site: names.SiteName,
     sites: dict[names.SiteName, list[names.ServerId]],
@@ -428,13 +436,24 @@ def _site(
     counts = {str(sync): number for sync, number in counted.items()}
     listed: list[names.ServerId] = []
     if request.details or request.not_converged:
-        candidates = [s for s in servers if not (request.not_converged and is_good(ctx, s))]
+        candidates = [
+            s for s in servers if not (request.not_converged and is_converged_without_warning(ctx, s))
+        ]
         candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.targets[s].name))
         listed = budget.limit(candidates)
-    download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
+    download = (
+        ""
+        if worst is convergence.Sync.CONVERGED
+        else usage.download_progress_by_site(ctx, servers).get(site, "")
+    )
     offline = [server for server in servers if not observed.facts[server].links]
-    owes = "; ".join(filter(None, (_interrupted(ctx, offline), restart_status.of_servers(ctx, offline))))
-    each = {server: health.of_server(ctx, server) for server in servers}
+    owes = "; ".join(
+        filter(
+            None,
+            (_describe_interrupted_servers(ctx, offline), restart_status.describe_for_site(ctx, offline)),
+        )
+    )
+    each = {server: health.server_condition(ctx, server) for server in servers}
     ready = [server for server, condition in each.items() if condition.is_ready]
     return base.SiteView(
         site,
@@ -450,7 +469,7 @@ def _site(
     )
 
 
-def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
+def _describe_interrupted_servers(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
     """Name those of the servers that disconnected before they had reported the result of a revision."""
     observed = ctx.convergence
     lost = sorted(
@@ -463,7 +482,7 @@ def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId])
     )
 
 
-def is_good(ctx: context.RequestContext, server: names.ServerId) -> bool:
+def is_converged_without_warning(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether the server has converged and has no warning about its identity."""
     return ctx.convergence.is_good(server)
 
@@ -510,12 +529,12 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         old_workers={
             one.node: one.program or features.release(one.speaks) for one in (ack.workers if ack else ())
         },
-        parent=_parent(ctx, facts.links),
-        **health.of_server(ctx, server)._asdict(),
+        parent=_last_relay_name(ctx, facts.links),
+        **health.server_condition(ctx, server)._asdict(),
     )
 
 
-def _parent(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
+def _last_relay_name(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
     """Return the name of the site relay through which a server has most recently connected, or an empty string if
     the server is connected directly to the coordinator.
     """
@@ -534,16 +553,16 @@ async def describe(
     by_id = ctx.state.content.admissions.get(names.ServerId(request.server))  # as in `server expel ID`
     is_current = by_id is not None and by_id.content.state is not objects.AdmissionState.EXPELLED
     name = by_id.content.name if by_id is not None and is_current else names.ServerName(request.server)
-    summary, server = _find(ctx, name)
+    summary, server = _find_server_view(ctx, name)
     speaks = ack.speaks if (ack := ctx.servers.ack(server)) else 0
     address, status = _address(ctx, name), await ctx.servers.try_call(operations.STATUS, server, None)
     if not isinstance(status, server_requests.Failure) and speaks >= operations.MACHINE.since:
         await machines.refresh(ctx, (server,), MACHINE_S)
     summary = msgspec.structs.replace(summary, machine=machines.last_known(ctx, server) or msgspec.UNSET)
-    in_store = untaken.of_server(ctx, name) or msgspec.UNSET
+    in_store = untaken.untaken_backlog(ctx, name) or msgspec.UNSET
     if isinstance(status, server_requests.Failure):
         reason = f"the status request to the server failed: {status.code}"
-        outbox = backlogs.unconfirmed_backlog(ctx, server) or msgspec.UNSET
+        outbox = backlogs.unreachable_server_backlog(ctx, server) or msgspec.UNSET
         return base.Described(
             summary,
             address,
@@ -562,23 +581,25 @@ async def describe(
         boot=status.boot,
         accepted=status.accepted,
         parent=status.parent,
-        nodes=nodes and await _with_programs(ctx, server, nodes),
+        nodes=nodes and await _with_restart_counts(ctx, server, nodes),
         reason="",
         outbox=backlogs.of_server(ctx, server) or msgspec.UNSET,
         untaken=in_store,
     )
 
 
-async def _with_programs(
+async def _with_restart_counts(
     ctx: context.RequestContext, server: names.ServerId, nodes: tuple[base.NodeView, ...]
 ) -> tuple[base.NodeView, ...]:
     """Add the restart counts of the programs. Servers of older releases do not report them."""
-    known = await histories.fetch(ctx, server)
+    known = await histories.fetch_exit_history(ctx, server)
     replace = msgspec.structs.replace
     return tuple(
         replace(
             node,
-            roles=tuple(replace(one, program=histories.brief(known.get(one.role))) for one in node.roles),
+            roles=tuple(
+                replace(one, program=histories.summarize_history(known.get(one.role))) for one in node.roles
+            ),
         )
         for node in nodes
     )
@@ -589,12 +610,14 @@ def _unknown_server_hint(ctx: context.RequestContext, name: str) -> str:
     so. Otherwise, the hint suggests a similar server name.
     """
     known = [item.name for item in ctx.convergence.targets.values()]
-    return other_names.hint(ctx.state.document, name, None) or findings.suggest(
+    return other_names.lookup_command_hint(ctx.state.document, name, None) or findings.suggest(
         name, known, "run `tiercast servers` to see the existing servers"
     )
 
 
-def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.ServerView, names.ServerId]:
+def _find_server_view(
+    ctx: context.RequestContext, name: names.ServerName
+) -> tuple[base.ServerView, names.ServerId]:
     observed = ctx.convergence
     for server, target in observed.targets.items():
         if target.name == name:

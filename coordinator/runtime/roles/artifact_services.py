@@ -156,7 +156,7 @@ class CoordinatorArtifacts:
     async def _serves_site(self, client: objects.Admission, digest: str) -> bool:
         """Return whether a site may download an artifact. A standby knows only the revision that it runs."""
         if (ctx := self._leader()) is not None:
-            return await site_access.allows(ctx, client.site, digest)
+            return await site_access.may_download(ctx, client.site, digest)
         return digest in artifact_services.pinned_digests(self._document(client.site), client.site)
 
     async def run_sync_loop(self, names_store: port.Store) -> None:

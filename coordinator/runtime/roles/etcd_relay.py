@@ -51,7 +51,7 @@ class LeaderLocator:
         """Return the active coordinator's etcd endpoint, or None if there is none. Raises `TiercastError` if the
         store cannot be read.
         """
-        holder = await leadership.holder(self._store, self._own)
+        holder = await leadership.other_leader_id(self._store, self._own)
         target = await self._store.get(keys.TARGET)
         if holder is None or target is None:
             return None
@@ -66,7 +66,7 @@ class LeaderLocator:
 
     async def wait(self, timeout_s: float) -> None:
         """Wait until the active coordinator may have changed, for at most `timeout_s`."""
-        await takeover.wait_for_change(self._store, timeout_s)
+        await takeover.wait_for_lease_change(self._store, timeout_s)
 
 
 def etcd_endpoints(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.Endpoint]:

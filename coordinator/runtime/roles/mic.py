@@ -57,7 +57,7 @@ MOVES_READ_TIMEOUT_S = 0.3  # for an answer of a majority that may not exist yet
 MOVES_S = 0.05  # while the store moves, and nothing can be changed
 COPY_ENDS_S = 5.0
 _ELSEWHERE = (
-    leadership.HeldError,
+    leadership.LeadershipHeldError,
     leadership.DeposedError,
     errors.NoQuorumError,
     errors.UnknownOutcomeError,
@@ -360,10 +360,10 @@ class MicRole:
         leader now, or None if it can. Raises `NoQuorumError` if the store has no quorum.
         """
         try:
-            other = await leadership.holder(store, self._local_state.identity.server_id)
+            other = await leadership.other_leader_id(store, self._local_state.identity.server_id)
             (self._leader_seen.record_lease_free if other is None else self._leader_seen.record_lease_held)()
             if other is not None and other != self._other[0]:
-                self._other = other, await leadership.name_of(store, other)
+                self._other = other, await leadership.server_display_name(store, other)
             if other is not None and await takeover.evict_failed_leader(store) == other:
                 _LOG.warning("taking over because the leader is not responding", server=self._other[1])
                 other = None
@@ -391,13 +391,13 @@ class MicRole:
         - If the store has not had a quorum since it was opened, the role is progressing.
         - In all other cases, the role is degraded.
         """
-        if isinstance(problem, leadership.HeldError):
+        if isinstance(problem, leadership.LeadershipHeldError):
             return role.Report(role.Health.HEALTHY, "standby", problem.message)
         health = role.Health.DEGRADED if self._met else role.Health.PROGRESSING
         return role.Report(health, problem.code, problem.message)
 
     async def _become_leader(self, store: engine.MicStore) -> None:
-        """Make this coordinator the leader and start serving. Raises `HeldError` if another coordinator holds the
+        """Make this coordinator the leader and start serving. Raises `LeadershipHeldError` if another coordinator holds the
         leader lease. The errors of `startup.open_mic` are propagated.
         """
         context = self._context
@@ -430,9 +430,9 @@ class MicRole:
         )
         served = await startup.open_mic(deps, store, _load_local_state(local_state, context))
         assert self._artifacts is not None
-        await catalogue.attach(served.ctx, self._artifacts.artifact_cache)
+        await catalogue.load_records(served.ctx, self._artifacts.artifact_cache)
         backups = pathlib.Path(context.server_directory, export.DIRECTORY)
-        await export.attach(served.ctx, export.Source(local_state.root, backups, store.snapshot))
+        await export.enable_backups(served.ctx, export.Source(local_state.root, backups, store.snapshot))
         await self._stop_listening("this coordinator is becoming the leader")
         self._move.copies.active = True
         leader_driver = driver.Driver(served.machine, local_state.driver_env(context), served.perform)
@@ -484,7 +484,7 @@ class MicRole:
         content = self._local_state.content if self._running is None else self._running.mic.ctx.state.content
         return enrollment.PresentedIdentity(self._local_state.own.identity, content.trust.content.roots)
 
-    async def _rotate(self, verb: str) -> rotate_keys.Progress:
+    async def _rotate(self, verb: str) -> rotate_keys.RotationProgress:
         """Start a CA or key rotation, or return its progress, for a control-socket request. Raises
         `NoCoordinatorError` if this coordinator is a standby.
         """
@@ -563,7 +563,7 @@ class MicRole:
                 if self._move.waits or isinstance(stop_error, leadership.DeposedError):
                     await anyio.sleep(MOVES_S)
                 else:
-                    await takeover.wait_for_change(self._store, POLL_INTERVAL_S)
+                    await takeover.wait_for_lease_change(self._store, POLL_INTERVAL_S)
                 stop_error = None
                 async with self._campaign_lock:
                     if not self._over:

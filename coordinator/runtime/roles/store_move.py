@@ -75,7 +75,7 @@ class StoreMove:
         store = self._store
         if store is None or not self._created_by_move(store):
             return None
-        encrypted_keys = store.local(keys.sealed(server))
+        encrypted_keys = store.local(keys.encrypted_ca_keys_key(server))
         return copies.LateJoin(store.member_ids, b"" if encrypted_keys is None else encrypted_keys.value)
 
     async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.ExternalStore:
@@ -84,7 +84,7 @@ class StoreMove:
         """
         etcd_access, encrypted_keys = (
             engine.load(self._local_state.root),
-            await store.get(keys.sealed(server)),
+            await store.get(keys.encrypted_ca_keys_key(server)),
         )
         if etcd_access is None or encrypted_keys is None:
             raise errors.NotFoundError(

@@ -71,7 +71,7 @@ def initialise(
         token = tokens.new_token(random)
         identity = authority.create_identity(keys, server_id, wall)
         first_server = bootstrap.FirstServer(server_id, names.ServerName(wanted.name), identity.key_digest)
-        seed = bootstrap.first_objects(keys, first_server, document, token, wall)
+        seed = bootstrap.create_signed_seed(keys, first_server, document, token, wall)
         keys.save(root)
         root.write(authority.TRUST_FILE, seed.trust)
         root.write(authority.JOINED_FILE, b"[]")
@@ -83,7 +83,7 @@ def initialise(
 
 
 def _first_ledger(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId) -> None:
-    content = bootstrap.content(seed, cluster)
+    content = bootstrap.verify_seed(seed, cluster)
     cache = ledger.ConfigCache(disk.DirectoryDisk(root.root / "ledger"))
     cache.store(mirror.to_ledger(content), (content.digest, seed.body), ())
 

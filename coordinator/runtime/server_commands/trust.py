@@ -66,7 +66,7 @@ def rotation(directory: str | None, file: IO[str] | None) -> None:
         file.write(result.newest_ca)
 
 
-def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.Progress":
+def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.RotationProgress":
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only these commands need it
 
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
@@ -80,7 +80,7 @@ def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.
     return answer.rotation
 
 
-def _show(progress: "servers_rotate_keys.Progress") -> None:
+def _show(progress: "servers_rotate_keys.RotationProgress") -> None:
     click.echo(f"CAs           {progress.roots} trusted")
     click.echo(f"signing keys  {progress.keys} trusted")
     if progress.roots == 1 and progress.keys == 1:

@@ -98,7 +98,7 @@ def _write_local_cache(
     raws = {
         mirror.TRUST_KEY: values[keys.TRUST],
         mirror.TARGET_KEY: values[keys.TARGET],
-        mirror.RECORD_KEY: values[keys.record(result.version.revision)],
+        mirror.RECORD_KEY: values[keys.revision_record_key(result.version.revision)],
     }
     if keys.admission(me) in values:
         raws[mirror.ADMISSION_PREFIX + me] = values[keys.admission(me)]
@@ -141,17 +141,21 @@ def _initial_puts(
     admissions = {server: admission.raw for server, admission in result.admissions.items()}
     for admission in _corrected_admissions(content, expanded, result.revoked, local_state.identity):
         admissions[admission.server_id] = signer.sign(objects.Kind.ADMISSION, objects.encode(admission))
-    has_body = any(result.state.keys.pairs(keys.body(digest), commands.prefix_end(keys.body(digest))))
+    has_body = any(
+        result.state.keys.pairs(
+            keys.document_body_prefix(digest), commands.prefix_end(keys.document_body_prefix(digest))
+        )
+    )
     first = local_state.root.read(bootstrap.FILE)
     token = None if first is None or result.state.revision else bootstrap.decode(first).token
     return (
         commands.put(keys.TRUST, _trust(result, signer, result.version)),
         commands.put(keys.TARGET, target.raw),
-        commands.put(keys.record(result.version.revision), record.raw),
+        commands.put(keys.revision_record_key(result.version.revision), record.raw),
         commands.put(keys.rollout(rollout), records.encode(rollout_record)),
         commands.put(keys.HOLDS, msgspec.msgpack.encode(result.holds(wall))),
         *(commands.put(keys.admission(server), raw) for server, raw in admissions.items()),
-        *(() if has_body else chunks.split(keys.body(digest), result.body)),
+        *(() if has_body else chunks.chunk_write_operations(keys.document_body_prefix(digest), result.body)),
         *(() if token is None else (commands.put(token.key, records.encode(token)),)),
     )
 
@@ -190,8 +194,10 @@ def _reissue(
         second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
         window=_recovered_restart_policy(result, wall),
         recovered=result.recovered_serials,
-        freezes=holds.for_target(result.holds(wall), wall),
-        applications=recovered_limits.applications(old_target, holds.for_target(result.holds(wall), wall)),
+        freezes=holds.freezes_for_target(result.holds(wall), wall),
+        applications=recovered_limits.applications(
+            old_target, holds.freezes_for_target(result.holds(wall), wall)
+        ),
     )
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     return signed, signed_revision.sign_target(signer, target, signed)
@@ -200,11 +206,11 @@ def _reissue(
 def _recovered_restart_policy(result: recovery.SearchResult, wall: float) -> objects.RestartPolicy | None:
     assert result.best.content.target is not None
     chosen, document = result.best.content.target.content, model.decode(result.body)
-    restart_policy = recovered_limits.restart_policy_of(chosen)
+    restart_policy = recovered_limits.reissued_restart_policy(chosen)
     restart_policy = recovered_limits.with_return_conditions(
         restart_policy, result.newest_target, chosen.active, document, result.admissions
     )
-    frozen = holds.for_target(result.holds(wall), wall)
+    frozen = holds.freezes_for_target(result.holds(wall), wall)
     return None if restart_policy is None else msgspec.structs.replace(restart_policy, frozen=frozen)
 
 
@@ -239,7 +245,7 @@ def _signer(
     Raises `IdentityError` if the servers no longer trust that key.
     """
     authority_keys, trust = authority.Authority.load(root), result.trust.content
-    sealed = result.state.keys.get(keys.sealed(identity.server_id))
+    sealed = result.state.keys.get(keys.encrypted_ca_keys_key(identity.server_id))
     if sealed is not None:
         with contextlib.suppress(errors.DamagedError):  # encrypted for a previous key of this server
             opened = sealing.decrypt(identity.key_pem, sealed.value, identity.server_id)

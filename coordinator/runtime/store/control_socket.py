@@ -79,7 +79,7 @@ class ControlResponse(msgspec.Struct, frozen=True):
     """A short description of this coordinator's state."""
     status: port.StoreStatus | None = None
     revision: int = 0
-    rotation: rotate_keys.Progress | None = None
+    rotation: rotate_keys.RotationProgress | None = None
     told: str = ""
     """A sentence for the user that describes the result of the request."""
     undone: local_rollback.RollbackResult | None = None
@@ -93,7 +93,7 @@ class Handlers(msgspec.Struct, frozen=True):
     mic: Callable[[], str]
     status: Callable[[], Awaitable[port.StoreStatus]]
     snapshot: Callable[[pathlib.Path], Awaitable[int]]
-    rotated: Callable[[str], Awaitable[rotate_keys.Progress]]
+    rotated: Callable[[str], Awaitable[rotate_keys.RotationProgress]]
     """Starts a rotation of the CA or the signing key, or only returns the progress of the current one."""
     reset: Callable[[str, str], Awaitable[str]]
     """Sets the password of an administrator of the master domain, given the name and the password."""

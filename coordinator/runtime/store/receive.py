@@ -210,7 +210,7 @@ class StoreReceiver:
         assert state is not None
         identity = self._here.identity
         try:
-            encrypted_keys = state.keys.get(keys.sealed(identity.server_id))
+            encrypted_keys = state.keys.get(keys.encrypted_ca_keys_key(identity.server_id))
             if encrypted_keys is not None:
                 self._take_authority(encrypted_keys.value)
             next_group.create_and_install(

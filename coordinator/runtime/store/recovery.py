@@ -132,7 +132,9 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
             one.name == STORE and one.content.numbers.target == self.newest_target.serial
             for one in self.sources
         )
-        return recovered_limits.all_holds(self.newest_target, stored, wall, is_backup_older=not is_current)
+        return recovered_limits.recovered_holds(
+            self.newest_target, stored, wall, is_backup_older=not is_current
+        )
 
     @property
     def is_moved(self) -> bool:
@@ -514,11 +516,11 @@ def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple
         raws = [target.value, *(item.value for key, item in items.items() if key.startswith(keys.ADMISSIONS))]
         content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body))
         content = content.with_objects(tuple(mirror.verify(raw, keyring) for raw in raws))
-        record = items.get(keys.record(content.version.revision))
+        record = items.get(keys.revision_record_key(content.version.revision))
         if record is None:
             return ()
         content = content.with_object(mirror.verify(record.value, keyring))
-        prefix = keys.body(content.digest)
+        prefix = keys.document_body_prefix(content.digest)
         body = chunks.join(item for key, item in items.items() if key.startswith(prefix))
     except (errors.SignatureError, errors.DamagedError):
         return ()
@@ -535,7 +537,9 @@ def _of_seed(local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
     first = bootstrap.decode(data)
     return (
         ConfigSource(
-            "the initial configuration", bootstrap.content(first, local_state.identity.cluster), first.body
+            "the initial configuration",
+            bootstrap.verify_seed(first, local_state.identity.cluster),
+            first.body,
         ),
     )
 

@@ -149,7 +149,7 @@ def _loss_lines(result: recovery.SearchResult) -> Iterator[str]:
         if first <= last:
             revision_range = f"revision {first}" if first == last else f"revisions {first} to {last}"
             yield f"lost      records of {revision_range}, if there were any"
-    body = keys.body(model.digest(result.body))
+    body = keys.document_body_prefix(model.digest(result.body))
     is_stored = any(result.state.keys.pairs(body, commands.prefix_end(body)))
     if not is_stored and model.decode(result.body).applications:
         yield (

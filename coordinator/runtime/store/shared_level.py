@@ -31,7 +31,7 @@ async def blocking_servers(ctx: context.RequestContext) -> tuple[names.ServerNam
     older version.
     """
     offline = plan.offline_servers(ctx, ctx.state.document) | known_versions.outdated_servers(ctx).keys()
-    return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & offline))
+    return tuple(sorted((await plan.store_members(ctx) - {ctx.deps.server}) & offline))
 
 
 async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]) -> int:

@@ -161,7 +161,7 @@ def offline_branch_loses_its_window():
         view = ctx.convergence
         online = {entry.name for server, entry in view.targets.items() if view.facts[server].links}
         return tuple(
-            pending.OwedChange(owed.change, owed.servers & online)
+            pending.PendingChange(owed.change, owed.servers & online)
             for owed in changes
             if owed.servers & online
         )

@@ -50,7 +50,7 @@ async def replace_canaries(ctx: context.RequestContext) -> None:
             return
         listed = {*early.servers, *new.values()} - new.keys()
         if len(listed) <= limits.EARLY_SERVERS:
-            txn.retarget(early=msgspec.structs.replace(early, servers=tuple(sorted(listed))))
+            txn.sign_new_target(early=msgspec.structs.replace(early, servers=tuple(sorted(listed))))
             steps = (
                 msgspec.structs.replace(step, servers=tuple(new.get(one, one) for one in step.servers))
                 for step in record.steps

@@ -28,7 +28,7 @@ AUTHOR = context.COORDINATOR
 _LOG = logs.Log("mic")
 
 
-class _Action:
+class _RunningMigrationAction:
     """Remembers the id of a migration while this coordinator is running one of the migration's actions."""
 
     migration = ""
@@ -36,10 +36,10 @@ class _Action:
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
     """Take the next action of each rollout in progress, and return the seconds until the next attempt."""
-    if write_back.is_outdated(ctx.state):
+    if write_back.target_lacks_application(ctx.state):
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
-    views, delays = tracks.busy_views(ctx), []
+    views, delays = tracks.busy_contexts(ctx), []
     for own in views:
         try:
             delays.append(await _reconcile_track(own))
@@ -56,8 +56,8 @@ async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     await canary_replacement.replace_canaries(ctx)
     is_owed = False
     if ctx.track or not ctx.applications:  # the pending changes of a joint release belong to its applications
-        is_owed = await _delay_restarts(ctx)
-        is_owed |= await _offer_urgent_fix(ctx)
+        is_owed = await _update_restart_delays(ctx)
+        is_owed |= await _update_urgent_fix_offer(ctx)
     await _reconcile_owed_releases(ctx)
     if ctx.state.latest_rollout.in_progress is None:
         return TURNS_POLL_S if is_owed or ctx.state.latest_rollout.owed else None
@@ -73,7 +73,7 @@ async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     return POLL_S
 
 
-async def _delay_restarts(ctx: context.RequestContext) -> bool:
+async def _update_restart_delays(ctx: context.RequestContext) -> bool:
     """Update the delays of the pending restarts, and return whether any server owes such a restart."""
     if not pending.restarts_by_server(ctx):
         return False
@@ -82,17 +82,17 @@ async def _delay_restarts(ctx: context.RequestContext) -> bool:
     return True
 
 
-async def _offer_urgent_fix(ctx: context.RequestContext) -> bool:
+async def _update_urgent_fix_offer(ctx: context.RequestContext) -> bool:
     """Update the urgent fix that the target offers to reconnected servers, and return whether there is one."""
     target = ctx.state.content.target
-    if target is None or not ctx.settled or not (pending.exists(ctx) or target.content.early):
+    if target is None or not ctx.settled or not (pending.has_pending_restarts(ctx) or target.content.early):
         return False
     async with ctx.write_lock:
         if not ctx.applications and tracks.application_names(ctx.state):
             return True  # the first revision with applications has just been activated
         txn, wanted = transaction.Transaction(ctx, None), urgent_fixes.next_offer(ctx)
         if wanted != urgent_fixes.offered_fix(txn.target):
-            await txn.offer_fix(*wanted)
+            await txn.offer_urgent_fix(*wanted)
             await txn.commit()
     return bool(wanted[0])
 
@@ -106,10 +106,10 @@ async def _reconcile_owed_releases(ctx: context.RequestContext) -> None:
     async with ctx.write_lock:
         txn = transaction.Transaction(ctx, None)
         for stored in reversed(ctx.state.latest_rollout.owed):
-            own = tracks.of_record(ctx, stored)
+            own = tracks.context_for_release(ctx, stored)
             observer = own.component(owed_releases.Observer)
             observed = await observer.observe(own, stored)
-            record = owed_releases.with_progress(stored, observed)
+            record = owed_releases.without_finished_servers(stored, observed)
             match decision := decide.decide_owed(stored, observed):
                 case decide.Finish():
                     observer.forget(stored)
@@ -117,7 +117,9 @@ async def _reconcile_owed_releases(ctx: context.RequestContext) -> None:
                 case decide.Wait():
                     txn.save_owed(record)
                 case decide.Stop() | decide.Revert():
-                    await _stop_or_revert_owed(tracks.for_change(ctx, stored.applications), record, decision)
+                    await _stop_or_revert_owed(
+                        tracks.context_for_change(ctx, stored.applications), record, decision
+                    )
                     return
         if txn.state is not txn.ctx.state:
             await txn.commit()
@@ -143,7 +145,7 @@ async def _stop_or_revert_owed(
             return
     txn = transaction.Transaction(ctx, context.Caller(AUTHOR, "", base.Verb.STEER, ""))
     txn.detail = f"revision {record.first_version.revision}, {State.STOPPED}: {reason}"
-    txn.announce(record, State.STOPPED, reason)
+    txn.add_event(record, State.STOPPED, reason)
     txn.save_owed(rollout_record.with_state(record, State.STOPPED, reason))
     await txn.commit()
 
@@ -155,22 +157,27 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
         and prepared
         and ctx.settled
         and record.state is State.RUNNING
-        and observation.needs_checks(ctx, record)
+        and observation.needs_server_checks(ctx, record)
     ):
         await prepare_status.poll_servers(ctx, prepared)
     async with ctx.write_lock:
         record = ctx.state.latest_rollout.in_progress
-        if record is None or tracks.of_record(ctx, record) is not ctx:
+        if record is None or tracks.context_for_release(ctx, record) is not ctx:
             return 0.0
         observed = await ctx.component(observation.Observer).observe(ctx, record)
         if observed.already_failing not in {None, record.already_failing}:
-            await _note_faults(ctx, record, observed)
+            await _record_already_failing(ctx, record, observed)
             return 0.0
         decision = decide.decide(record, observed, ctx.clock.monotonic())
         action = decision.step.action if isinstance(decision, decide.Migrate) else None
         if action is None:
-            if ctx.component(_Action).migration == record.id and record.state is State.RUNNING:
-                await _count_action(ctx, record)  # the planner no longer proposes it, so it has finished
+            if (
+                ctx.component(_RunningMigrationAction).migration == record.id
+                and record.state is State.RUNNING
+            ):
+                await _record_action_done(
+                    ctx, record
+                )  # the planner no longer proposes it, so it has finished
             elif isinstance(decision, decide.Wait):
                 _publish_wait_reason(ctx, decision)
                 is_long = decision.code in {"operator", "window"} and not record.awaits_confirmation
@@ -181,7 +188,9 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
     return await _run_action(ctx, record.id, action)
 
 
-async def _note_faults(ctx: context.RequestContext, record: Record, observed: decide.Observed) -> None:
+async def _record_already_failing(
+    ctx: context.RequestContext, record: Record, observed: decide.Observed
+) -> None:
     """Store which roles are failing before the change starts, so that another coordinator knows them too."""
     txn = transaction.Transaction(ctx, None)
     txn.save(msgspec.structs.replace(record, already_failing=observed.already_failing))
@@ -204,7 +213,7 @@ async def commit_decision(
         txn.save(await _apply_decision(txn, record, decision, observed))
         await txn.for_whole_system()
     except (errors.RefusedError, errors.NotFoundError) as problem:
-        is_temporary = isinstance(problem, request.RuleViolationError) and returning.may_resolve(
+        is_temporary = isinstance(problem, request.RuleViolationError) and returning.may_pass_after_reconnect(
             problem.refusals
         )
         if operator is not None or (is_temporary and returning.reconnecting_servers(ctx)):
@@ -235,7 +244,7 @@ async def _apply_decision(
         case decide.Advance():
             record = rollout_record.advance_step(record)
         case decide.Skip(servers, overrides_keep):
-            exempt = engine.exempt(txn, servers) if overrides_keep else record.exempt
+            exempt = engine.exempt_from_keep(txn, servers) if overrides_keep else record.exempt
             record = msgspec.structs.replace(record, skipped=(*record.skipped, *servers), exempt=exempt)
         case decide.Stop(reason):
             record = rollout_record.with_state(record, State.STOPPED, reason)
@@ -253,7 +262,7 @@ async def _apply_decision(
     if record.state is not state_before and record.reason:
         txn.caller = txn.caller or context.Caller(AUTHOR, "", base.Verb.STEER, "")
         txn.detail = f"revision {record.version.revision}, {record.state}: {record.reason}"
-        txn.announce(record, record.state, record.reason)
+        txn.add_event(record, record.state, record.reason)
     return record
 
 
@@ -273,26 +282,26 @@ async def _run_action(ctx: context.RequestContext, migration: str, action: kinds
     continue.
     """
     if all(gate.text != action.text for gate in ctx.rollout_progress.waiting.gates):
-        _show_action(ctx, action, "in progress")
+        _publish_action_wait(ctx, action, "in progress")
     if waits := await actions.ACTIONS[action.name](ctx, action.arguments):
-        ctx.component(_Action).migration = migration
-        _show_action(ctx, action, "; ".join(waits))
+        ctx.component(_RunningMigrationAction).migration = migration
+        _publish_action_wait(ctx, action, "; ".join(waits))
         return ACTION_POLL_S
     async with ctx.write_lock:
         record = ctx.state.latest_rollout.in_progress
         if record is not None and record.id == migration:
-            await _count_action(ctx, record)
+            await _record_action_done(ctx, record)
     return 0.0
 
 
-async def _count_action(ctx: context.RequestContext, record: Record) -> None:
+async def _record_action_done(ctx: context.RequestContext, record: Record) -> None:
     txn = transaction.Transaction(ctx, None)
     txn.save(rollout_record.after_migration_step(record))
     await txn.commit()
-    ctx.component(_Action).migration = ""
+    ctx.component(_RunningMigrationAction).migration = ""
 
 
-def _show_action(ctx: context.RequestContext, action: kinds.NonDocumentStep, status: str) -> None:
+def _publish_action_wait(ctx: context.RequestContext, action: kinds.NonDocumentStep, status: str) -> None:
     gates = (kinds.Precondition(action.text, closed=status),)
     _publish_wait_reason(
         ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates)
@@ -303,7 +312,7 @@ def _publish_wait_reason(ctx: context.RequestContext, wait: decide.Wait) -> bool
     """Make the reason why the rollout is waiting visible in API responses, and return whether the reason has
     changed.
     """
-    waiting = rollout_progress.Waiting(wait.code, wait.text, wait.hint, wait.gates)
+    waiting = rollout_progress.WaitReason(wait.code, wait.text, wait.hint, wait.gates)
     if waiting == ctx.rollout_progress.waiting:
         return False
     ctx.rollout_progress.waiting = waiting

@@ -38,7 +38,7 @@ ABORTED, FAILED = "aborted", "failed"
 MISSED_REVISIONS = 8
 
 
-async def begin(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
+async def begin(txn: transaction.Transaction, record: Record, revision: transaction.NewRevision) -> Record:
     """Start rolling out a revision by distributing it to the servers. If the rollout has no preconditions,
     activate the revision immediately.
     """
@@ -50,7 +50,7 @@ async def begin(txn: transaction.Transaction, record: Record, revision: transact
     summary = await txn.prepare(revision, window=restart_policy)
     stages = ", ".join(step.stage for step in record.steps)
     txn.detail = f"{txn.detail} (stages {stages})"
-    txn.announce(record, "begun", f"stages {stages}", summary.line)
+    txn.add_event(record, "begun", f"stages {stages}", summary.line)
     return record
 
 
@@ -69,15 +69,15 @@ async def begin_migration_step(
     subject = record.message or "; ".join(step.notes[:2]) or rendering.text(step)
     message = f"step {number} of {max(number, migration.total)}{direction}: {subject} ({record.author})"
     record = strategy.with_steps(txn.ctx, record, document, step.plan.difference)
-    return await begin(txn, record, transaction.Revision(document, step.plan.difference, message))
+    return await begin(txn, record, transaction.NewRevision(document, step.plan.difference, message))
 
 
 def release(txn: transaction.Transaction, record: Record, early: objects.EarlyServers) -> Record:
     """Tell more servers to run the prepared revision."""
     record, confirm_s = _start_confirmation(txn.ctx, record)
     early = msgspec.structs.replace(early, keep=record.policy.keep, keep_per=record.policy.keep_per)
-    txn.retarget(early=early, unconfirmed=txn.unconfirmed(confirm_s, record.policy))
-    noted, policy = _note_offline(txn, record), record.policy
+    txn.sign_new_target(early=early, unconfirmed=txn.unconfirmed(confirm_s, record.policy))
+    noted, policy = _record_offline_servers(txn, record), record.policy
     offline = noted.released_offline[len(record.released_offline) :]
     if offline and policy.keep and not policy.window:  # the coordinator cannot release these one by one
         in_turn = objects.Conditions(
@@ -94,7 +94,9 @@ def _add_pending(
     owing = frozenset(targets[server].name for server in servers if server in targets)
     owing = owing.union(*(owed.servers for owed in changes if owed.change == change))
     others = (owed for owed in changes if owed.change != change)
-    txn.set_restart_policy(conditions.with_changes(txn.state, (*others, pending.OwedChange(change, owing))))
+    txn.set_restart_policy(
+        conditions.with_changes(txn.state, (*others, pending.PendingChange(change, owing)))
+    )
 
 
 def _withdraw(txn: transaction.Transaction, record: Record) -> None:
@@ -109,17 +111,19 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     remaining = (owed for owed in pending.changes_of(txn.ctx, txn.state) if owed.change.revision != revision)
     txn.set_restart_policy(conditions.with_changes(txn.state, remaining))
     if canaries and policy.keep and not record.restarts_together:
-        is_overdue = _is_overdue(txn, record)
+        is_overdue = _is_confirmation_overdue(txn, record)
         undo = objects.Conditions(
             "", policy.keep, policy.keep_per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
         )
         _add_pending(txn, objects.Pending(revision, undo, withdrawn=True), canaries)
         for earlier in record.earlier_revisions if txn.ctx.applications else ():
-            if behind := [one for one in canaries if _may_run(txn.ctx, one, earlier, record)]:
+            if behind := [one for one in canaries if _canary_may_run_revision(txn.ctx, one, earlier, record)]:
                 _add_pending(txn, objects.Pending(earlier, undo, withdrawn=True), behind)
 
 
-def _may_run(ctx: context.RequestContext, canary: names.ServerId, revision: int, record: Record) -> bool:
+def _canary_may_run_revision(
+    ctx: context.RequestContext, canary: names.ServerId, revision: int, record: Record
+) -> bool:
     """Return whether a canary may run an earlier revision of its rollout. An offline canary may have received any
     revision since its last report; the target has room for the first and the last few of them.
     """
@@ -129,7 +133,7 @@ def _may_run(ctx: context.RequestContext, canary: names.ServerId, revision: int,
     return revision in first or revision in possible[-MISSED_REVISIONS:]
 
 
-def _is_overdue(txn: transaction.Transaction, record: Record) -> bool:
+def _is_confirmation_overdue(txn: transaction.Transaction, record: Record) -> bool:
     confirm_by = txn.ctx.rollout_progress.confirm_by
     return record.awaits_confirmation and confirm_by is not None and txn.ctx.clock.monotonic() >= confirm_by
 
@@ -140,9 +144,9 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
     if composition.is_shared_revision(ctx):  # the other applications' releases must not become active
         document = await composition.staged_document(ctx, record)
         txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
-        record = await _prepare_again(txn, record, document, txn.target.early)
+        record = await _restage_with_new_revision(txn, record, document, txn.target.early)
     else:
-        document = await document_source.of_revision(ctx, record.version.revision)
+        document = await document_source.revalidate_revision(ctx, record.version.revision)
     change_plan = await plan.plan(ctx, document)
     freezes.check(
         ctx,
@@ -152,28 +156,30 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
     )
     if change_plan.refusals and record.migration is None:  # the planner has checked the steps of a migration
         raise request.RuleViolationError(change_plan.refusals)
-    return await _activate(txn, record, transaction.Revision(document, change_plan.difference, ""))
+    return await _activate(txn, record, transaction.NewRevision(document, change_plan.difference, ""))
 
 
-async def _activate(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
+async def _activate(
+    txn: transaction.Transaction, record: Record, revision: transaction.NewRevision
+) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
     restart_policy = conditions.restart_policy_for_activation(txn.ctx, txn.state, change_of(record, revision))
     await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), restart_policy)
-    _note_keep(txn, record.policy)
-    record = _note_offline(txn, record)
+    _record_keep_in_history(txn, record.policy)
+    record = _record_offline_servers(txn, record)
     is_watched = record.steps[-1].on_failure is not OnFailure.REPORT
     record = msgspec.structs.replace(record, activated=True, step=len(record.steps) - is_watched)
     return record if record.migration is None else rollout_record.after_migration_step(record)
 
 
-def _note_keep(txn: transaction.Transaction, policy: rollout_record.Policy) -> None:
+def _record_keep_in_history(txn: transaction.Transaction, policy: rollout_record.Policy) -> None:
     """Record in the history that the newly active revision keeps replicas up, so that a rollback does the same."""
     if policy.keep:
         entry = txn.state.rollouts[txn.state.rollout]
         txn.add_to_history(msgspec.structs.replace(entry, keep=policy.keep, keep_per=policy.keep_per))
 
 
-def change_of(record: Record, revision: transaction.Revision) -> conditions.Change:
+def change_of(record: Record, revision: transaction.NewRevision) -> conditions.Change:
     """Return the revision of a rollout, with what decides the conditions of its restarts."""
     together = bool(record.policy.window) and record.restarts_together
     return conditions.Change(
@@ -190,9 +196,9 @@ def change_of(record: Record, revision: transaction.Revision) -> conditions.Chan
     )
 
 
-async def activate_alone(
+async def activate_without_rollout(
     txn: transaction.Transaction,
-    revision: transaction.Revision,
+    revision: transaction.NewRevision,
     policy: rollout_record.Policy,
     *,
     undone: int = 0,
@@ -204,7 +210,7 @@ async def activate_alone(
     """
     number = txn.next_version(revision.document.digest).revision
     document, difference = revision.document.document, revision.difference
-    announced = replicas.announced_last_replicas(txn.ctx, document, difference, policy)
+    announced = replicas.keep_breaches_of_change(txn.ctx, document, difference, policy)
     change = conditions.Change(number, document, difference, policy, last_replicas=announced)
     await txn.activate(
         revision,
@@ -212,13 +218,13 @@ async def activate_alone(
             txn.ctx, txn.state, change, undone=undone, staged=staged
         ),
     )
-    _note_keep(txn, policy)
+    _record_keep_in_history(txn, policy)
 
 
 async def overtake_rollout(
     txn: transaction.Transaction,
     record: Record,
-    revision: transaction.Revision,
+    revision: transaction.NewRevision,
     policy: rollout_record.Policy,
     staged: document_source.Prepared | None,
 ) -> Record:
@@ -232,20 +238,20 @@ async def overtake_rollout(
     if staged is not None:
         txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
     restart_policy = txn.target.restart_policy
-    await activate_alone(txn, revision, policy, staged=0 if staged is None else old)
+    await activate_without_rollout(txn, revision, policy, staged=0 if staged is None else old)
     if restart_policy is not None:
         txn.change_restart_policy(hold=restart_policy.hold, exempt=restart_policy.exempt)
     if staged is None:
-        return renumbering.of_active(
+        return renumbering.renumber_activated_rollout(
             txn.ctx, record, txn.state.version, revision.document.digest, txn.state.rollout
         )
     detail = txn.detail
-    record = await _prepare_again(txn, record, staged, early)
+    record = await _restage_with_new_revision(txn, record, staged, early)
     txn.detail = f"{detail} (the rollout of revision {old} continues as revision {record.version.revision})"
     return record
 
 
-async def _prepare_again(
+async def _restage_with_new_revision(
     txn: transaction.Transaction,
     record: Record,
     staged: document_source.Prepared,
@@ -253,24 +259,24 @@ async def _prepare_again(
 ) -> Record:
     """Continue a staged rollout with a new revision of the document `staged`."""
     ctx, version = txn.ctx, txn.next_version(staged.digest)
-    changes = renumbering.of_changes(
+    changes = renumbering.renumber_pending_changes(
         pending.changes_of(ctx, txn.state), record.version.revision, version.revision
     )
     difference = await plan.run_in_thread_if_large(
         staged, diff.difference, txn.state.document, staged.document, ctx.catalogue
     )
     await txn.prepare(
-        transaction.Revision(staged, difference, record.message),
-        early=renumbering.of_stage(early, record),
+        transaction.NewRevision(staged, difference, record.message),
+        early=renumbering.stable_canary_selection(early, record),
         window=conditions.with_changes(txn.state, changes),
     )
     prepared = txn.state.records[version.revision]
-    return renumbering.of_staged(
-        ctx, record, txn.state.version, prepared, strategy.rollout_id(ctx, version.revision)
+    return renumbering.renumber_staged_rollout(
+        ctx, record, txn.state.version, prepared, strategy.new_rollout_id(ctx, version.revision)
     )
 
 
-def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
+def _record_offline_servers(txn: transaction.Transaction, record: Record) -> Record:
     """Record which of the servers in this update are offline. Only the servers that this transaction newly tells to
     run the revision are considered.
     """
@@ -302,7 +308,7 @@ def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Re
     return msgspec.structs.replace(record, confirmation=confirmation), record.policy.confirm_s
 
 
-def open_window(txn: transaction.Transaction) -> None:
+def bypass_windows(txn: transaction.Transaction) -> None:
     """Let the servers that wait for a maintenance window restart now. They still restart one after another."""
     txn.detail = txn.detail or f"revision {txn.state.version.revision}: maintenance window ignored"
     opened = conditions.without_windows(pending.changes_of(txn.ctx, txn.state), forced=True)
@@ -312,7 +318,9 @@ def open_window(txn: transaction.Transaction) -> None:
         txn.save(msgspec.structs.replace(record, ignores_window=True))
 
 
-def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) -> tuple[names.ServerId, ...]:
+def exempt_from_keep(
+    txn: transaction.Transaction, servers: tuple[names.ServerId, ...]
+) -> tuple[names.ServerId, ...]:
     """Allow these servers to restart in their maintenance window even if fewer than `--keep` replicas stay up.
     Return all servers that now have this permission.
     """
@@ -322,7 +330,7 @@ def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) ->
     return servers
 
 
-def end_halts(txn: transaction.Transaction) -> None:
+def end_halted_releases(txn: transaction.Transaction) -> None:
     """End the owed releases that are paused or have stopped, so that their servers can start the next change."""
     txn.set_owed(tuple(record for record in txn.state.latest_rollout.owed if not record.is_halted))
 
@@ -347,7 +355,7 @@ def supersede(
         txn.withdraw()
     assert txn.caller is not None
     record = rollout_record.mark_aborted(record, f"replaced by a change from {txn.caller.name}")
-    txn.announce(record, record.state, record.reason)
+    txn.add_event(record, record.state, record.reason)
     txn.save(record)
 
 
@@ -369,7 +377,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
                 "the rollout cannot be aborted, because the recovery has lost the revision before it",
                 hint="run `tiercast rollback`, apply a corrected document with `--replace`, or run `tiercast rollout resume`",
             )
-        document = await overtaking.without_rollout(ctx, record)
+        document = await overtaking.document_undoing_rollout(ctx, record)
         document = await _with_usable_address(ctx, document) if unconfirmed is None else document
         change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
@@ -378,12 +386,14 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
             txn.record_outcome(record, outcome)
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
         txn.record_outcome(record, outcome)
-        policy = _undo_policy(ctx, record, document.document, is_overdue=_is_overdue(txn, record))
-        revision = transaction.Revision(
+        policy = _undo_policy(
+            ctx, record, document.document, is_overdue=_is_confirmation_overdue(txn, record)
+        )
+        revision = transaction.NewRevision(
             document, change_plan.difference, undo_notes.revision_message(record, reason)
         )
         undone = record.own_revision
-        await activate_alone(txn, revision, policy, undone=_separate_entry(ctx, record))
+        await activate_without_rollout(txn, revision, policy, undone=_own_pending_revision(ctx, record))
         if waiting := await withdrawn_changes.undone_conditions(
             ctx, undone, change_plan.difference.affected_servers
         ):
@@ -393,7 +403,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
                 )
             )
         issued -= 1
-    txn.announce(record, State.ABORTED, reason)
+    txn.add_event(record, State.ABORTED, reason)
     record = rollout_record.mark_aborted(record, reason)
     if record.migration is None:
         return record
@@ -401,11 +411,11 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
     if txn.state.version == ctx.state.version:
         return_steps = await _revert_steps(ctx, record.migration)
         issued = len(return_steps)
-    txn.summarise(record)  # the stages or the confirmation of this step have ended
-    return _going_back(txn, record, return_steps, issued)
+    txn.update_legacy_summaries(record)  # the stages or the confirmation of this step have ended
+    return _reversed_migration_record(txn, record, return_steps, issued)
 
 
-def _separate_entry(ctx: context.RequestContext, record: Record) -> int:
+def _own_pending_revision(ctx: context.RequestContext, record: Record) -> int:
     """Return the revision of a rollout's pending change, or 0 if a later activation may have combined that entry with
     those of earlier releases. The entry must then stay, because servers still owe those releases.
     """
@@ -420,10 +430,10 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     """
     ctx, running = txn.ctx, txn.state.latest_rollout.in_progress
     if record.version != txn.state.version:
-        record = renumbering.of_active(
+        record = renumbering.renumber_activated_rollout(
             ctx, record, txn.state.version, txn.state.content.digest, txn.state.rollout
         )
-    document, staged = await overtaking.without_owed_release(ctx, record)
+    document, staged = await overtaking.documents_undoing_owed_release(ctx, record)
     txn.end_owed(record)
     if running is None:
         txn.save(await revert(txn, msgspec.structs.replace(record, owing=()), reason, outcome))
@@ -433,8 +443,8 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     if change_plan.refusals:
         raise request.RuleViolationError(change_plan.refusals)
     txn.record_outcome(record, outcome)
-    txn.announce(record, State.ABORTED, reason)
-    revision = transaction.Revision(
+    txn.add_event(record, State.ABORTED, reason)
+    revision = transaction.NewRevision(
         document, change_plan.difference, undo_notes.revision_message(record, reason)
     )
     txn.save(
@@ -458,7 +468,7 @@ async def _with_usable_address(
     )
 
 
-def _going_back(
+def _reversed_migration_record(
     txn: transaction.Transaction, record: Record, return_steps: tuple[steps.Step, ...], total: int
 ) -> Record:
     """Return the record of an aborted migration that is about to return to its start."""
@@ -484,16 +494,16 @@ async def _revert_in_steps(
     `RefusedError` if no migration is possible either.
     """
     ctx = txn.ctx
-    if ctx.track or write_back.staged_elsewhere(ctx):  # a migration concerns the whole system
+    if ctx.track or write_back.other_tracks_staged_rollouts(ctx):  # a migration concerns the whole system
         raise request.RuleViolationError(refusals, "apply the earlier document, which needs a migration")
     migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
     if migration_plan.refusals or not migration_plan.steps:
         raise request.RuleViolationError(steps.permanent_obstacles(migration_plan, refusals) or refusals)
-    txn.announce(record, State.ABORTED, reason)
+    txn.add_event(record, State.ABORTED, reason)
     record = rollout_record.mark_aborted(record, reason)
-    txn.summarise(record)
+    txn.update_legacy_summaries(record)
     migration = rollout_record.Migration(ctx.state.content.digest, document.digest)
-    record = _going_back(
+    record = _reversed_migration_record(
         txn,
         msgspec.structs.replace(record, migration=migration, applications=()),
         migration_plan.steps,

@@ -21,12 +21,12 @@ REASON = "the rollout was paused, stopped or frozen before the recovery"
 
 async def restore(ctx: context.RequestContext) -> None:
     """Create the rollout of a track whose servers are held or waiting, although the track has no rollout."""
-    if not (_lacks_rollout(ctx) or _lacks_release(ctx)):
+    if not (_is_held_without_rollout(ctx) or _lacks_release(ctx)):
         return
     async with ctx.write_lock:
-        if _lacks_rollout(ctx):
-            txn, record = transaction.Transaction(ctx, None), _record(ctx)
-            txn.announce(record, record.state, record.reason)
+        if _is_held_without_rollout(ctx):
+            txn, record = transaction.Transaction(ctx, None), _paused_rollout_record(ctx)
+            txn.add_event(record, record.state, record.reason)
             txn.save(record)
             await txn.commit()
         elif _lacks_release(ctx):
@@ -51,7 +51,7 @@ async def pause_adoption(ctx: context.RequestContext, revision: int) -> bool:
         return True
 
 
-def _lacks_rollout(ctx: context.RequestContext) -> bool:
+def _is_held_without_rollout(ctx: context.RequestContext) -> bool:
     target = ctx.state.content.target
     is_held = target is not None and recovered_limits.holds_back(target.content)
     latest = ctx.state.latest_rollout
@@ -74,11 +74,11 @@ def _lacks_release(ctx: context.RequestContext) -> bool:
 
 
 def _owed_release(ctx: context.RequestContext) -> rollout_record.Record:
-    record, targets = _record(ctx), ctx.convergence.targets
+    record, targets = _paused_rollout_record(ctx), ctx.convergence.targets
     known = ctx.state.records.get(record.own_revision)
     return msgspec.structs.replace(
         record,
-        id=strategy.rollout_id(ctx, record.own_revision),
+        id=strategy.new_rollout_id(ctx, record.own_revision),
         author=record.author if known is None else known.author,
         message="" if known is None else known.message,
         state=rollout_record.State.RUNNING,
@@ -98,7 +98,7 @@ def _policy(ctx: context.RequestContext, *, can_revert: bool) -> rollout_record.
     )
 
 
-def _record(ctx: context.RequestContext) -> rollout_record.Record:
+def _paused_rollout_record(ctx: context.RequestContext) -> rollout_record.Record:
     """Return a rollout that ends when it is resumed. The pending changes in the target then decide the restarts."""
     state = ctx.state
     changes = [owed.change for owed in pending.changes_of(ctx, state) if not owed.change.withdrawn]
@@ -107,7 +107,7 @@ def _record(ctx: context.RequestContext) -> rollout_record.Record:
     is_passed |= bool(ctx.track) and 0 < held < state.version.revision  # or by another application
     first = held if is_passed else state.version.revision
     base = names.Version(
-        state.version.generation, history.parent(ctx, first) if first in state.records else 0
+        state.version.generation, history.previous_revision(ctx, first) if first in state.records else 0
     )
     step = rollout_record.Step(state.version, state.content.digest, cohorts.REST)
     return rollout_record.Record(

@@ -49,7 +49,7 @@ APPLICATION_REVISIONS = 4  # of each application stay in the history, however of
 _ENDED_BADLY = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
 
 
-class Revision(msgspec.Struct, frozen=True):
+class NewRevision(msgspec.Struct, frozen=True):
     """A document that is about to become a revision."""
 
     document: document_source.Prepared
@@ -64,7 +64,7 @@ class Transaction:
         self, ctx: context.RequestContext, caller: context.Caller | None, request_digest: str = ""
     ) -> None:
         """Start an empty transaction. `caller` is recorded in the audit log and is the author of new revisions."""
-        self.ctx = tracks.view(ctx, ctx.track, ctx.applications)
+        self.ctx = tracks.context_for_track(ctx, ctx.track, ctx.applications)
         """The view of the track on which the transaction acts; see `request.tracks`."""
         self.caller = caller
         self.state = self.ctx.state
@@ -72,7 +72,7 @@ class Transaction:
         """The text of the audit entry."""
         self.operations: list[commands.Operation] = []
         self.request_digest = request_digest
-        self.secrets: tuple[versions.Rotation, ...] = ()
+        self.secrets: tuple[versions.VersionToRollOut, ...] = ()
         """The new versions of secrets that the transaction stores."""
         self._documents: dict[names.Digest, document_source.Prepared] = {}
         self._events: list[records.Event] = []
@@ -109,14 +109,14 @@ class Transaction:
             return tracks.ProjectedTarget.from_content(signed_revision.with_record_digest(target, record))
         return signed_revision.sign_target(self.ctx.signer, target, record)
 
-    def retarget(self, **changes: Any) -> None:  # noqa: ANN401 fields of a target
+    def sign_new_target(self, **changes: Any) -> None:  # noqa: ANN401 fields of a target
         """Sign a new target (the signed message that tells servers which revision to run), with the given fields
         changed.
         """
         content = self.state.content.with_object(self._next_target(self.state.content.record, **changes))
         self._update(content=content)
 
-    def release_newer_sites(self, offered: mirror.Content) -> None:
+    def unprotect_newer_sites(self, offered: mirror.Content) -> None:
         """Send the target to the sites that have kept a newer one through a recovery (see `mic.recovery.newer_sites`)."""
         assert offered.target is not None
         lost, current = offered.target.content, self.state
@@ -135,7 +135,7 @@ class Transaction:
         restart_policy = recovered_limits.with_return_conditions(
             restart_policy, lost, restored, current.document, current.content.admissions
         )
-        self.retarget(recovered=recovered, window=restart_policy)
+        self.sign_new_target(recovered=recovered, window=restart_policy)
 
     def change_restart_policy(self, **changes: object) -> None:
         """Change the restart policy that is sent to the servers. Do nothing if the current rollout
@@ -147,7 +147,7 @@ class Transaction:
     def set_restart_policy(self, window: objects.RestartPolicy | None) -> None:
         """Replace the restart policy that is sent to the servers."""
         if window != self.target.restart_policy:
-            self.retarget(window=window)
+            self.sign_new_target(window=window)
 
     def set_owed(self, owed: tuple[rollout_record.Record, ...]) -> None:
         """Replace the owed releases, and update the hold that they need."""
@@ -160,7 +160,7 @@ class Transaction:
         # If the rollout in progress can hold servers too, its controller lets the others go.
         if was_halted and (running is None or not (running.policy.window or running.migration)):
             self.change_restart_policy(hold=objects.HeldServers())
-        self._hold_for_owed()
+        self._hold_halted_release_servers()
 
     def save_owed(self, record: rollout_record.Record) -> None:
         """Store the new state of an owed release."""
@@ -169,29 +169,31 @@ class Transaction:
     def end_owed(self, record: rollout_record.Record) -> None:
         self.set_owed(tuple(one for one in self.state.latest_rollout.owed if one.id != record.id))
 
-    def _hold_for_owed(self) -> None:
+    def _hold_halted_release_servers(self) -> None:
         """Hold back the servers that owe a paused or stopped release. Only a pending change can be held."""
-        if (hold := owed_releases.hold(self.ctx, self.state)) == objects.HeldServers():
+        if (hold := owed_releases.required_hold(self.ctx, self.state)) == objects.HeldServers():
             return
         self.set_restart_policy(owed_releases.with_pending_changes(self.ctx, self.state))
         if (restart_policy := self.target.restart_policy) is not None:
             self.change_restart_policy(hold=restart_policy.hold.union(hold))
 
-    async def delay_restarts(self) -> None:
+    async def update_restart_delays(self) -> None:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
-        is_joint = self.ctx.applications and self.ctx.track == tracks.JOINT  # see `_delay_applications`
+        is_joint = (
+            self.ctx.applications and self.ctx.track == tracks.JOINT
+        )  # see `_update_application_delays`
         restart_policy = self.target.restart_policy
         if restart_policy is not None and restart_policy.pending and not is_joint:
             self.set_restart_policy(
                 await restart_queue.update_restart_policy(self.ctx, self.state, restart_policy)
             )
 
-    def store_secrets(self, rotations: tuple[versions.Rotation, ...]) -> None:
+    def store_secrets(self, rotations: tuple[versions.VersionToRollOut, ...]) -> None:
         """Store new versions of secrets."""
         self.secrets += rotations
         self.operations += (operation for rotation in rotations for operation in rotation.operations)
 
-    def _changed_applications(self, revision: Revision) -> tuple[str, ...]:
+    def _changed_applications(self, revision: NewRevision) -> tuple[str, ...]:
         """Return the applications that an activation changes, or nothing if the system has none. Raises `RefusedError`
         if it would alter the roles of an application that does not take part in the track's release.
         """
@@ -215,39 +217,41 @@ class Transaction:
 
     def withdraw(self) -> None:
         """Withdraw the prepared revision. Servers that run it return to the active revision."""
-        self.retarget(prepared=None, early=None, unconfirmed=None)
+        self.sign_new_target(prepared=None, early=None, unconfirmed=None)
         self._update(prepared=None)
 
-    async def prepare(self, revision: Revision, **changes: Any) -> change_summary.Summary:  # noqa: ANN401 fields of a target
+    async def prepare(self, revision: NewRevision, **changes: Any) -> change_summary.Summary:  # noqa: ANN401 fields of a target
         """Distribute a revision to all servers without running it. `changes` are further fields of the new target."""
         body = revision.document.body
         signed, summary = await self._store(revision)
         record = signed.content
         pointer = objects.Pointer(record.revision, record.digest, len(body))
-        self.retarget(**{"prepared": pointer, "early": None, **changes})
+        self.sign_new_target(**{"prepared": pointer, "early": None, **changes})
         self._update(prepared=state.Prepared(record, body))
-        self._hold_for_owed()
-        self.detail = f"revision {record.revision} prepared{self._trace}: {record.message}".removesuffix(": ")
+        self._hold_halted_release_servers()
+        self.detail = f"revision {record.revision} prepared{self._trace_id}: {record.message}".removesuffix(
+            ": "
+        )
         return summary
 
-    async def offer_fix(self, revision: int, servers: Collection[names.ServerId]) -> None:
+    async def offer_urgent_fix(self, revision: int, servers: Collection[names.ServerId]) -> None:
         """Let some servers run an earlier revision instead of the active one; see `urgent_fixes`. With the revision 0,
         end the offer.
         """
         body = await self.ctx.body(revision) if revision else None
         if body is None:
-            self.retarget(prepared=None, early=None)
+            self.sign_new_target(prepared=None, early=None)
             return
         pointer = objects.Pointer(revision, self.state.records[revision].digest, len(body))
         self.ctx.bodies.add(pointer.digest, body)
-        self._second_schema[revision] = kept_source.has_second_schema(
-            self.ctx, await kept_source.of_revision(self.ctx, revision)
+        self._second_schema[revision] = kept_source.uses_tiercast2_rules(
+            self.ctx, await kept_source.files_of_revision(self.ctx, revision)
         )
-        self.retarget(prepared=pointer, early=objects.EarlyServers(servers=tuple(sorted(servers))))
+        self.sign_new_target(prepared=pointer, early=objects.EarlyServers(servers=tuple(sorted(servers))))
 
     async def activate(
         self,
-        revision: Revision,
+        revision: NewRevision,
         rollout: names.RolloutId | None = None,
         unconfirmed: objects.Unconfirmed | None = None,
         window: objects.RestartPolicy | None = None,
@@ -259,7 +263,7 @@ class Transaction:
         concerned = self._changed_applications(revision)
         signed, _ = await self._store(revision)
         record, expanded = signed.content, expansion.expand(document.document)
-        rollout = rollout or strategy.rollout_id(ctx, record.revision)
+        rollout = rollout or strategy.new_rollout_id(ctx, record.revision)
         target = self._next_target(
             signed,
             active=objects.Pointer(record.revision, record.digest),
@@ -276,7 +280,7 @@ class Transaction:
         self._supersede_active(concerned)
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
-        await self._mark_never_run()
+        await self._mark_overwritten_untried()
         entry = self._history_entry(rollout, content.version, record.digest)
         failing = faults.already_failing(ctx, revision.difference)[:FAILING_ROLES]
         self.add_to_history(
@@ -284,22 +288,26 @@ class Transaction:
                 entry,
                 already_failing=failing,
                 applications=concerned,
-                keeps_versions=_keeps_versions(revision.difference),
+                keeps_versions=_keeps_servers_and_placement(revision.difference),
             )
         )
-        self.set_owed(await owed_releases.after_activation(ctx, self.state))
-        self._hold_for_owed()
-        pruned, self.state = state.prune(
+        self.set_owed(await owed_releases.mark_replaced_releases(ctx, self.state))
+        self._hold_halted_release_servers()
+        pruned, self.state = state.prune_old_revisions(
             self.state,
             frozenset(
-                (*await plan.servers_by_revision(ctx), *pending.still_running(ctx), *self._needed_revisions())
+                (
+                    *await plan.servers_by_revision(ctx),
+                    *pending.earlier_running_revisions(ctx),
+                    *self._needed_revisions(),
+                )
             ),
         )
         member_changes = await store_members.commit_operations(ctx, expanded)
-        self.operations += (*admissions.puts(tuple(assigned_admissions)), *pruned, *member_changes)
+        self.operations += (*admissions.put_operations(tuple(assigned_admissions)), *pruned, *member_changes)
         self._moves_store = store_members.must_step_down(member_changes)
-        self._removes_entry = self.caller is not None and _removes_entry(expanded, self.caller)
-        self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
+        self._removes_entry = self.caller is not None and _stops_entry_web_role(expanded, self.caller)
+        self.detail = f"revision {record.revision}{self._trace_id}: {record.message}".removesuffix(": ")
 
     def _needed_revisions(self) -> set[int]:
         """Return the revisions that an abort of an unfinished release needs, those of the pending changes, and the last
@@ -310,7 +318,7 @@ class Transaction:
         unfinished = [one for latest in (self.state.latest_rollout, *others) for one in latest.unfinished]
         needed = {number for one in unfinished for number in (one.previous.revision, one.own_revision)}
         for name in tracks.application_names(whole):
-            changes = tracks.changes(whole, (name,))
+            changes = tracks.history_of_applications(whole, (name,))
             for entries in (changes, [one for one in changes if not one.keeps_versions]):
                 needed.update(entry.version.revision for entry in entries[:APPLICATION_REVISIONS])
         policies = (
@@ -319,13 +327,13 @@ class Transaction:
         )
         return needed.union(change.revision for one in policies for change in (one and one.pending) or ())
 
-    async def _mark_never_run(self) -> None:
+    async def _mark_overwritten_untried(self) -> None:
         """If the new document overwrites a value of a waiting release before any server has started that value, note
         in the history that a rollback must not restore the revisions that contain it.
         """
         releases = [(self.ctx, record) for record in self.state.latest_rollout.unfinished]
         for name in sorted(self.ctx.applications) if self.ctx.track == tracks.JOINT else ():
-            own = tracks.view(self.ctx, name)
+            own = tracks.context_for_track(self.ctx, name)
             releases += ((own, record) for record in own.state.latest_rollout.unfinished)
         for ctx, record in releases:
             if await owed_releases.is_overwritten_untried(ctx, record, self.state.expanded):
@@ -345,7 +353,7 @@ class Transaction:
         }
         moved = holds.rename_sites(self.state.holds, sites, in_use)
         self._update(holds=moved)
-        self.retarget(freezes=holds.for_target(moved, self.ctx.clock.wall()))
+        self.sign_new_target(freezes=holds.freezes_for_target(moved, self.ctx.clock.wall()))
 
     def unconfirmed(self, seconds: float, policy: rollout_record.Policy) -> objects.Unconfirmed | None:
         """Return the instruction that gives a new revision a confirmation deadline of `seconds`. If the deadline
@@ -355,10 +363,10 @@ class Transaction:
         return objects.Unconfirmed(active, seconds, policy.keep, policy.keep_per) if seconds else None
 
     @property
-    def _trace(self) -> str:
+    def _trace_id(self) -> str:
         return "" if self.caller is None else revision_traces.format_trace_id(self.caller)
 
-    async def _store(self, revision: Revision) -> tuple[mirror.SignedRecord, change_summary.Summary]:
+    async def _store(self, revision: NewRevision) -> tuple[mirror.SignedRecord, change_summary.Summary]:
         """Write the record, the document and the summary of a revision.
 
         A revision that was already prepared keeps its number. It also keeps its message, unless the request gives
@@ -369,7 +377,7 @@ class Transaction:
         version = self.next_version(document.digest)
         prepared = self.state.records.get(version.revision)
         if document.texts or prepared is None:
-            self._second_schema[version.revision] = kept_source.has_second_schema(ctx, document.texts)
+            self._second_schema[version.revision] = kept_source.uses_tiercast2_rules(ctx, document.texts)
         record = objects.Record(
             version.generation,
             version.revision,
@@ -384,8 +392,8 @@ class Transaction:
         self._update(records={**self.state.records, record.revision: record})
         self._differences[record.revision] = revision.difference
         self._documents[record.digest] = document
-        staged = [one.version.revision for one in write_back.staged_elsewhere(ctx)]
-        forgotten, self.state = state.forget_unused(
+        staged = [one.version.revision for one in write_back.other_tracks_staged_rollouts(ctx)]
+        forgotten, self.state = state.delete_withdrawn_revisions(
             self.state, self.state.version.revision, record.revision, staged
         )
         summary = await plan.run_in_thread_if_large(
@@ -393,14 +401,16 @@ class Transaction:
         )
         self.operations += (
             *forgotten,
-            commands.put(keys.record(record.revision), signed.raw),
+            commands.put(keys.revision_record_key(record.revision), signed.raw),
             revision_traces.start_operation(record.revision, caller, ctx.clock.monotonic()),
-            *revision_changes.puts(record.revision, summary),
+            *revision_changes.store_operations(record.revision, summary),
         )
-        if not (await ctx.store.scan(keys.body(document.digest), limit=1)).items:
-            self.operations += chunks.split(keys.body(document.digest), document.body)
+        if not (await ctx.store.scan(keys.document_body_prefix(document.digest), limit=1)).items:
+            self.operations += chunks.chunk_write_operations(
+                keys.document_body_prefix(document.digest), document.body
+            )
         if document.texts and prepared is None:
-            self.operations += chunks.split(
+            self.operations += chunks.chunk_write_operations(
                 keys.document(record.revision), msgspec.msgpack.encode(document.texts)
             )
         return signed, summary
@@ -457,7 +467,7 @@ class Transaction:
         """Record the final outcome of the revision that was active until now, or of the last one of each of the
         `applications`.
         """
-        views = [tracks.view(self.ctx, name) for name in applications]
+        views = [tracks.context_for_track(self.ctx, name) for name in applications]
         for rollout, ctx in {one.state.rollout: one for one in views}.items() or (
             (self.state.rollout, self.ctx),
         ):
@@ -469,10 +479,10 @@ class Transaction:
                 record.activated_as if applications else 0,
             }
             has_ended_badly = record is not None and is_own and record.state in _ENDED_BADLY
-            is_scheduled = not has_ended_badly and windows.is_scheduled(ctx)
+            is_scheduled = not has_ended_badly and windows.only_waits_for_windows(ctx)
             self.add_to_history(history.with_final_outcome(ctx, entry, is_scheduled=is_scheduled))
 
-    def _mark_step(self, record: rollout_record.Record) -> None:
+    def _mark_intermediate_revision(self, record: rollout_record.Record) -> None:
         """Note in the history if the active revision is an intermediate document of the record's migration."""
         migration, entry = record.migration, self.state.rollouts.get(self.state.rollout)
         if migration is None or entry is None or entry.version <= record.base:
@@ -485,7 +495,7 @@ class Transaction:
         if documents is not None:
             record = documents.update_record(record)
         if record.in_progress:
-            self._mark_step(record)
+            self._mark_intermediate_revision(record)
         record = rollout_record.finished_if_complete(record, self.state.content.digest)
         record = msgspec.structs.replace(record, last_revision=self.state.version.revision)
         latest = self.state.latest_rollout
@@ -496,10 +506,10 @@ class Transaction:
             return
         self.change_restart_policy(hold=objects.HeldServers())
         if is_ending and (owed := owed_releases.from_rollout(self.ctx.convergence, record)):
-            self.set_owed(owed_releases.with_release(latest.owed, owed))
-        self._hold_for_owed()
+            self.set_owed(owed_releases.append_release(latest.owed, owed))
+        self._hold_halted_release_servers()
 
-    def summarise(self, record: rollout_record.Record) -> None:
+    def update_legacy_summaries(self, record: rollout_record.Record) -> None:
         """Update the rollout summaries that coordinators of release 0.2.0 read, without storing the rollout
         record itself.
         """
@@ -509,7 +519,7 @@ class Transaction:
         )
         self._update(latest_rollout=latest)
 
-    def announce(self, record: rollout_record.Record, status: str, reason: str, changed: str = "") -> None:
+    def add_event(self, record: rollout_record.Record, status: str, reason: str, changed: str = "") -> None:
         """Add an event to the event log. `changed` summarises the change when a rollout begins."""
         trace = trace_context.read("" if self.caller is None else self.caller.trace)
         self._events.append(
@@ -530,24 +540,28 @@ class Transaction:
         """Return a copy of this transaction whose state is that of the whole system. Raises `RefusedError` if the
         releases of other applications cannot continue concurrently.
         """
-        if not write_back.is_needed(self.ctx, self.state):
+        if not write_back.system_has_applications(self.ctx, self.state):
             return self
         whole = copy.copy(self)
-        await whole._merge_back()  # noqa: SLF001 the same class
+        await whole._merge_track_into_system()  # noqa: SLF001 the same class
         return whole
 
-    async def _merge_back(self) -> None:
+    async def _merge_track_into_system(self) -> None:
         view, after = self.ctx, self.state
         self.ctx, self.state = view.root, await write_back.merge_back_track(view, after)
         self.operations, self._second_schema = list(self.operations), dict(self._second_schema)
         self._documents, self._differences = dict(self._documents), dict(self._differences)
-        if write_back.moves_documents(view, after) and write_back.staged_elsewhere(view):
+        if write_back.changes_active_or_prepared(view, after) and write_back.other_tracks_staged_rollouts(
+            view
+        ):
             own = self._documents.get(
                 after.prepared.record.digest if after.prepared else after.content.digest
             )
-            await self._prepare_for_all(await composition.prepared_document(view, own, self.secrets))
+            await self._prepare_shared_revision(
+                await composition.combined_staged_document(view, own, self.secrets)
+            )
 
-    async def _prepare_for_all(self, document: document_source.Prepared) -> None:
+    async def _prepare_shared_revision(self, document: document_source.Prepared) -> None:
         """Prepare the revision that carries all staged releases, and let each of them continue with it."""
         staged = {name: record for name, latest in self.state.tracks.items() if (record := latest.staged)}
         for record in staged.values():
@@ -560,28 +574,28 @@ class Transaction:
         self._documents[document.digest] = (
             document  # the revision gets a new number, even for the same document
         )
-        signed, _ = await self._store(Revision(document, difference, write_back.message(staged.values())))
+        signed, _ = await self._store(NewRevision(document, difference, write_back.message(staged.values())))
         prepared = state.Prepared(signed.content, document.body)
         renumbered = {
-            name: renumbering.of_staged(
+            name: renumbering.renumber_staged_rollout(
                 self.ctx,
                 record,
                 self.state.version,
                 signed.content,
-                strategy.rollout_id(self.ctx, signed.content.revision),
+                strategy.new_rollout_id(self.ctx, signed.content.revision),
             )
             for name, record in staged.items()
         }
         self.state = write_back.with_prepared(self.ctx, self.state, prepared, renumbered)
 
-    async def _delay_applications(self, applications: Collection[str]) -> None:
-        """Do what `delay_restarts` does for each application of a joint change."""
+    async def _update_application_delays(self, applications: Collection[str]) -> None:
+        """Do what `update_restart_delays` does for each application of a joint change."""
         for name in applications:
             own = tracks.project_state(self.state, name, frozenset((name,)))
             restart_policy = write_back.target_of(own).restart_policy
             if restart_policy is not None and restart_policy.pending:
                 restart_policy = await restart_queue.update_restart_policy(
-                    tracks.view(self.ctx, name), own, restart_policy
+                    tracks.context_for_track(self.ctx, name), own, restart_policy
                 )
                 self.state = write_back.with_restart_policy(self.state, name, restart_policy)
 
@@ -592,37 +606,37 @@ class Transaction:
         if msgspec.structs.replace(self.target, seq=current.content.seq) == current.content:
             self._update(content=self.state.content.with_object(current))
         else:
-            self.retarget()
+            self.sign_new_target()
 
     async def commit(self) -> None:
         """Commit the transaction, and send the new state to the servers. Raises the same errors as
         `RequestContext.commit` and `for_whole_system`.
         """
-        self._hold_for_owed()
-        await self.delay_restarts()
+        self._hold_halted_release_servers()
+        await self.update_restart_delays()
         adopted = self.ctx.master.offers.adopted_as(self.state.content.digest)
         if adopted is not None and self.target.unconfirmed is None:
-            self.release_newer_sites(adopted.content)
-        if self.state is self.ctx.state and not write_back.is_outdated(self.ctx.root.state):
+            self.unprotect_newer_sites(adopted.content)
+        if self.state is self.ctx.state and not write_back.target_lacks_application(self.ctx.root.state):
             return
-        if write_back.is_needed(self.ctx, self.state):
+        if write_back.system_has_applications(self.ctx, self.state):
             joint = self.ctx.applications if self.ctx.track == tracks.JOINT else ()
-            await self._merge_back()
-            await self._delay_applications(joint)
+            await self._merge_track_into_system()
+            await self._update_application_delays(joint)
             self._sign()
         await self._write()
 
     async def _write(self) -> None:
         ctx, before, after = self.ctx, self.ctx.state, self.state
         operations = [
-            *_without_repeats(self.operations),
+            *_last_write_per_key(self.operations),
             *rollout_store.writes(before.latest_rollout, after.latest_rollout),
             *application_rollouts.writes(before.application_rollouts, after.application_rollouts),
         ]
         if after.holds is not before.holds:
             operations.append(commands.put(keys.HOLDS, msgspec.msgpack.encode(after.holds)))
-        operations += await upkeep.on_activation(ctx, after)
-        operations += await removed_names.on_activation(ctx.store, before.expanded, after.expanded)
+        operations += await upkeep.last_used_version_writes(ctx, after)
+        operations += await removed_names.record_removal_writes(ctx.store, before.expanded, after.expanded)
         if after.content.target is not None and after.content.target is not before.content.target:
             operations.append(commands.put(keys.TARGET, after.content.target.raw))
         operations += (
@@ -637,30 +651,30 @@ class Transaction:
         change = context.Change(tuple(operations), after, unchanged_target, self.caller, self.detail, publish)
         await change_events.commit(ctx, change, tuple(self._events))
         plan.clear_cache(ctx)
-        scopes.remember(ctx, self._differences)
+        scopes.cache_differences(ctx, self._differences)
         for name, latest in after.tracks.items():
             if not after.application_rollouts or latest != before.tracks.get(name):
-                tracks.progress(ctx, name).follow(latest.in_progress, ctx.clock)
+                tracks.timers_of(ctx, name).follow(latest.in_progress, ctx.clock)
         if self._moves_store:
             ctx.mark_store_moved()
         elif self._removes_entry:
             ctx.publish_after_response()
 
 
-def _keeps_versions(difference: diff.Difference) -> bool:
+def _keeps_servers_and_placement(difference: diff.Difference) -> bool:
     servers = {item.name for item in difference.servers if item.action in {"added", "removed"}}
     locations = (location for change in difference.roles for location in (change.old, change.new) if location)
     return not difference.templates and all(location.server in servers for location in locations)
 
 
-def _without_repeats(operations: Iterable[commands.Operation]) -> Iterable[commands.Operation]:
+def _last_write_per_key(operations: Iterable[commands.Operation]) -> Iterable[commands.Operation]:
     """Keep only the last write of each key. A transaction may prepare a revision and then activate it."""
     return {
         one.key if isinstance(one, commands.Put) else number: one for number, one in enumerate(operations)
     }.values()
 
 
-def _removes_entry(expanded: expansion.Expanded, caller: context.Caller) -> bool:
+def _stops_entry_web_role(expanded: expansion.Expanded, caller: context.Caller) -> bool:
     """Return whether the change stops the web role through which the request arrived. If so, that role must deliver
     the response before it stops.
     """

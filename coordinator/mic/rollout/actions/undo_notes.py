@@ -17,14 +17,16 @@ UNDO = "undo"
 MESSAGE_CHARACTERS = 60
 
 
-def of_abort(
+def add_abort_note(
     ctx: context.RequestContext, predicted: forecast.Forecast, record: Record, after: mic_state.State
 ) -> forecast.Forecast:
     """Add the note for an abort that leads to the state `after`."""
     if record.migration is not None:
         return predicted
     text = f"undoes {_describe(record.first_version.revision, record.author, record.message)}"
-    later = _active_since(ctx, record.own_revision if record.activated else record.first_version.revision)
+    later = _active_revisions_after(
+        ctx, record.own_revision if record.activated else record.first_version.revision
+    )
     previous = ctx.state.records.get(record.previous.revision)
     is_plain_return = record.activated and previous is not None and previous.digest == after.content.digest
     if later:
@@ -37,7 +39,9 @@ def of_abort(
 def _unfinished_before(ctx: context.RequestContext, record: Record) -> list[int]:
     """Return the changes just before a rollout that were withdrawn or interrupted, and that its abort brings back."""
     earlier = (
-        one for one in tracks.changes(ctx.state, record.applications) if one.version <= record.previous
+        one
+        for one in tracks.history_of_applications(ctx.state, record.applications)
+        if one.version <= record.previous
     )
     unfinished = itertools.takewhile(
         lambda one: (
@@ -49,13 +53,13 @@ def _unfinished_before(ctx: context.RequestContext, record: Record) -> list[int]
     return [one.version.revision for one in unfinished if one.version.revision in ctx.state.records]
 
 
-def of_rollback(
+def add_rollback_note(
     ctx: context.RequestContext, predicted: forecast.Forecast, restored: int, application: str
 ) -> forecast.Forecast:
     """Add the note for a rollback of the document, or of one application's section, to the revision `restored`."""
-    later, subject = _active_since(ctx, restored), ""
+    later, subject = _active_revisions_after(ctx, restored), ""
     if application:
-        entries = tracks.changes(ctx.state, (application,))
+        entries = tracks.history_of_applications(ctx.state, (application,))
         own = {
             one.version.revision for one in entries if len(one.applications) == 1 or not one.keeps_versions
         }
@@ -70,7 +74,7 @@ def revision_message(record: Record, reason: str) -> str:
     return f"undo of revision {record.first_version.revision}: {reason}" if record.applications else reason
 
 
-def _active_since(ctx: context.RequestContext, revision: int) -> list[int]:
+def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[int]:
     later = (number for number in ctx.state.records if revision < number <= ctx.state.version.revision)
     return sorted((number for number in later if not history.was_never_active(ctx, number)), reverse=True)
 

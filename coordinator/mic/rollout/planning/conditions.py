@@ -50,7 +50,7 @@ class Change(msgspec.Struct, frozen=True):
     """Whether the revision is a step of a migration, which all applications must start before the next one."""
 
 
-def kind_of(policy: Policy) -> str:
+def restart_kind_of(policy: Policy) -> str:
     """Return how a change with this policy treats the windows of earlier changes; see `protocol.restarts`."""
     return policy.kind or (
         restarts.PLANNED if policy.window or policy.respects_windows else restarts.IMMEDIATE
@@ -67,10 +67,10 @@ def restart_policy_for_prepare(
 ) -> objects.RestartPolicy | None:
     """Return the restart policy for a target that distributes the revision of a staged rollout."""
     earlier = [owed for owed in pending.changes_of(ctx, state) if owed.change.revision != change.revision]
-    changes = _by_application(
-        ctx, earlier, lambda own, owed: (*owed, *_entries(own, change, owed, is_active=False))
+    changes = _update_per_application(
+        ctx, earlier, lambda own, owed: (*owed, *_pending_entries(own, change, owed, is_active=False))
     )
-    return _for_change(ctx, state, change, changes, state.document)
+    return _build_restart_policy(ctx, state, change, changes, state.document)
 
 
 def restart_policy_for_activation(
@@ -82,26 +82,33 @@ def restart_policy_for_activation(
     rollout that the change passes.
     """
     listed = [owed for owed in pending.changes_of(ctx, state) if owed.change.revision != undone]
-    changes = _by_application(
+    changes = _update_per_application(
         ctx, listed, lambda own, owed: _changes_after_activation(own, state, change, owed, staged)
     )
-    return _for_change(ctx, state, change, changes, change.document)
+    return _build_restart_policy(ctx, state, change, changes, change.document)
 
 
-def _by_application(
+def _update_per_application(
     ctx: context.RequestContext,
-    changes: Sequence[pending.OwedChange],
-    update: Callable[[context.RequestContext, Sequence[pending.OwedChange]], Sequence[pending.OwedChange]],
-) -> Sequence[pending.OwedChange]:
+    changes: Sequence[pending.PendingChange],
+    update: Callable[
+        [context.RequestContext, Sequence[pending.PendingChange]], Sequence[pending.PendingChange]
+    ],
+) -> Sequence[pending.PendingChange]:
     """Update the pending changes of each application of a joint change separately."""
     if len(ctx.applications) <= 1:
         return update(ctx, changes)
     return [
-        pending.of_application(owed, name)
+        pending.copy_for_application(owed, name)
         for own in tracks.each_application(ctx)
         for name in own.applications
         for owed in update(
-            own, [pending.of_application(one, "") for one in changes if one.change.application in {"", name}]
+            own,
+            [
+                pending.copy_for_application(one, "")
+                for one in changes
+                if one.change.application in {"", name}
+            ],
         )
     ]
 
@@ -110,9 +117,9 @@ def _changes_after_activation(
     ctx: context.RequestContext,
     state: mic_state.State,
     change: Change,
-    listed: Sequence[pending.OwedChange],
+    listed: Sequence[pending.PendingChange],
     staged: int,
-) -> Sequence[pending.OwedChange]:
+) -> Sequence[pending.PendingChange]:
     if ctx.track == tracks.JOINT:  # a joint change passes the staged rollout of a single application
         own_tracks = (ctx.root.state.application_rollouts.get(name) for name in ctx.applications)
         staged = next((one.staged.version.revision for one in own_tracks if one and one.staged), staged)
@@ -125,20 +132,20 @@ def _changes_after_activation(
     later = pending.drop_started(
         ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision]
     )
-    if opens_all_windows(change.policy) and _takes_part(ctx, change):
+    if opens_all_windows(change.policy) and _may_end_application_waits(ctx, change):
         earlier = tuple(without_windows(earlier, forced=change.policy.forced))
     application, documents = "".join(ctx.applications), (state.document, change.document)
     earlier, later = (
-        pending.with_vanishing_windows(
+        pending.inline_removed_windows(
             ctx, pending.with_edited_window(part, application, *documents), *documents
         )
         for part in (earlier, later)
     )
-    own = _entries(ctx, change, (*earlier, *later), is_active=True)
+    own = _pending_entries(ctx, change, (*earlier, *later), is_active=True)
     return (*earlier, *later, *own) if staged else (*earlier, *own, *later)
 
 
-def _takes_part(ctx: context.RequestContext, change: Change) -> bool:
+def _may_end_application_waits(ctx: context.RequestContext, change: Change) -> bool:
     """Return whether a change may end the waits of the application of `ctx`."""
     if ctx.track or not ctx.applications or change.is_step:
         return True
@@ -150,7 +157,9 @@ def _takes_part(ctx: context.RequestContext, change: Change) -> bool:
     )
 
 
-def without_windows(changes: Iterable[pending.OwedChange], *, forced: bool) -> Iterable[pending.OwedChange]:
+def without_windows(
+    changes: Iterable[pending.PendingChange], *, forced: bool
+) -> Iterable[pending.PendingChange]:
     """Remove the maintenance windows from pending changes. The replicas still restart in turn."""
     return (
         pending.with_conditions(owed, period="", forced=forced or owed.change.conditions.forced)
@@ -159,7 +168,7 @@ def without_windows(changes: Iterable[pending.OwedChange], *, forced: bool) -> I
 
 
 def with_changes(
-    state: mic_state.State, changes: Iterable[pending.OwedChange]
+    state: mic_state.State, changes: Iterable[pending.PendingChange]
 ) -> objects.RestartPolicy | None:
     """Return the restart policy of `state` with another list of pending changes."""
     assert state.content.target is not None
@@ -178,17 +187,17 @@ def with_changes(
     )
 
 
-def _entries(
-    ctx: context.RequestContext, change: Change, earlier: Sequence[pending.OwedChange], *, is_active: bool
-) -> tuple[pending.OwedChange, ...]:
+def _pending_entries(
+    ctx: context.RequestContext, change: Change, earlier: Sequence[pending.PendingChange], *, is_active: bool
+) -> tuple[pending.PendingChange, ...]:
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
-    policy, kind, whole = change.policy, kind_of(change.policy), change.difference
+    policy, kind, whole = change.policy, restart_kind_of(change.policy), change.difference
     own = application_changes.restrict_difference(
         whole, ctx.applications, ctx.state.document, change.document
     )
     change = msgspec.structs.replace(change, difference=own)
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
-    relocating = _relocating_data(ctx, change.difference)
+    relocating = _servers_relocating_data(ctx, change.difference)
     downloading = rotations.awaiting_downloads(ctx, change.difference)
     has_conditions = policy.window or policy.keep or policy.skip_frozen
     if not (has_conditions or postponing or relocating or downloading or earlier):
@@ -197,12 +206,12 @@ def _entries(
     sharing = rotations.servers_sharing_secret(ctx, change.difference, has_stages=bool(policy.stages))
     in_turn = _restarting_in_turn(ctx, change, servers, sharing, is_active=is_active)
     simultaneous, bound = _coupled_servers(ctx, whole, policy)
-    coordinators = _with_changed_coordinator(ctx, change.difference)
+    coordinators = _coordinator_change_servers(ctx, change.difference)
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
     sites = {ctx.convergence.targets[server].site for server in servers}
-    periods = {site: _period(ctx, change, site, is_active=is_active) for site in sites}
+    periods = {site: _window_for_site(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
         entry = ctx.convergence.targets[server]
         is_at_once = entry.name in coordinators or (policy.forced and not policy.keep)
@@ -232,7 +241,9 @@ def _entries(
                 ignores_offline=server in change.last_replicas,
                 rotates=entry.name in sharing,
             )
-    return pending.group_by_conditions(change.revision, rotations.with_partners(ctx, result, earlier))
+    return pending.group_by_conditions(
+        change.revision, rotations.extend_to_rotation_peers(ctx, result, earlier)
+    )
 
 
 def _coupled_servers(
@@ -241,10 +252,12 @@ def _coupled_servers(
     """Return the servers that must start a change at the same moment, and those that must start it in the same window."""
     simultaneous = changed_servers(freezes.indivisible_changes(ctx, difference))
     moves = [one for one in difference.roles if one.action is diff.RoleAction.MOVE and not policy.kind]
-    return simultaneous, simultaneous | _following_moves(ctx, difference, moves)
+    return simultaneous, simultaneous | _servers_tied_to_moves(ctx, difference, moves)
 
 
-def _relocating_data(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+def _servers_relocating_data(
+    ctx: context.RequestContext, difference: diff.Difference
+) -> set[names.ServerName]:
     """Return the servers whose instance of a standby group gets another `data_directory`. They always take turns, because
     an instance must keep the data while another one copies it.
     """
@@ -253,7 +266,7 @@ def _relocating_data(ctx: context.RequestContext, difference: diff.Difference) -
     return {change.new.server for change in changes if change.new}
 
 
-def _with_changed_coordinator(
+def _coordinator_change_servers(
     ctx: context.RequestContext, difference: diff.Difference
 ) -> set[names.ServerName]:
     """Return the servers that take no turns, because their coordinator changes. A server on which a program restarts too
@@ -281,7 +294,7 @@ def _keeps_endpoint(old: expansion.PlacedRole | None, new: expansion.PlacedRole 
     )
 
 
-def _following_moves(
+def _servers_tied_to_moves(
     ctx: context.RequestContext, difference: diff.Difference, moves: Sequence[diff.RoleChange]
 ) -> set[names.ServerName]:
     """Return the servers that cannot start hours before or after a move: those that refer to a moved role, and all
@@ -373,12 +386,14 @@ def _is_serving(ctx: context.RequestContext, server: names.ServerId) -> bool:
     return bool(facts.links) and facts.ack is not None and role_states.unready_roles(facts.ack) == frozenset()
 
 
-def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool) -> str:
+def _window_for_site(
+    ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool
+) -> str:
     if change.is_opened or not change.policy.from_document:
         return "" if change.is_opened else change.policy.window
     window = window_of(ctx, change.policy, change.document, site)
     is_of_site = (
-        is_active and site in change.document.sites and not windows.of_application(ctx, change.document)
+        is_active and site in change.document.sites and not windows.application_window(ctx, change.document)
     )
     return restarts.DOCUMENT if window and is_of_site else window
 
@@ -389,16 +404,16 @@ def window_of(
     """Return the window in which a site restarts for a change to `document`."""
     if not policy.from_document:
         return policy.window
-    return windows.of_application(ctx, document) or maintenance_windows.of_change(
+    return windows.application_window(ctx, document) or maintenance_windows.of_change(
         ctx.state.document, document, site
     )
 
 
-def _for_change(
+def _build_restart_policy(
     ctx: context.RequestContext,
     state: mic_state.State,
     change: Change,
-    changes: Sequence[pending.OwedChange],
+    changes: Sequence[pending.PendingChange],
     active: model.Document,
 ) -> objects.RestartPolicy | None:
     assert state.content.target is not None
@@ -409,7 +424,7 @@ def _for_change(
     if not listed and not change.policy.window:
         return None
     is_new = all(owed.change.revision != change.revision for owed in pending.changes_of(ctx, state))
-    period, keep, keep_per = _for_release_0_3(ctx, before, change, changes)
+    period, keep, keep_per = _legacy_window_and_keep(ctx, before, change, changes)
     is_urgent = change.policy.kind == restarts.URGENT  # the rollout in progress may continue
     promoted = windows.promoted_servers(ctx) if is_new else before.promoted
     exempt = before.exempt if is_urgent or not is_new else ()
@@ -419,11 +434,11 @@ def _for_change(
     )
 
 
-def _for_release_0_3(
+def _legacy_window_and_keep(
     ctx: context.RequestContext,
     before: objects.RestartPolicy,
     change: Change,
-    changes: Sequence[pending.OwedChange],
+    changes: Sequence[pending.PendingChange],
 ) -> tuple[str, int, str]:
     """Return the one window and `keep` that agents of release 0.3.0 apply to every restart. An earlier window stays in
     force unless one of those agents must start this change immediately.
@@ -434,7 +449,7 @@ def _for_release_0_3(
         return "" if change.is_opened else window, 0 if change.together else policy.keep, policy.keep_per
     if not before.period or not any(owed.change.conditions.period for owed in changes):
         return "", 0, ""
-    affected = () if kind_of(policy) == restarts.PLANNED else changed_servers(change.difference)
+    affected = () if restart_kind_of(policy) == restarts.PLANNED else changed_servers(change.difference)
     view = ctx.convergence
     connected = [
         entry.name

@@ -26,7 +26,7 @@ DEPENDENT_GRACE_S = (
 _Health, _OK = decide.Health, messages.Outcome.OK
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class ServerVerdict(msgspec.Struct, frozen=True):
     """How a server has fared with a change that it has started."""
 
     health: decide.Health
@@ -53,7 +53,7 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
     return tuple(sorted({role.role for role in roles if not (role.serves and role.role in changed)}))
 
 
-class Attribution:
+class FailureAttributor:
     """Evaluates the servers for one change, according to their latest reports."""
 
     def __init__(
@@ -76,8 +76,8 @@ class Attribution:
         self._dependents: dict[names.ServerId, tuple[names.ServerId, messages.RoleAck]] = {
             cause: (server, role)
             for server, role in self._failing
-            if view.facts[server].links and server not in view.in_maintenance and self._is_new(role)
-            for cause in self._causes(server, role.role)
+            if view.facts[server].links and server not in view.in_maintenance and self._is_new_failure(role)
+            for cause in self._causing_servers(server, role.role)
             if cause != server
         }
 
@@ -85,17 +85,17 @@ class Attribution:
         ack = self._view.facts[server].ack
         return ack is not None and ack.outcome is not messages.Outcome.REFUSED and self._is_in(ack.version)
 
-    def _causes(self, server: names.ServerId, role: names.RoleName) -> list[names.ServerId]:
+    def _causing_servers(self, server: names.ServerId, role: names.RoleName) -> list[names.ServerId]:
         if self.scope is None:
             return [server]
-        causes = self.scope.causes(role, self._view.targets[server].name, self._expanded)
+        causes = self.scope.servers_that_can_break_role(role, self._view.targets[server].name, self._expanded)
         return [self._ids[name] for name in sorted(causes) if name in self._ids]
 
     def _is_changed(self, role: names.RoleName) -> bool:
         return self.scope is not None and role in self.scope.roles
 
     def _fails_before_start(self, server: names.ServerId, role: messages.RoleAck) -> bool:
-        causes = self._causes(server, role.role)
+        causes = self._causing_servers(server, role.role)
         works = role.serves and self._is_changed(role.role)
         return bool(causes) and not works and not any(map(self.has_started, causes))
 
@@ -107,11 +107,11 @@ class Attribution:
         is_down = server is not None and (down is None or role in down)
         return is_down or any(one.role == role for _, one in self._failing)
 
-    def _is_new(self, role: messages.RoleAck) -> bool:
+    def _is_new_failure(self, role: messages.RoleAck) -> bool:
         """Return whether a failure began with the change. A fallback shows that only the new parameters fail."""
         return role.role not in self.already_failing or (role.serves and self._is_changed(role.role))
 
-    def verdict(self, server: names.ServerId, now: float) -> Verdict:
+    def verdict(self, server: names.ServerId, now: float) -> ServerVerdict:
         """Evaluate a connected server by the roles that the change can have affected."""
         own = self._own_verdict(server)
         if (
@@ -123,36 +123,36 @@ class Attribution:
         other, role = self._dependents[server]
         reason = f"{role.role} on {self._view.targets[other].name} depends on the change and has failed: {role.detail}"
         if now - max(self._view.facts[one].since for one in (server, other)) < DEPENDENT_GRACE_S:
-            return Verdict(_Health.UPDATING, (), reason)
-        return Verdict(_Health.FAILED, (role.role,), reason)
+            return ServerVerdict(_Health.UPDATING, (), reason)
+        return ServerVerdict(_Health.FAILED, (role.role,), reason)
 
-    def _own_verdict(self, server: names.ServerId) -> Verdict:
+    def _own_verdict(self, server: names.ServerId) -> ServerVerdict:
         ack = self._view.facts[server].ack
         if ack is None or ack.code == messages.UPGRADE_PENDING:
-            return Verdict(_Health.UPDATING)
+            return ServerVerdict(_Health.UPDATING)
         if ack.outcome is _OK:
             is_done = ack.level in {messages.Level.READY, messages.Level.RELEASED}
-            return Verdict(_Health.HEALTHY if is_done else _Health.UPDATING)
+            return ServerVerdict(_Health.HEALTHY if is_done else _Health.UPDATING)
         down = role_states.unready_roles(ack)
         if (
             ack.code == messages.UPGRADE_FAILED
             or down is None
             or all(one.outcome is _OK for one in ack.roles)
         ):
-            return Verdict(_Health.FAILED)
+            return ServerVerdict(_Health.FAILED)
         attributed_roles = [
-            one for one in ack.roles if one.role in down and server in self._causes(server, one.role)
+            one for one in ack.roles if one.role in down and server in self._causing_servers(server, one.role)
         ]
         failed = [role for role in attributed_roles if role.outcome is not _OK]
-        if new := tuple(role.role for role in failed if self._is_new(role)):
-            return Verdict(_Health.FAILED, new)
+        if new := tuple(role.role for role in failed if self._is_new_failure(role)):
+            return ServerVerdict(_Health.FAILED, new)
         if len(failed) < len(attributed_roles):
-            return Verdict(_Health.UPDATING)
+            return ServerVerdict(_Health.UPDATING)
         is_unrepaired = any(self._is_changed(role.role) for role in failed)
-        return Verdict(_Health.STILL_FAILING if is_unrepaired else _Health.HEALTHY)
+        return ServerVerdict(_Health.STILL_FAILING if is_unrepaired else _Health.HEALTHY)
 
 
-async def of_rollout(ctx: context.RequestContext, record: Record) -> Attribution:
+async def attributor_for_rollout(ctx: context.RequestContext, record: Record) -> FailureAttributor:
     """Return the attribution for the revision of a rollout."""
     scope, state = await scopes.of_revision(ctx, record.own_revision), ctx.state
     is_needed = not record.activated and any(failing_roles(ctx.convergence))
@@ -161,4 +161,4 @@ async def of_rollout(ctx: context.RequestContext, record: Record) -> Attribution
         if is_needed
         else state.expanded
     )
-    return Attribution(ctx.convergence, scope, expanded, record.is_contained_in, record.already_failing)
+    return FailureAttributor(ctx.convergence, scope, expanded, record.is_contained_in, record.already_failing)

@@ -48,7 +48,7 @@ class Guard(msgspec.Struct, frozen=True):
     even_if_unchanged: bool = False
 
 
-def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def run_all(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Run the checks that every change must pass (`GUARDS`), and raise the error of the first check that rejects
     the change.
     """
@@ -56,7 +56,9 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
         guard.check(ctx, proposal)
 
 
-def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.RuleWarning, ...]:
+def run_as_warnings(
+    ctx: context.RequestContext, proposal: request.Proposal
+) -> tuple[transition.RuleWarning, ...]:
     """Run the checks of an apply for a plan. Return a warning for each check that would reject the change. Some
     checks raise their error even for a plan (see `Guard.in_plan`).
     """
@@ -73,11 +75,11 @@ def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[t
 
 
 def _applicable(proposal: request.Proposal) -> list[Guard]:
-    starts_nothing = proposal.is_unchanged or proposal.repeats_running
+    starts_nothing = proposal.is_unchanged or proposal.repeats_staged_rollout
     return [guard for guard in GUARDS if guard.even_if_unchanged or not starts_nothing]
 
 
-def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     check_base(ctx, proposal.request, proposal.requested.digest)
 
 
@@ -102,7 +104,7 @@ def check_base(ctx: context.RequestContext, expected: request.ChangeRequest, dig
             )
 
 
-def _stranded_servers_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_strand_names(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Check the names in `--strand`. A migration can also wait for a server that only an older or the new document
     lists.
     """
@@ -119,19 +121,19 @@ def _stranded_servers_exist(ctx: context.RequestContext, proposal: request.Propo
             )
 
 
-def _artifacts_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_artifacts_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     if proposal.request.adopted is None:
-        pinning.check(ctx, proposal.requested)
+        pinning.require_artifacts_stored(ctx, proposal.requested)
 
 
-def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     record = proposal.running
     if record is None or proposal.request.options.replace:
         return
     if proposal.passes:
         if proposal.plan.refusals:
             cause = request.RuleViolationError(proposal.plan.refusals)
-            raise conflict(
+            raise rollout_conflict_error(
                 record, f", and this change cannot pass it in one step: {cause.message}"
             ) from cause
         if record.activated or proposal.staged is not None:
@@ -141,16 +143,18 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
     if proposal.merged is not None:
         if proposal.plan.refusals:
             cause = request.RuleViolationError(proposal.plan.refusals)
-            raise conflict(
+            raise rollout_conflict_error(
                 record, f", and this change would need a separate migration: {cause.message}"
             ) from cause
         if proposal.policy.window or proposal.request.options.auto_revert:
-            raise conflict(record, ", so this change cannot use a maintenance window or auto-revert")
+            raise rollout_conflict_error(
+                record, ", so this change cannot use a maintenance window or auto-revert"
+            )
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
-        raise _with_overtake_hint(conflict(record), record, proposal.request)
+        raise _with_overtake_hint(rollout_conflict_error(record), record, proposal.request)
 
 
-def _no_application_in_progress(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a joint change that cannot pass or follow the rollout of one of its applications."""
     change, documents = proposal.request, (ctx.state.document, proposal.document.document)
     for name, record in (
@@ -158,7 +162,9 @@ def _no_application_in_progress(ctx: context.RequestContext, proposal: request.P
     ):
         if not record.activated:
             is_rewritten = name in change.sections - {composition.SHARED} or not change.sections
-            is_allowed = proposal.passes and not is_rewritten and composition.are_sources(proposal.document)
+            is_allowed = (
+                proposal.passes and not is_rewritten and composition.all_have_sources(proposal.document)
+            )
         elif not change.applications:
             is_allowed = record.is_replaceable or change.is_rollback
         else:
@@ -166,7 +172,9 @@ def _no_application_in_progress(ctx: context.RequestContext, proposal: request.P
             only_adds = all(one.action is diff.RoleAction.START for one in own.roles)
             is_allowed = record.is_replaceable or only_adds or change.options.urgent or change.is_rollback
         if not is_allowed:
-            error = conflict(record, ", and this change needs a joint release with that application")
+            error = rollout_conflict_error(
+                record, ", and this change needs a joint release with that application"
+            )
             raise (
                 _with_overtake_hint(error, record, change)
                 if change.applications and not change.rotations
@@ -174,7 +182,7 @@ def _no_application_in_progress(ctx: context.RequestContext, proposal: request.P
             )
 
 
-def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_template_reassignment(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject the move of a template to another application while the two may run different revisions on a server. The
     role would jump from one revision to the other, regardless of windows and stages.
     """
@@ -184,7 +192,7 @@ def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal)
     ).items():
         roles = (active.roles[name] for name, role in active.document.roles.items() if role.like == template)
         servers = {role.server for role in roles} if known else set()
-        for own in (tracks.view(ctx, name) for name in sides if name in known):
+        for own in (tracks.context_for_track(ctx, name) for name in sides if name in known):
             targets, staged = own.convergence.targets, own.state.latest_rollout.staged
             owing = (*pending.restarts_by_server(own), *(() if staged is None else staged.servers))
             if sites := sorted(
@@ -206,7 +214,7 @@ def _with_overtake_hint(
     return error
 
 
-def conflict(record: rollout_record.Record, detail: str = "") -> errors.ConflictError:
+def rollout_conflict_error(record: rollout_record.Record, detail: str = "") -> errors.ConflictError:
     """Return the error for a change that conflicts with a rollout in progress. The error names the rollout, and its
     hint lists the commands that end the rollout.
     """
@@ -255,22 +263,22 @@ def describe(record: rollout_record.Record) -> str:
     return f"the {subject} by {record.author}" + (f" ({record.message})" if record.message else "")
 
 
-def _no_freeze(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_not_frozen(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     skips = proposal.policy.skip_frozen
     freezes.check(ctx, proposal.plan, proposal.document.document, skips_sites=skips and proposal.way is None)
 
 
-def _renames_are_clear(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_renames_unambiguous(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     renames.check_ambiguities(proposal.requested.inferred)
 
 
-def _removals_are_not_renames(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_removals_not_renames(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     renames.check_removals(
         proposal.requested.inferred, proposal.plan.removals, proposal.request.allow_removals
     )
 
 
-def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_change_rules(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     refusals, migration = proposal.refusals, proposal.way
     if not proposal.plan.refusals:
         return
@@ -287,7 +295,7 @@ def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -
         )
 
 
-def _removals_are_allowed(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_removal_limit(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     if not proposal.caller.entry.local:  # the local rollback always shows its plan first
         mode, allowed = ctx.mode(proposal.caller), proposal.request.allow_removals
         if mode == compatibility.MODE_0_2 and allowed == removal_guard.UNSAID:
@@ -296,7 +304,7 @@ def _removals_are_allowed(ctx: context.RequestContext, proposal: request.Proposa
         removal_guard.check(proposal.plan.removals, allowed, waived=waived)
 
 
-def _can_be_reverted(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_revertible(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     policy = proposal.policy
     final = next((step for step in proposal.migration_steps if step.final or step.action), None)
     if final is not None and (policy.confirm_s or proposal.request.options.auto_revert):
@@ -306,7 +314,7 @@ def _can_be_reverted(_ctx: context.RequestContext, proposal: request.Proposal) -
         )
 
 
-def _own_address_exists(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_coordinator_address(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a new address that the coordinator's machine lacks. The coordinator would stop responding, so that nobody
     could abort the change. A change with `--confirm` is reverted without the coordinator.
     """
@@ -322,11 +330,11 @@ def _own_address_exists(ctx: context.RequestContext, proposal: request.Proposal)
         )
 
 
-def _versions_suffice(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_server_versions(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     known_versions.check_rollout(ctx, proposal.policy, proposal.plan.difference)
 
 
-def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_published_key_quota(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a change to the key prefixes that are published to a site if the site would then exceed its quota of
     keys.
     """
@@ -342,23 +350,23 @@ def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal)
 
 
 GUARDS: tuple[Guard, ...] = (
-    Guard(_expected_base, even_if_unchanged=True),
-    Guard(_stranded_servers_exist, even_if_unchanged=True),
-    Guard(_artifacts_exist),
-    Guard(_no_rollout_in_progress, in_plan="waits"),
-    Guard(_no_freeze, in_plan="frozen"),
-    Guard(_renames_are_clear),
-    Guard(_removals_are_not_renames, in_plan=renames.RULE),
-    Guard(_rules_of_change, in_plan=""),
-    Guard(_no_application_in_progress, in_plan="waits"),
-    Guard(_applications_agree, in_plan="applications"),
-    Guard(_removals_are_allowed, in_plan=""),
-    Guard(_can_be_reverted),
-    Guard(windows.check),
+    Guard(_check_expected_base, even_if_unchanged=True),
+    Guard(_check_strand_names, even_if_unchanged=True),
+    Guard(_check_artifacts_exist),
+    Guard(_check_no_rollout_running, in_plan="waits"),
+    Guard(_check_not_frozen, in_plan="frozen"),
+    Guard(_check_renames_unambiguous),
+    Guard(_check_removals_not_renames, in_plan=renames.RULE),
+    Guard(_check_change_rules, in_plan=""),
+    Guard(_check_no_app_rollout_running, in_plan="waits"),
+    Guard(_check_template_reassignment, in_plan="applications"),
+    Guard(_check_removal_limit, in_plan=""),
+    Guard(_check_revertible),
+    Guard(windows.check_can_wait),
     Guard(windows.check_references),
     Guard(windows.check_system_wide),
     Guard(windows.check_urgent),
-    Guard(_own_address_exists, in_plan="address"),
-    Guard(_versions_suffice),
-    Guard(_published_keys_fit),
+    Guard(_check_coordinator_address, in_plan="address"),
+    Guard(_check_server_versions),
+    Guard(_check_published_key_quota),
 )

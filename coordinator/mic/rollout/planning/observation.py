@@ -41,7 +41,7 @@ Check = Callable[
 ]
 
 
-def is_released(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
+def is_released_to_server(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
     """Return whether a server has been instructed to run the revision of this rollout."""
     target, entry = ctx.state.content.target, ctx.convergence.targets.get(server)
     if record.activated or target is None or entry is None or not record.in_progress:
@@ -79,7 +79,7 @@ class Observer:
             since=progress.since,
             confirm_by=progress.confirm_by,
             hold=None if restart_policy is None else restart_policy.hold,
-            owed_hold=owed_releases.hold(ctx, ctx.state),
+            owed_hold=owed_releases.required_hold(ctx, ctx.state),
         )
         if not ctx.settled:
             return observed
@@ -98,7 +98,7 @@ class Observer:
     ) -> decide.Observed:
         if record.version != self._version:
             await self._follow(ctx, record)
-        attribution, now = await faults.of_rollout(ctx, record), ctx.clock.monotonic()
+        attribution, now = await faults.attributor_for_rollout(ctx, record), ctx.clock.monotonic()
         view, skipped = ctx.convergence, frozenset(record.skipped)
         frozen = freezes.frozen_sites(ctx) if record.policy.skip_frozen and record.migration is None else ()
         counted = await _replicas(ctx, record)
@@ -118,15 +118,15 @@ class Observer:
                 view, server, attribution, now
             )  # a skipped or frozen server can still prove its stage
             health = _Health.MAINTENANCE if is_exempt else actual.health
-            released = is_released(ctx, record, server)
+            released = is_released_to_server(ctx, record, server)
             is_exposed = released and server in on_probation and not view.is_deferring(server)
-            if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
+            if is_exposed and health is _Health.OFFLINE and _left_before_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
             is_healthy = health is _Health.HEALTHY
             reasons = (
                 ()
                 if is_healthy
-                else (actual.reason or view.reason(server), restart_queue.replica_note(ctx, server))
+                else (actual.reason or view.reason(server), restart_queue.describe_replica_wait(ctx, server))
             )
             servers[server] = decide.Server(
                 server,
@@ -137,7 +137,7 @@ class Observer:
                 self._updating_since(server, actual.health, facts, now),
                 released,
                 self._time_healthy(server, actual.health, facts, now) if released else None,
-                _stops(record.restarts.get(server, ()), ready.get(entry.name, ())),
+                _replicas_to_stop(record.restarts.get(server, ()), ready.get(entry.name, ())),
                 _has_started(facts, record),
                 server in queued,
                 facts.ack is not None and facts.ack.speaks < restart_queue.QUEUED_SINCE,
@@ -232,7 +232,7 @@ class Observer:
         )
         if (
             isinstance(outcome, steps.Refused)
-            and returning.may_resolve(outcome.refusals)
+            and returning.may_pass_after_reconnect(outcome.refusals)
             and returning.reconnecting_servers(ctx)
         ):
             gate = kinds.Precondition(
@@ -251,25 +251,27 @@ def _has_started(facts: convergence.Facts, record: Record) -> bool:
 
 
 def _verdict(
-    view: convergence.Convergence, server: names.ServerId, attribution: faults.Attribution, now: float
-) -> faults.Verdict:
+    view: convergence.Convergence, server: names.ServerId, attribution: faults.FailureAttributor, now: float
+) -> faults.ServerVerdict:
     facts = view.facts[server]
     if server in view.in_maintenance or view.keeps_newer(server):
-        return faults.Verdict(_Health.MAINTENANCE)
+        return faults.ServerVerdict(_Health.MAINTENANCE)
     if facts.links and view.is_deferring(
         server
     ):  # a role that has failed on the earlier revision is no fault of the new one
-        return faults.Verdict(_Health.WAITING)
+        return faults.ServerVerdict(_Health.WAITING)
     if facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
         if view.expected.is_ahead(server) and not attribution.has_started(
             server
         ):  # it runs an urgent fix first
-            return faults.Verdict(_Health.WAITING)
+            return faults.ServerVerdict(_Health.WAITING)
         return attribution.verdict(server, now)
-    return faults.Verdict(_HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE))
+    return faults.ServerVerdict(
+        _HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE)
+    )
 
 
-def _never_ready(facts: convergence.Facts, record: Record) -> bool:
+def _left_before_ready(facts: convergence.Facts, record: Record) -> bool:
     """Return whether an offline server disconnected before it became ready on the revision of this rollout."""
     was_ready = (
         facts.ack is not None
@@ -289,7 +291,7 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
     view = ctx.convergence
 
     def not_ready(server: names.ServerId) -> frozenset[names.RoleName] | None:
-        facts, released = view.facts[server], is_released(ctx, record, server)
+        facts, released = view.facts[server], is_released_to_server(ctx, record, server)
         if released and view.is_deferring(server):
             return None  # it is about to restart
         is_untouched = facts.sync is _Sync.FAILED and not released and not _has_started(facts, record)
@@ -300,7 +302,7 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
     started = {
         view.targets[one].name
         for one in record.restarts
-        if one in view.targets and is_released(ctx, record, one)
+        if one in view.targets and is_released_to_server(ctx, record, one)
     }
     # The revision may remove or rename a replica, so the replicas of these servers come from the new document.
     return (
@@ -331,7 +333,7 @@ def _with_owed_restarts(
         yield msgspec.structs.replace(replica, health=restart_gate.Health.RESTARTING) if is_due else replica
 
 
-def _stops(sets: Iterable[str], ready: Iterable[restart_gate.Replica]) -> replicas.Stops:
+def _replicas_to_stop(sets: Iterable[str], ready: Iterable[restart_gate.Replica]) -> replicas.Stops:
     """Choose one of a server's `ready` replicas for each entry of `sets`. The record does not name the roles."""
     remaining, stops = Counter(sets), []
     for replica in ready:
@@ -344,7 +346,7 @@ def _stops(sets: Iterable[str], ready: Iterable[restart_gate.Replica]) -> replic
 # --- preconditions of a whole step ------------------------------------------------------------------------------------
 
 
-async def _no_freeze(
+async def _wait_for_freeze(
     ctx: context.RequestContext, record: Record, observed: decide.Observed
 ) -> decide.Wait | None:
     step, hint = observed.next_step, "end the freeze with `tiercast thaw`"
@@ -352,7 +354,9 @@ async def _no_freeze(
         reason = freezes.rejection_reason(ctx, step.plan.difference, step.document)
         return decide.Wait("freeze", reason, hint) if reason else None
     pending_sites = {server.site for server in observed.servers.values() if not server.has_started}
-    for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
+    for hold in (
+        holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ()
+    ):
         if not hold.site:
             return decide.Wait("freeze", f"all changes are frozen {holds.format_hold(hold)}", hint)
         if hold.site in pending_sites and not (record.policy.skip_frozen and record.migration is None):
@@ -361,7 +365,7 @@ async def _no_freeze(
     return None
 
 
-def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
+def needs_server_checks(ctx: context.RequestContext, record: Record) -> bool:
     """Return whether the servers must still check the rollout's revision. That is the case while the revision has
     been distributed but no server has been instructed to run it.
     """
@@ -370,7 +374,7 @@ def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
     return is_untried and record.current is not None and not record.activated
 
 
-async def _own_problems(
+async def _prepare_problems(
     ctx: context.RequestContext, record: Record, server: prepare.Checked
 ) -> Sequence[prepare.Trouble]:
     """Return why a server cannot run the prepared revision, without the faults of other applications' roles."""
@@ -384,14 +388,14 @@ async def _own_problems(
     ]
 
 
-async def _servers_can_run_it(
+async def _check_servers_can_run(
     ctx: context.RequestContext, record: Record, observed: decide.Observed
 ) -> decide.Wait | decide.Stop | None:
-    if ctx.state.prepared is None or not needs_checks(ctx, record):
+    if ctx.state.prepared is None or not needs_server_checks(ctx, record):
         return None
     every = sorted(prepare_status.servers(ctx, ctx.state.prepared), key=lambda server: server.server)
     for server in every:
-        if server.state == "refused" and (problems := await _own_problems(ctx, record, server)):
+        if server.state == "refused" and (problems := await _prepare_problems(ctx, record, server)):
             causes = "; ".join(problem.message for problem in problems)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
     if rollout_record.Precondition.DOWNLOAD in record.steps[record.step].preconditions:
@@ -417,7 +421,7 @@ async def _servers_can_run_it(
     return decide.Wait("checks", text) if checking else None
 
 
-async def _no_server_is_reconnecting(
+async def _wait_for_reconnecting(
     ctx: context.RequestContext, record: Record, observed: decide.Observed
 ) -> decide.Wait | None:
     if record.current is None:
@@ -432,7 +436,7 @@ async def _no_server_is_reconnecting(
     return None
 
 
-PRECONDITIONS: tuple[Check, ...] = (_no_freeze, _servers_can_run_it, _no_server_is_reconnecting)
+PRECONDITIONS: tuple[Check, ...] = (_wait_for_freeze, _check_servers_can_run, _wait_for_reconnecting)
 """The checks that run, in this order, before a step releases or activates anything. They run under the write
 lock, so they must not wait for the network. A check that returns `Stop` fails the step.
 """

@@ -68,18 +68,18 @@ def from_rollout(view: convergence.Convergence, record: Record) -> Record | None
     )
 
 
-def with_release(owed: tuple[Record, ...], record: Record) -> tuple[Record, ...]:
+def append_release(owed: tuple[Record, ...], record: Record) -> tuple[Record, ...]:
     """Add a release to the list. If the list is full, the oldest release that nobody has halted makes way."""
     running = [one for one in owed if not one.is_halted]
     dropped = running[: max(0, len(owed) + 1 - KEPT)]
     return (*(one for one in owed if one not in dropped), record)
 
 
-async def after_activation(ctx: context.RequestContext, state: mic_state.State) -> tuple[Record, ...]:
+async def mark_replaced_releases(ctx: context.RequestContext, state: mic_state.State) -> tuple[Record, ...]:
     """Return the owed releases of `state`, noting which of them its active document has replaced."""
     result = []
     for record in state.latest_rollout.owed:
-        scope = await scopes.of_revision(tracks.of_record(ctx, record), record.own_revision)
+        scope = await scopes.of_revision(tracks.context_for_release(ctx, record), record.own_revision)
         is_replaced = scope is not None and scope.is_replaced(state.expanded)
         result.append(msgspec.structs.replace(record, is_replaced=is_replaced))
     return tuple(result)
@@ -93,7 +93,7 @@ def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozen
     for record in state.latest_rollout.owed:
         if not record.is_halted or record.is_replaced:
             continue
-        view = tracks.of_record(ctx, record).convergence
+        view = tracks.context_for_release(ctx, record).convergence
         servers, begun = unstarted_servers(view, record, record.owing), set[str]()
         if record.policy.by_site and record.state is State.PAUSED:
             acks = ((server, view.facts[server].ack) for server in record.servers if server in view.targets)
@@ -108,7 +108,7 @@ def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozen
     return frozenset(result)
 
 
-def hold(ctx: context.RequestContext, state: mic_state.State) -> objects.HeldServers:
+def required_hold(ctx: context.RequestContext, state: mic_state.State) -> objects.HeldServers:
     """Return the hold that the owed releases need, whatever the rollout in progress does."""
     servers = _held_servers(ctx, state)
     if len(servers) > limits.EARLY_SERVERS:
@@ -129,7 +129,7 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     )
     if not added:
         return state.content.target.content.restart_policy
-    entry = pending.OwedChange(objects.Pending(state.version.revision, objects.Conditions()), added)
+    entry = pending.PendingChange(objects.Pending(state.version.revision, objects.Conditions()), added)
     return conditions.with_changes(state, (*changes, entry))
 
 
@@ -141,7 +141,7 @@ async def is_overwritten_untried(
     if scope is None:
         return False
     started = started_servers(ctx.convergence, record)
-    return any(map(started.isdisjoint, scope.overwritten(wanted)))
+    return any(map(started.isdisjoint, scope.servers_of_overwritten_values(wanted)))
 
 
 def started_servers(view: convergence.Convergence, record: Record) -> frozenset[names.ServerName]:
@@ -157,7 +157,7 @@ def resume_release(view: convergence.Convergence, record: Record, reason: str) -
     return msgspec.structs.replace(record, state=State.RUNNING, reason=reason, owing=owing)
 
 
-def with_progress(record: Record, observed: decide.ObservedOwed) -> Record:
+def without_finished_servers(record: Record, observed: decide.ObservedOwed) -> Record:
     """Return the record of an owed release without the servers that have finished."""
     owing = tuple(sorted((*observed.unstarted, *observed.unproven)))
     return msgspec.structs.replace(record, owing=owing, already_failing=observed.already_failing)
@@ -173,7 +173,7 @@ class Observer:
 
     async def observe(self, ctx: context.RequestContext, record: Record) -> decide.ObservedOwed:
         view, now = ctx.convergence, ctx.clock.monotonic()
-        attribution = await faults.of_rollout(ctx, record)
+        attribution = await faults.attributor_for_rollout(ctx, record)
         scope = attribution.scope
         listed = frozenset(record.owing) if scope is None else scope.servers.intersection(record.owing)
         unstarted, unproven, failures = [], [], []
@@ -188,7 +188,9 @@ class Observer:
                 verdict = attribution.verdict(server, now)
                 if not self._has_finished(record, server, verdict.health, now):
                     unproven.append(view.targets[server].name)
-                if verdict.health is _Health.FAILED and await _answers_for(ctx, record, server, verdict):
+                if verdict.health is _Health.FAILED and await _is_blamed_on_release(
+                    ctx, record, server, verdict
+                ):
                     failures.append(_describe_failure(ctx, scope, server, verdict))
         return decide.ObservedOwed(
             tuple(unstarted),
@@ -211,8 +213,8 @@ class Observer:
         return now - self._healthy_since.setdefault((record.id, server), now) >= record.policy.healthy_s
 
 
-async def _answers_for(
-    ctx: context.RequestContext, record: Record, server: names.ServerId, verdict: faults.Verdict
+async def _is_blamed_on_release(
+    ctx: context.RequestContext, record: Record, server: names.ServerId, verdict: faults.ServerVerdict
 ) -> bool:
     """Return whether a failure counts against a release. It does not if a repair is on its way to the server, or if a
     later release, which has its own controls, changes the failed roles too.
@@ -231,12 +233,15 @@ async def _answers_for(
 
 
 def _describe_failure(
-    ctx: context.RequestContext, scope: scopes.Scope | None, server: names.ServerId, verdict: faults.Verdict
+    ctx: context.RequestContext,
+    scope: scopes.Scope | None,
+    server: names.ServerId,
+    verdict: faults.ServerVerdict,
 ) -> decide.OwedFailure:
     entry = ctx.convergence.targets[server]
     reason = f"{entry.name} ({entry.site}): failed, {verdict.reason or ctx.convergence.reason(server)}"
     if scope is None or not verdict.roles:
         return decide.OwedFailure(reason, is_sole_cause=False)
     return decide.OwedFailure(
-        reason, all(scope.is_untouched(role, ctx.state.expanded) for role in verdict.roles)
+        reason, all(scope.role_keeps_revision_params(role, ctx.state.expanded) for role in verdict.roles)
     )

@@ -14,11 +14,11 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import owed_releases, strategy, windows
 from coordinator.mic.rollout.rules import joint_settings, policy
 from coordinator.mic.rollout.tracks import request, scopes
-from coordinator.mic.state.rollout_record import Origin, Policy
+from coordinator.mic.state.rollout_record import Policy, PolicyValueSource
 from coordinator.propagation.protocol import objects
 
 
-async def of_change(
+async def situation_for_change(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
     document: model.Document,
@@ -32,7 +32,7 @@ async def of_change(
         site_windows=site_windows(ctx, document, plan.difference, change.applications),
         affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
         needs_migration=bool(plan.refusals),
-        restores_untried=bool(restored) and await restores_untried(ctx, restored),
+        restores_untried=bool(restored) and await contains_untried_release(ctx, restored),
         implies_keep=implies_keep(ctx, document, change.applications),
     )
 
@@ -100,7 +100,7 @@ def check_contradictions(kind: policy.Kind, resolved: Policy, contradictions: Ma
     if kind not in {policy.Kind.APPLY, policy.Kind.ROTATION} or resolved.kind or resolved.forced:
         return
     for name, reason in contradictions.items():
-        if resolved.origins.get(name) is Origin.DOCUMENT:
+        if resolved.origins.get(name) is PolicyValueSource.DOCUMENT:
             raise errors.RefusedError(
                 f"the applications of this joint release contradict each other: {reason}",
                 hint="give each application its own copy of the shared value and release them one by one with --app, "
@@ -125,7 +125,7 @@ def undone_keep(ctx: context.RequestContext, since: int) -> objects.Keep:
     )
 
 
-async def restores_untried(ctx: context.RequestContext, restored: int) -> bool:
+async def contains_untried_release(ctx: context.RequestContext, restored: int) -> bool:
     """Return whether a revision contains a release that waits for its window, and that no server has started."""
     view = ctx.convergence
     for record in ctx.state.latest_rollout.unfinished:

@@ -29,7 +29,7 @@ def restarts(
 
     The servers that share a rotated secret are left out. They get the revision together, and take turns on their own.
     """
-    by_type = not kept_source.has_second_schema(ctx, document.texts)
+    by_type = not kept_source.uses_tiercast2_rules(ctx, document.texts)
     admissions, expanded = membership.by_name(ctx.state.content), ctx.state.expanded
     by_server: dict[names.ServerId, tuple[str, ...]] = {}
     sharing = rotations.servers_sharing_secret(ctx, difference)
@@ -42,7 +42,7 @@ def restarts(
         ):
             server = admissions[change.old.server].server_id
             role = expanded.roles[change.role]
-            sets = _counted_in(expanded, role) if by_type else (replica_sets.name_of(expanded, role),)
+            sets = _replica_sets_of(expanded, role) if by_type else (replica_sets.name_of(expanded, role),)
             by_server[server] = (*by_server.get(server, ()), *sets)
     return by_server
 
@@ -80,7 +80,7 @@ def list_replicas(
             continue
         is_missing = server is None or is_offline(view, server)
         down = not_ready(server) if server is not None and view.facts[server].links else None
-        is_installed = not is_missing or health.is_installed(ctx, server)
+        is_installed = not is_missing or health.has_ever_connected(ctx, server)
         for role in roles:
             state = _Health.DOWN if down is None or role.name in down else _Health.READY
             result += (
@@ -93,7 +93,7 @@ def list_replicas(
                     is_installed,
                     server in view.in_maintenance,
                 )
-                for one in _counted_in(expanded, role)
+                for one in _replica_sets_of(expanded, role)
                 if one in sets and role.running
             )
     return tuple(result)
@@ -105,7 +105,7 @@ def is_offline(view: convergence.Convergence, server: names.ServerId) -> bool:
     return server in view.in_maintenance or not (facts.links or facts.sync is convergence.Sync.APPLYING)
 
 
-def budget(
+def restart_budget(
     ctx: context.RequestContext,
     sets: Collection[str],
     expanded: expansion.Expanded | None = None,
@@ -122,7 +122,7 @@ def budget(
     return restart_gate.Budget(list_replicas(ctx, sets, expanded or ctx.state.expanded, not_ready))
 
 
-def last_replicas(
+def servers_breaching_keep(
     ctx: context.RequestContext,
     stops: Mapping[names.ServerId, Stops],
     keep: int,
@@ -133,7 +133,7 @@ def last_replicas(
     site are offline. A plan must announce these restarts, which then do not wait (`Conditions.ignores_offline`).
     """
     view, result = ctx.convergence, {}
-    known = budget(ctx, {name for roles in stops.values() for _, name in roles}, wanted)
+    known = restart_budget(ctx, {name for roles in stops.values() for _, name in roles}, wanted)
     for server, roles in stops.items():
         entry = view.targets[server]
         restart = restart_gate.Restart(entry.name, entry.site, objects.Conditions("", keep, keep_per), roles)
@@ -147,13 +147,13 @@ def last_replicas(
     return result
 
 
-def announced_last_replicas(
+def keep_breaches_of_change(
     ctx: context.RequestContext,
     wanted: model.Document,
     difference: diff.Difference | None,
     policy: rollout_record.Policy,
 ) -> tuple[names.ServerId, ...]:
-    """Return the `last_replicas` of a change. Without a `difference`, as in a migration, any role may restart."""
+    """Return the `servers_breaching_keep` of a change. Without a `difference`, as in a migration, any role may restart."""
     view, active = ctx.convergence, ctx.state.expanded
     sites = {entry.site for server, entry in view.targets.items() if is_offline(view, server)}
     sites.update(
@@ -172,24 +172,26 @@ def announced_last_replicas(
         if entry.site in sites
     }
     documents = (active, expansion.expand(wanted))  # the change may add or remove the offline replica
-    found = (last_replicas(ctx, stops, policy.keep, policy.keep_per, document) for document in documents)
+    found = (
+        servers_breaching_keep(ctx, stops, policy.keep, policy.keep_per, document) for document in documents
+    )
     return tuple(sorted(set[names.ServerId]().union(*found)))
 
 
-def with_announced(
+def with_keep_breaches(
     ctx: context.RequestContext,
     record: rollout_record.Record,
     wanted: model.Document,
     difference: diff.Difference,
 ) -> rollout_record.Record:
-    """Add the `last_replicas` to a new rollout. The later steps of a migration have no plan that could announce any."""
+    """Add the `servers_breaching_keep` to a new rollout. The later steps of a migration have no plan that could announce any."""
     if record.steps:
         return record
-    servers = announced_last_replicas(ctx, wanted, None if record.migration else difference, record.policy)
+    servers = keep_breaches_of_change(ctx, wanted, None if record.migration else difference, record.policy)
     return msgspec.structs.replace(record, last_replicas=servers)
 
 
-def _counted_in(expanded: expansion.Expanded, role: expansion.PlacedRole) -> Iterator[str]:
+def _replica_sets_of(expanded: expansion.Expanded, role: expansion.PlacedRole) -> Iterator[str]:
     name = replica_sets.name_of(expanded, role)
     yield name
     if name != role.type and not expanded.document.roles[role.name].like:

@@ -38,7 +38,7 @@ class _YieldedTurns(dict[names.ServerId, int]):
     is_per_track = True
 
 
-def replica_note(ctx: context.RequestContext, server: names.ServerId) -> str:
+def describe_replica_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return which replicas a connected server's pending restart waits for or does without, or an empty string."""
     text = ctx.rollout_progress.replica_notes.get(server, "")
     return text if text and ctx.convergence.is_deferring(server) else ""
@@ -52,23 +52,27 @@ async def update_restart_policy(
     sites = {view.targets[server].site for server in owing}
     if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
         sites.update(state.document.sites)
-    frozen = _frozen(holds.in_force(state.holds, ctx.clock.wall(), holds.FREEZE), sites)
+    frozen = _relevant_freezes(holds.unexpired_holds(state.holds, ctx.clock.wall(), holds.FREEZE), sites)
     window = msgspec.structs.replace(window, frozen=frozen, cleared=window.cleared or ())
     if not ctx.settled:
         return window
-    gate = _Round(ctx, state, window, owing)
+    gate = _SchedulingPass(ctx, state, window, owing)
     await gate.prepare()
     queued = gate.queue()
     cleared = gate.clear(queued)
     ctx.rollout_progress.replica_notes = dict(gate.notes)
-    return msgspec.structs.replace(window, queued=_listed(queued), cleared=_listed(cleared))
+    return msgspec.structs.replace(
+        window, queued=_sorted_and_capped(queued), cleared=_sorted_and_capped(cleared)
+    )
 
 
-def _listed(servers: Collection[names.ServerId]) -> tuple[names.ServerId, ...]:
+def _sorted_and_capped(servers: Collection[names.ServerId]) -> tuple[names.ServerId, ...]:
     return tuple(sorted(servers)[: limits.EARLY_SERVERS])
 
 
-def _frozen(freezes: Iterable[records.Hold], owing: Collection[names.SiteName]) -> tuple[objects.Freeze, ...]:
+def _relevant_freezes(
+    freezes: Iterable[records.Hold], owing: Collection[names.SiteName]
+) -> tuple[objects.Freeze, ...]:
     by_end: dict[float, list[names.SiteName]] = {}
     for hold in freezes if owing else ():
         if not hold.site or hold.site in owing:
@@ -79,7 +83,7 @@ def _frozen(freezes: Iterable[records.Hold], owing: Collection[names.SiteName]) 
     )
 
 
-class _Round:
+class _SchedulingPass:
     """One pass over the connected servers that owe a restart with `keep`."""
 
     def __init__(
@@ -91,7 +95,7 @@ class _Round:
     ) -> None:
         self._ctx, self._state, self._view = ctx, state, ctx.convergence
         self._restart_policy = msgspec.structs.replace(
-            restart_policy, hold=restart_policy.hold.union(tracks.outside_hold(ctx))
+            restart_policy, hold=restart_policy.hold.union(tracks.held_by_other_track(ctx))
         )
         acks = {server: self._view.facts[server].ack for server in owing if self._view.facts[server].links}
         self._acks = {server: ack for server, ack in acks.items() if ack is not None}
@@ -101,16 +105,18 @@ class _Round:
             if owing[server].conditions.keep and server not in restart_policy.exempt
         }
         self._reasons = {server: restarts.wait_reason(self._acks[server]) for server in self._owing}
-        self._due = {server for server in self._owing if self._is_due(server)}
+        self._due = {server for server in self._owing if self._waits_only_for_replicas(server)}
         self._degraded = _degraded_sites(self._view) if self._owing else set()
-        self._unseen = _unseen_sites(self._view, state.expanded) | self._degraded if self._owing else set()
+        self._unseen = (
+            _sites_relay_cannot_see(self._view, state.expanded) | self._degraded if self._owing else set()
+        )
         self._restarts: dict[names.ServerId, restart_gate.Restart] = {}
         self._guarded: dict[names.ServerId, set[str]] = {}
         """For each server, the replica sets of which its relay keeps enough replicas up for the whole system."""
         self._budget = restart_gate.Budget()
         self.notes: dict[names.ServerId, str] = {}
 
-    def _is_open(self, server: names.ServerId, wall: float | None = None) -> bool:
+    def _is_unblocked(self, server: names.ServerId, wall: float | None = None) -> bool:
         """Return whether no freeze, halted rollout, shared secret or, at the time `wall`, window delays a server."""
         entry, owed, document = (
             self._view.targets[server],
@@ -121,23 +127,25 @@ class _Round:
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
         return isinstance(verdict, restart_gate.Go) and self._reasons[server] is not _Reason.SECRET
 
-    def _is_due(self, server: names.ServerId) -> bool:
+    def _waits_only_for_replicas(self, server: names.ServerId) -> bool:
         """Return whether a server waits for nothing but other replicas. Only the server knows if its window is open."""
         is_in_window = self._acks[server].code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
-        return (is_in_window or not self._owing[server].conditions.period) and self._is_open(server)
+        return (is_in_window or not self._owing[server].conditions.period) and self._is_unblocked(server)
 
     async def prepare(self) -> None:
         """Look up what each restart stops. While no server is due, only sites with an offline server matter."""
         for server, owed in self._owing.items():
             entry = self._view.targets[server]
             if self._due or entry.site in self._degraded:
-                stops = await _changing(self._ctx, self._state, server, owed)
+                stops = await _stopped_replicas(self._ctx, self._state, server, owed)
                 self._restarts[server] = restart_gate.Restart(entry.name, entry.site, owed.conditions, stops)
-                self._guarded[server] = await self._guarded_sets(self._restarts[server], owed.revision)
+                self._guarded[server] = await self._relay_protected_sets(
+                    self._restarts[server], owed.revision
+                )
         sets = {name for restart in self._restarts.values() for _, name in restart.stops}
-        self._budget = replicas.budget(self._ctx, sets, self._state.expanded, self._owing)
+        self._budget = replicas.restart_budget(self._ctx, sets, self._state.expanded, self._owing)
 
-    async def _guarded_sets(self, restart: restart_gate.Restart, revision: int) -> set[str]:
+    async def _relay_protected_sets(self, restart: restart_gate.Restart, revision: int) -> set[str]:
         """Return the sets for which one replica suffices, and of which the site has another one. Queueing a server for
         these sets would only make it depend on its line.
         """
@@ -150,7 +158,7 @@ class _Round:
             if any(replica_sets.others_at_site(wanted, restart.server, name))
         }
 
-    def _unguarded(self, server: names.ServerId) -> restart_gate.Restart:
+    def _without_protected_stops(self, server: names.ServerId) -> restart_gate.Restart:
         restart = self._restarts[server]
         stops = tuple(stop for stop in restart.stops if stop[1] not in self._guarded[server])
         return msgspec.structs.replace(restart, stops=stops)
@@ -172,7 +180,7 @@ class _Round:
 
     def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
         """Evaluate a restart, but leave the count within a site to a relay that sees the whole site."""
-        restart = self._unguarded(server)
+        restart = self._without_protected_stops(server)
         if restart.site not in self._unseen and not self._is_removed(server):
             if restart.conditions.keep_per == replica_sets.SITE:
                 return restart_gate.Go()
@@ -239,7 +247,7 @@ class _Round:
         opening = {
             server
             for server in self._restarts.keys() - self._due - set(queued)
-            if self._is_open(server, wall) or self._is_open(server, wall + SKEW_S)
+            if self._is_unblocked(server, wall) or self._is_unblocked(server, wall + SKEW_S)
         }
         for server in opening:  # their reports may still be on the way
             self._spend(server)
@@ -276,7 +284,7 @@ def _degraded_sites(view: convergence.Convergence) -> set[str]:
     return {entry.site for server, entry in view.targets.items() if replicas.is_offline(view, server)}
 
 
-def _unseen_sites(view: convergence.Convergence, expanded: expansion.Expanded) -> set[str]:
+def _sites_relay_cannot_see(view: convergence.Convergence, expanded: expansion.Expanded) -> set[str]:
     """Return the sites whose servers are not all connected through the same relay, or that run an older release."""
     links: dict[str, set[names.LinkId]] = {}
     unseen = set[str]()
@@ -289,7 +297,7 @@ def _unseen_sites(view: convergence.Convergence, expanded: expansion.Expanded) -
     return unseen | {site for site, used in links.items() if len(used) > 1}
 
 
-async def _changing(
+async def _stopped_replicas(
     ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, restart: pending.Restart
 ) -> tuple[tuple[names.RoleName, str], ...]:
     """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""

@@ -6,7 +6,7 @@ from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state.rollout_record import Record
 
 
-def has_revision(record: Record, revision: int) -> bool:
+def matches_revision(record: Record, revision: int) -> bool:
     """Return whether a request for a revision refers to a rollout. Revision 0 refers to any rollout."""
     return revision in {
         0,
@@ -17,18 +17,22 @@ def has_revision(record: Record, revision: int) -> bool:
     }
 
 
-def of_application(ctx: context.RequestContext, application: str) -> context.RequestContext:
+def track_for_application(ctx: context.RequestContext, application: str) -> context.RequestContext:
     """Return the track on which an application's unfinished release runs. That is its own, unless it only takes part
     in a joint release. Raises `NotFoundError` if there is no such application.
     """
-    own = tracks.view_by_name(ctx, application)
+    own = tracks.context_for_application(ctx, application)
     joint = ctx.state.latest_rollout.in_progress
     if joint is None or own.state.latest_rollout.in_progress is not None:
         return own
-    return tracks.of_record(ctx, joint) if application in (joint.applications or (application,)) else own
+    return (
+        tracks.context_for_release(ctx, joint)
+        if application in (joint.applications or (application,))
+        else own
+    )
 
 
-def of_revision(ctx: context.RequestContext, revision: int) -> context.RequestContext:
+def track_for_revision(ctx: context.RequestContext, revision: int) -> context.RequestContext:
     """Return the track of the release that began with a revision, or else has it now. Raises `ConflictError` if several
     releases share the revision.
     """
@@ -36,22 +40,27 @@ def of_revision(ctx: context.RequestContext, revision: int) -> context.RequestCo
         (name, record)
         for name, latest in ctx.state.tracks.items()
         for record in (*latest.owed, *filter(None, (latest.record,)))
-        if has_revision(record, revision)
+        if matches_revision(record, revision)
     ]
     found = list(
         {record.id: (name, record) for name, record in found}.values()
     )  # the joint track may have a copy
     found = [one for one in found if one[1].first_version.revision == revision] or found
-    entry = next((one for one in tracks.changes(ctx.state, ()) if one.version.revision == revision), None)
+    entry = next(
+        (one for one in tracks.history_of_applications(ctx.state, ()) if one.version.revision == revision),
+        None,
+    )
     if entry is not None and not any(
         revision in {one.first_version.revision, one.own_revision} for _, one in found
     ):
-        return tracks.of_entry(ctx, entry) if entry.applications else tracks.joint_view(ctx)
+        return (
+            tracks.context_for_history_entry(ctx, entry) if entry.applications else tracks.joint_context(ctx)
+        )
     if len({name for name, _ in found}) > 1:
         raise ambiguity_error(
             [record for _, record in found], f"revision {revision} carries several releases"
         )
-    return tracks.view(ctx, found[0][0], found[0][1].applications) if found else current(ctx)
+    return tracks.context_for_track(ctx, found[0][0], found[0][1].applications) if found else current(ctx)
 
 
 def current(ctx: context.RequestContext) -> context.RequestContext:
@@ -68,25 +77,33 @@ def current(ctx: context.RequestContext) -> context.RequestContext:
     ]
     if found := running or halted:
         name, record = min(found, key=lambda one: one[1].first_version)
-        return tracks.view(ctx, name, record.applications)
+        return tracks.context_for_track(ctx, name, record.applications)
     ended = [(name, one) for name, latest in state.tracks.items() if (one := latest.record) is not None]
     if (
         recent := [one for one in ended if one[1].last_revision == state.version.revision]
     ) and state.prepared is None:
         name, record = max(recent, key=lambda one: one[1].version)
-        return tracks.view(ctx, name, record.applications)
+        return tracks.context_for_track(ctx, name, record.applications)
     entry = state.rollouts.get(state.rollout)
     is_single = state.prepared is None and entry is not None and entry.applications
-    return tracks.of_entry(ctx, entry) if entry is not None and is_single else tracks.view(ctx, tracks.JOINT)
+    return (
+        tracks.context_for_history_entry(ctx, entry)
+        if entry is not None and is_single
+        else tracks.context_for_track(ctx, tracks.JOINT)
+    )
 
 
-def of_request(ctx: context.RequestContext, application: str, revision: int) -> context.RequestContext:
+def track_for_request(ctx: context.RequestContext, application: str, revision: int) -> context.RequestContext:
     """Return the track that a request names through a revision or an application, or else the `current` one."""
     if not tracks.application_names(ctx.state):
-        return tracks.view_by_name(ctx, application)
+        return tracks.context_for_application(ctx, application)
     if application:
-        return tracks.view_by_name(ctx, application) if revision else of_application(ctx, application)
-    return of_revision(ctx, revision) if revision else current(ctx)
+        return (
+            tracks.context_for_application(ctx, application)
+            if revision
+            else track_for_application(ctx, application)
+        )
+    return track_for_revision(ctx, revision) if revision else current(ctx)
 
 
 def ambiguity_error(records: list[Record], cause: str) -> errors.ConflictError:

@@ -30,7 +30,7 @@ from coordinator.support import wording
 ROLLOUT_ID_BYTES = 3
 
 
-def rollout_id(ctx: context.RequestContext, revision: int) -> names.RolloutId:
+def new_rollout_id(ctx: context.RequestContext, revision: int) -> names.RolloutId:
     """Return a new id for the rollout of a revision."""
     return names.RolloutId(f"r{revision}-{ctx.deps.random.token(ROLLOUT_ID_BYTES)}")
 
@@ -60,39 +60,39 @@ def with_steps(
     Raises `UsageError`, `ConflictError` or `RefusedError` if the requested stages cannot be used for the change.
     """
     version, policy = next_version(ctx, document.digest), record.policy
-    rollout = rollout_id(ctx, version.revision)
+    rollout = new_rollout_id(ctx, version.revision)
     record = msgspec.structs.replace(
         record, id=record.id or rollout, rollout=rollout, previous=ctx.state.version, step=0, activated=False
     )
-    record = replicas.with_announced(ctx, record, document.document, difference)
+    record = replicas.with_keep_breaches(ctx, record, document.document, difference)
     last = rollout_record.Step(version, document.digest, cohorts.REST)
     needs_download = waits_for_downloads and _needs_download(difference)
     is_upgrade = record.migration is None and _is_upgrade(ctx, document.document)
     if policy.is_plain and not needs_download and not is_upgrade:
         return msgspec.structs.replace(record, steps=(last,))
-    members = _without_frozen(ctx, policy, affected_servers(ctx, document.document, difference, policy))
+    members = _mark_frozen_offline(ctx, policy, affected_servers(ctx, document.document, difference, policy))
     active, is_migration, obstacle = ctx.state.document, bool(record.migration), "it affects no server"
     if members:
         obstacle = _obstacle_to_stages(active, document.document, difference, is_migration=is_migration)
     is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
     if obstacle and is_strict:
         message = f"the change cannot be rolled out in stages: {obstacle}"
-        raise windows.refusal(ctx, document.document, message, "apply the change without --stages")
-    layout = cohorts.Layout(() if obstacle else policy.stages, not is_strict, policy.by_site)
+        raise windows.not_gradual_error(ctx, document.document, message, "apply the change without --stages")
+    layout = cohorts.StageLayout(() if obstacle else policy.stages, not is_strict, policy.by_site)
     staged = _without_adopted(ctx, document, members)
-    (*canaries, rest), requested = _divide(ctx, layout, staged, version, is_upgrade=is_upgrade)
+    (*canaries, rest), requested = _divide_into_stages(ctx, layout, staged, version, is_upgrade=is_upgrade)
     is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))
     preconditions = _preconditions(policy, is_gradual, needs_download) if members else ()
     on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
     template = rollout_record.Step(
         version, document.digest, "", (), preconditions, policy.healthy_s, on_failure
     )
-    steps = [_for_cohort(template, cohort) for cohort in (*canaries, rest)]
+    steps = [_step_for_cohort(template, cohort) for cohort in (*canaries, rest)]
     if requested and policy.stages[-1] != cohorts.REST:
         approved = (Precondition.APPROVAL, *preconditions)
         steps[requested] = msgspec.structs.replace(steps[requested], preconditions=approved)
     last = steps.pop()
-    is_final = rollout_record.has_arrived(record, document.digest)
+    is_final = rollout_record.is_final_document_active(record, document.digest)
     if not (policy.auto_revert or (is_gradual and not is_final)):
         last = msgspec.structs.replace(last, healthy_s=0.0)  # the servers only need to become ready
     left_over = windows.servers_still_waiting(ctx) if policy.window else {}
@@ -122,26 +122,26 @@ def _is_upgrade(ctx: context.RequestContext, document: model.Document) -> bool:
     return release_labels.current(document) != release_labels.current(ctx.state.document)
 
 
-def _divide(
+def _divide_into_stages(
     ctx: context.RequestContext,
-    layout: cohorts.Layout,
-    members: list[cohorts.Member],
+    layout: cohorts.StageLayout,
+    members: list[cohorts.AffectedServer],
     version: names.Version,
     *,
     is_upgrade: bool,
 ) -> tuple[tuple[records.Cohort, ...], int]:
     """Return the servers of each stage, and how many stages the layout has put before `rest`."""
     if not is_upgrade:
-        divided = cohorts.divide(layout, members, version)
+        divided = cohorts.assign_to_stages(layout, members, version)
         return divided, len(divided) - 1
     facts = ctx.convergence.facts
     managed = [one for one in members if (ack := facts[one.id].ack) is None or ack.platform]
-    return cohorts.divide_upgrade(layout, managed, version, ctx.deps.server)
+    return cohorts.assign_upgrade_stages(layout, managed, version, ctx.deps.server)
 
 
 def _without_adopted(
-    ctx: context.RequestContext, document: document_source.Prepared, members: list[cohorts.Member]
-) -> list[cohorts.Member]:
+    ctx: context.RequestContext, document: document_source.Prepared, members: list[cohorts.AffectedServer]
+) -> list[cohorts.AffectedServer]:
     """Leave out the servers that keep a newer revision if the change adopts that revision. Only the activation reaches
     these servers, so an earlier stage would wait for them for ever.
     """
@@ -150,9 +150,9 @@ def _without_adopted(
     return [one for one in members if not ctx.convergence.keeps_newer(one.id)]
 
 
-def _without_frozen(
-    ctx: context.RequestContext, policy: rollout_record.Policy, members: list[cohorts.Member]
-) -> list[cohorts.Member]:
+def _mark_frozen_offline(
+    ctx: context.RequestContext, policy: rollout_record.Policy, members: list[cohorts.AffectedServer]
+) -> list[cohorts.AffectedServer]:
     """Treat the servers of a skipped frozen site as offline, because they cannot test the change."""
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     return [msgspec.structs.replace(one, online=False) if one.site in frozen else one for one in members]
@@ -184,8 +184,8 @@ def check_stages(
     dropped later, without an error.
     """
     if policy.stages and (members := affected_servers(ctx, goal.document, difference)):
-        cohorts.divide(
-            cohorts.Layout(policy.stages, policy.lenient, policy.by_site), members, ctx.state.version
+        cohorts.assign_to_stages(
+            cohorts.StageLayout(policy.stages, policy.lenient, policy.by_site), members, ctx.state.version
         )
 
 
@@ -204,9 +204,12 @@ def warnings(
         return
     if obstacle := _obstacle_to_stages(ctx.state.document, document, plan.difference, is_migration=False):
         if policy.lenient:
-            yield transition.RuleWarning("stages", _all_omitted(obstacle))
+            yield transition.RuleWarning("stages", _stages_omitted_message(obstacle))
         return
-    yield from (transition.RuleWarning("stages", message) for message in _unreachable(ctx, policy, members))
+    yield from (
+        transition.RuleWarning("stages", message)
+        for message in _unreachable_stage_warnings(ctx, policy, members)
+    )
     if new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
         message = f"new sites start their roles in the last stage: {wording.listing(new)}"
         yield transition.RuleWarning("stages", f"{message}; to open them earlier, apply them before the rest")
@@ -223,26 +226,31 @@ def migration_warnings(
             if obstacle := _obstacle_to_stages(
                 before, step.document, step.plan.difference, is_migration=True
             ):
-                yield f"in step {number}, {_all_omitted(obstacle)}"
+                yield f"in step {number}, {_stages_omitted_message(obstacle)}"
             elif members := affected_servers(ctx, step.document, step.plan.difference):
-                yield from (f"in step {number}, {message}" for message in _unreachable(ctx, lenient, members))
+                yield from (
+                    f"in step {number}, {message}"
+                    for message in _unreachable_stage_warnings(ctx, lenient, members)
+                )
         before = step.document
 
 
-def _all_omitted(obstacle: str) -> str:
+def _stages_omitted_message(obstacle: str) -> str:
     return f"the stages are omitted, because {obstacle}; to stage the rest of the change, apply that part separately"
 
 
-def _unreachable(
-    ctx: context.RequestContext, policy: rollout_record.Policy, members: list[cohorts.Member]
+def _unreachable_stage_warnings(
+    ctx: context.RequestContext, policy: rollout_record.Policy, members: list[cohorts.AffectedServer]
 ) -> Iterator[str]:
-    layout = cohorts.Layout(policy.stages, policy.lenient, policy.by_site)
+    layout = cohorts.StageLayout(policy.stages, policy.lenient, policy.by_site)
     cause = "offline or frozen" if policy.skip_frozen else "offline"
-    for stage in cohorts.unreachable_stages(layout, _without_frozen(ctx, policy, members), ctx.state.version):
+    for stage in cohorts.unreachable_stages(
+        layout, _mark_frozen_offline(ctx, policy, members), ctx.state.version
+    ):
         yield f"the stage {stage} is omitted, because its servers are {cause}; they will not test the change before the other servers"
 
 
-def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:
+def _step_for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:
     return msgspec.structs.replace(template, stage=cohort.text, servers=cohort.servers)
 
 
@@ -273,7 +281,7 @@ def affected_servers(
     document: model.Document,
     difference: diff.Difference,
     policy: rollout_record.Policy | None = None,
-) -> list[cohorts.Member]:
+) -> list[cohorts.AffectedServer]:
     """Return the enrolled servers that the change affects, for assignment to stages. Servers that run release 0.1.0
     are left out, because they cannot run a revision before it is active.
 
@@ -281,14 +289,14 @@ def affected_servers(
     """
     changed, bound = conditions.changed_servers(difference), rotations.servers_sharing_secret(ctx, difference)
     if policy is not None and not policy.from_document:
-        bound |= rotations.started_by(ctx, changed)
+        bound |= rotations.servers_pulled_into_rotation(ctx, changed)
     changed |= bound
     changed -= set(known_versions.servers_lacking(ctx, features.STAGES, changed))
     convergence = ctx.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
-    active = _with_active_instance(ctx, difference)
+    active = _active_instance_servers(ctx, difference)
     return [
-        cohorts.Member(
+        cohorts.AffectedServer(
             server,
             entry.name,
             entry.site,
@@ -305,7 +313,9 @@ def affected_servers(
     ]
 
 
-def _with_active_instance(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+def _active_instance_servers(
+    ctx: context.RequestContext, difference: diff.Difference
+) -> set[names.ServerName]:
     """Return the servers that run the active instance of a standby group, if the change affects that instance."""
     changed = {change.role for change in difference.roles}
     instances = ctx.component(failover.FailoverState).instances

@@ -35,7 +35,7 @@ class CannotWaitError(errors.RefusedError):
     """The servers of a change could not safely restart at different times."""
 
 
-def of_application(ctx: context.RequestContext, document: model.Document) -> str:
+def application_window(ctx: context.RequestContext, document: model.Document) -> str:
     """Return the window that a document gives the one application of a view, or an empty string. An application that
     the document removes keeps its window.
     """
@@ -74,7 +74,7 @@ def servers_still_waiting(ctx: context.RequestContext) -> dict[names.ServerId, t
     }
 
 
-def is_scheduled(ctx: context.RequestContext) -> bool:
+def only_waits_for_windows(ctx: context.RequestContext) -> bool:
     """Return whether the active revision only waits for windows and thaws. That is not the case while a server that
     had to start the revision immediately is not ready.
     """
@@ -122,10 +122,10 @@ def awaited_window(ctx: context.RequestContext) -> str:
     return next((restart.conditions.period for restart in waiting if restart.conditions.period), "")
 
 
-def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def check_can_wait(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a change with a maintenance window if its servers could not safely restart at different times."""
-    if proposal.policy.window and (obstacle := next(_obstacles(ctx, proposal), "")):
-        error = refusal(
+    if proposal.policy.window and (obstacle := next(_obstacles_to_waiting(ctx, proposal), "")):
+        error = not_gradual_error(
             ctx,
             proposal.document.document,
             f"{CANNOT_WAIT}: {obstacle}",
@@ -185,7 +185,7 @@ def check_system_wide(ctx: context.RequestContext, proposal: request.Proposal) -
             )
 
 
-def refusal(
+def not_gradual_error(
     ctx: context.RequestContext, wanted: model.Document, message: str, hint: str
 ) -> errors.RefusedError:
     """Return the error for a change that cannot be gradual. If the change gives the coordinator another address, the
@@ -224,7 +224,7 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
         )
 
 
-def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Iterator[str]:
+def _obstacles_to_waiting(ctx: context.RequestContext, proposal: request.Proposal) -> Iterator[str]:
     difference, active = proposal.plan.difference, ctx.state.expanded
     wanted = proposal.document.document
     own = (wanted.applications.get(name) for name in proposal.applications)

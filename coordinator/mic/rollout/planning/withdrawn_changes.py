@@ -38,7 +38,7 @@ async def undone_conditions(
         if conditions is None or not conditions.period or first not in ctx.state.records:
             continue
         if first not in documents:
-            document = await ctx.document(history.parent(ctx, first))
+            document = await ctx.document(history.previous_revision(ctx, first))
             documents[first] = (
                 None
                 if document is None
@@ -60,11 +60,11 @@ def _own_nodes(
 
 def restore_conditions(
     ctx: context.RequestContext, state: mic_state.State, servers: Conditions
-) -> tuple[pending.OwedChange, ...]:
+) -> tuple[pending.PendingChange, ...]:
     """Return the pending changes of `state`, in which these servers have their earlier conditions for the active revision."""
     revision = state.version.revision
     others = (
-        pending.OwedChange(entry.change, entry.servers.difference(servers))
+        pending.PendingChange(entry.change, entry.servers.difference(servers))
         if entry.change.revision == revision
         else entry
         for entry in pending.changes_of(ctx, state)

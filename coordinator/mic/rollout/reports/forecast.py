@@ -30,7 +30,7 @@ from coordinator.propagation.protocol import activity, effective, messages, obje
 _CAUSES = (forecast.CHANGE, forecast.EARLY, forecast.HANDOVER, forecast.RESCHEDULED, forecast.WAITING)
 
 
-class _Recent:
+class _RevisionCache:
     """The revisions of the last forecast. While a release waits, every forecast compares the same old documents."""
 
     revisions: projection.Revisions | None = None
@@ -45,7 +45,7 @@ async def predict_restarts(
     return await _forecast(ctx, after, [(ctx, after)], proposal)
 
 
-async def of_transaction(
+async def predict_for_transaction(
     txn: transaction.Transaction, proposal: request.Proposal | None = None
 ) -> forecast.Forecast:
     """Return the restarts of a transaction's applications that follow if it is committed. Raises the errors of
@@ -56,7 +56,9 @@ async def of_transaction(
     whole, views = (await txn.for_whole_system()).state, []
     for name in sorted(txn.ctx.applications):
         own = whole.application_rollouts.get(name)
-        ctx = tracks.view(txn.ctx, name if own is not None and own.staged else txn.ctx.track, (name,))
+        ctx = tracks.context_for_track(
+            txn.ctx, name if own is not None and own.staged else txn.ctx.track, (name,)
+        )
         after = tracks.project_state(whole, ctx.track, frozenset((name,)))
         views.append((ctx, msgspec.structs.replace(after, prepared=whole.prepared)))
     return await _forecast(txn.ctx, txn.state, views, proposal)
@@ -80,7 +82,7 @@ async def _forecast(
         found, left_out = found + restarts, left_out + more
     revisions.differences.clear()
     is_lasting = any(one.timing.at or not one.server.online for one in found)
-    ctx.component(_Recent).revisions = revisions if is_lasting else None
+    ctx.component(_RevisionCache).revisions = revisions if is_lasting else None
     settings = () if proposal is None or proposal.is_unchanged else policy.settings(proposal.policy)
     waiting = {number for group in groups for number in group.waiting_revisions}
     records = (ctx.state.records[number] for number in sorted(waiting & ctx.state.records.keys()))
@@ -89,7 +91,7 @@ async def _forecast(
         policy=tuple(forecast.Setting(*setting) for setting in settings),
         restarts=tuple(groups),
         notes=tuple(forecast_notes.for_restarts(ctx, after, found, proposal)),
-        early=_early(found, proposal),
+        early=_early_start_summary(found, proposal),
         messages={one.revision: one.message for one in records if one.message},
         left_out=left_out,
         postponed_fixes=()
@@ -111,9 +113,9 @@ async def _restarts(
     before, servers = ctx.state, list(_servers(ctx))
     await _load(ctx, after, servers, proposal, revisions)
     revisions = revisions.of_application("".join(ctx.applications), after.document)
-    old, new = (_instructions(ctx, _target(state), state.document) for state in (before, after))
+    old, new = (_target_with_freezes(ctx, _target(state), state.document) for state in (before, after))
     staged = await _staged(ctx, after, revisions)
-    joining = [] if staged is None else list(_joining(ctx, after, staged.record, revisions))
+    joining = [] if staged is None else list(_late_enrolling_servers(ctx, after, staged.record, revisions))
     steps = [step async for step in _later_steps(ctx, after, proposal, is_staged=staged is not None)]
     starts_migration = any(step.is_own for step in steps) or bool(proposal and proposal.migration_steps)
     if steps and steps[0].number == 1 and steps[0].is_own:
@@ -132,12 +134,12 @@ async def _restarts(
     }
 
     def project() -> list[projection.Restart]:
-        projected = projection.Projection(revisions, old, new, staged)
+        projected = projection.RestartPredictor(revisions, old, new, staged)
         found = [restart for server in servers for restart in projected.restarts(server)]
         found += (restart for one in joining for restart in projected.after_joining(*one))
         if starts_migration:
-            found = [projection.in_first_step(restart) for restart in found]
-        found += (restart for step in steps for restart in projection.in_step(step, servers))
+            found = [projection.mark_as_first_step(restart) for restart in found]
+        found += (restart for step in steps for restart in projection.later_step_restarts(step, servers))
         return [
             *found,
             *handovers.follower_restarts(found, servers, _documents(revisions, servers, final), standbys),
@@ -174,11 +176,11 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 view.is_deferring(server),
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
                 () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
-                health.is_installed(ctx, server),
+                health.has_ever_connected(ctx, server),
             )
 
 
-def _joining(
+def _late_enrolling_servers(
     ctx: context.RequestContext,
     after: mic_state.State,
     record: rollout_record.Record,
@@ -214,7 +216,11 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
         number for number, record in records.items() if ack is not None and record.digest == ack.digest
     ]:
         return same[0]
-    before = history.parent(ctx, owed.changes[0]) if owed is not None and owed.changes[0] in records else 0
+    before = (
+        history.previous_revision(ctx, owed.changes[0])
+        if owed is not None and owed.changes[0] in records
+        else 0
+    )
     return (
         before
         if before in records
@@ -241,7 +247,7 @@ async def _load(
     pointers = (pointer for target in targets for pointer in (target.active, target.prepared) if pointer)
     revisions.digests |= {number: before.records[number].digest for number in {one.runs for one in servers}}
     revisions.digests |= {pointer.revision: pointer.digest for pointer in pointers}
-    if (recent := ctx.component(_Recent).revisions) is not None:
+    if (recent := ctx.component(_RevisionCache).revisions) is not None:
         revisions.reuse(recent)
     prepared = after.prepared
     for number, digest in revisions.digests.items():
@@ -250,26 +256,26 @@ async def _load(
             revisions.documents[digest] = before.document if body is None else await ctx.decode_document(body)
 
 
-def _instructions(
+def _target_with_freezes(
     ctx: context.RequestContext, target: objects.Target, active: model.Document
-) -> projection.Instructions:
+) -> projection.TargetInterpreter:
     """Return a target with the freezes that its commit adds."""
     wall = ctx.clock.wall()
     if target.restart_policy is not None:
         frozen = tuple(
             objects.Freeze(hold.until, (names.SiteName(hold.site),) if hold.site else ())
-            for hold in holds.in_force(ctx.state.holds, wall, holds.FREEZE)
+            for hold in holds.unexpired_holds(ctx.state.holds, wall, holds.FREEZE)
         )
-        hold = target.restart_policy.hold.union(tracks.outside_hold(ctx))
+        hold = target.restart_policy.hold.union(tracks.held_by_other_track(ctx))
         target = msgspec.structs.replace(
             target, window=msgspec.structs.replace(target.restart_policy, frozen=frozen, hold=hold)
         )
-    return projection.Instructions(target, active, ctx.state.document, wall)
+    return projection.TargetInterpreter(target, active, ctx.state.document, wall)
 
 
-def _activation(
+def _activation_target(
     ctx: context.RequestContext, after: mic_state.State, change: conditions.Change
-) -> projection.Instructions:
+) -> projection.TargetInterpreter:
     """Return the target with which the rollout engine will activate a revision."""
     active, restart_policy = (
         objects.Pointer(change.revision, names.Digest("")),
@@ -278,7 +284,7 @@ def _activation(
     target = msgspec.structs.replace(
         _target(after), active=active, prepared=None, early=None, window=restart_policy
     )
-    return _instructions(ctx, target, change.document)
+    return _target_with_freezes(ctx, target, change.document)
 
 
 async def _staged(
@@ -294,10 +300,10 @@ async def _staged(
     document = document_source.Prepared(
         revisions.document(number), after.prepared.body, revisions.digests[number], (), ()
     )
-    change = engine.change_of(record, transaction.Revision(document, difference, ""))
+    change = engine.change_of(record, transaction.NewRevision(document, difference, ""))
     is_new = earlier is None or earlier.id != record.id
     return projection.StagedRevision(
-        record, number, _activation(ctx, after, change), is_new, len(record.steps) == 1
+        record, number, _activation_target(ctx, after, change), is_new, len(record.steps) == 1
     )
 
 
@@ -335,17 +341,20 @@ async def _later_steps(
                 step.plan.difference, ctx.applications, previous[index], step.document
             )
             programs = await plan.run_in_thread_if_large(
-                after, projection.programs_of, difference, previous[index], step.document
+                after, projection.program_effects_by_server, difference, previous[index], step.document
             )
             change = conditions.Change(
-                revision, step.document, _of_active_roles(ctx, difference), record.policy, is_step=True
+                revision, step.document, _without_added_roles(ctx, difference), record.policy, is_step=True
             )
             is_paused = record.state is not State.RUNNING or migration.done < migration.pause_after < number
-            activation, is_ready = _activation(ctx, after, change), all(gate.is_met for gate in step.gates)
+            activation, is_ready = (
+                _activation_target(ctx, after, change),
+                all(gate.is_met for gate in step.gates),
+            )
             yield projection.Step(number, step.document, programs, activation, is_own, is_paused, is_ready)
 
 
-def _of_active_roles(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
+def _without_added_roles(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
     """Leave out the roles that an earlier step adds. The conditions of a restart look up roles in the active document."""
     known = (
         change for change in difference.roles if change.old is None or change.role in ctx.state.expanded.roles
@@ -397,7 +406,9 @@ def _group_restarts(found: Iterable[projection.Restart]) -> tuple[tuple[forecast
     return tuple(groups), left_out
 
 
-def _early(found: Sequence[projection.Restart], proposal: request.Proposal | None) -> forecast.Early | None:
+def _early_start_summary(
+    found: Sequence[projection.Restart], proposal: request.Proposal | None
+) -> forecast.Early | None:
     early = [one for one in found if one.cause == forecast.EARLY]
     if not early:
         return None

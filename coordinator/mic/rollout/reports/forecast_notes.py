@@ -34,17 +34,19 @@ def for_restarts(
     stopping = [
         one for one in moved if one.server.online and one.stopped and one.server.site in documents[1].sites
     ]
-    yield from dict.fromkeys(note for document in documents for note in _replicas(ctx, stopping, document))
-    yield from _following_rotations(ctx, moved)
+    yield from dict.fromkeys(
+        note for document in documents for note in _replica_shortage_notes(ctx, stopping, document)
+    )
+    yield from _secret_rotation_notes(ctx, moved)
     if proposal is not None:
         omitted = strategy.migration_warnings(ctx, proposal.policy, proposal.migration_steps)
         yield from (forecast.Note(STAGES, message) for message in omitted)
-    yield from _older_agents(moved)
-    yield from _busy(ctx, moved)
+    yield from _older_agent_notes(moved)
+    yield from _postponing_program_notes(ctx, moved)
     if proposal is not None and not proposal.is_unchanged:
-        yield from (forecast.Note(ROLLOUT, message) for message in _rollout(after, proposal))
+        yield from (forecast.Note(ROLLOUT, message) for message in _rollout_notes(after, proposal))
     if (record := after.latest_rollout.in_progress) is not None:
-        yield from (forecast.Note(REVERT, message) for message in _reverts(record))
+        yield from (forecast.Note(REVERT, message) for message in _auto_revert_notes(record))
         if record.awaits_confirmation and proposal is not None and not proposal.is_unchanged:
             message = f"a revert starts revision {record.base.revision} at once on the servers that have been waiting for it"
             yield from _note(REVERT, message, (one for one in moved if one.earlier_window and one.is_changed))
@@ -55,7 +57,7 @@ def _note(kind: str, message: str, concerned: Iterable[projection.Restart]) -> I
         yield forecast.Note(kind, f"{message}: {wording.listing(servers)}", tuple(servers))
 
 
-def _replicas(
+def _replica_shortage_notes(
     ctx: context.RequestContext, found: Sequence[projection.Restart], document: model.Document
 ) -> Iterator[forecast.Note]:
     """Ask the gate about each restart at a site where some of the replicas in `document` may not be ready."""
@@ -73,7 +75,9 @@ def _replicas(
     ]
     if not stops:
         return
-    budget = replicas.budget(ctx, {name for _, own in stops for _, name in own}, expansion.expand(document))
+    budget = replicas.restart_budget(
+        ctx, {name for _, own in stops for _, name in own}, expansion.expand(document)
+    )
     for one, own in stops:
         name = one.server.name
         restart = restart_gate.Restart(name, one.server.site, one.conditions, own)
@@ -88,11 +92,11 @@ def _replicas(
             yield forecast.Note(LAST_REPLICA, f"the restart of {name} {shortfall}", (name,))
 
 
-def _following_rotations(
+def _secret_rotation_notes(
     ctx: context.RequestContext, found: Sequence[projection.Restart]
 ) -> Iterator[forecast.Note]:
     """Name the servers that the change does not affect, and that restart earlier because of a waiting rotation."""
-    bound = rotations.started_by(ctx, {one.server.name for one in found if one.is_changed})
+    bound = rotations.servers_pulled_into_rotation(ctx, {one.server.name for one in found if one.is_changed})
     yield from _note(
         SECRET,
         "the change starts a waiting rotation of a secret, so the other servers that use the secret restart too",
@@ -100,7 +104,7 @@ def _following_rotations(
     )
 
 
-def _older_agents(found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
+def _older_agent_notes(found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
     ignoring = [one for one in found if one.ignored is not None and one.stopped]
     needed = features.release(features.PENDING_RESTARTS.since)
     yield from _note(
@@ -115,9 +119,11 @@ def _older_agents(found: Sequence[projection.Restart]) -> Iterator[forecast.Note
     )
 
 
-def _busy(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
+def _postponing_program_notes(
+    ctx: context.RequestContext, found: Sequence[projection.Restart]
+) -> Iterator[forecast.Note]:
     postponing, facts = replica_sets.postponing_roles(ctx.state.document), ctx.convergence.facts
-    asking = [one for one in found if one.asks_programs and not postponing.isdisjoint(one.stopped)]
+    asking = [one for one in found if one.can_programs_postpone and not postponing.isdisjoint(one.stopped)]
     roles: set[names.RoleName] = {role for one in asking for role in one.stopped if role in postponing}
     longest_s = max(
         (replica_sets.max_postponement_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0
@@ -134,7 +140,7 @@ def _busy(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> I
     yield from _note(BUSY, "programs on these servers are busy now", busy)
 
 
-def _rollout(after: mic_state.State, proposal: request.Proposal) -> Iterator[str]:
+def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterator[str]:
     policy, record, running = proposal.policy, after.latest_rollout.in_progress, proposal.running
     if proposal.staged is not None and record is not None and running is not None:
         yield (
@@ -143,7 +149,11 @@ def _rollout(after: mic_state.State, proposal: request.Proposal) -> Iterator[str
         )
     elif proposal.migration_steps and policy.stages:
         yield "each step is rolled out in stages if its changes allow that"
-    elif record is not None and len(record.steps) > 1 and not (proposal.repeats_running or proposal.passes):
+    elif (
+        record is not None
+        and len(record.steps) > 1
+        and not (proposal.repeats_staged_rollout or proposal.passes)
+    ):
         used = {step.stage for step in record.steps}
         if dropped := [stage for stage in policy.stages if stage not in used]:
             yield f"omitted because they would add no server: stage {', stage '.join(dropped)}"
@@ -151,7 +161,7 @@ def _rollout(after: mic_state.State, proposal: request.Proposal) -> Iterator[str
         yield "--stage-time has no effect, because the change has neither stages nor --auto-revert"
 
 
-def _reverts(record: rollout_record.Record) -> Iterator[str]:
+def _auto_revert_notes(record: rollout_record.Record) -> Iterator[str]:
     policy = record.policy
     subject = "the migration" if record.migration else f"revision {record.first_version.revision}"
     reverted = f"{subject} is reverted, and its programs restart again or stop"

@@ -37,12 +37,12 @@ async def overview(
     ctx: context.RequestContext, _caller: context.Caller, request: api.Overview
 ) -> api.ApplicationsView:
     """Describe the applications. Raises `NotFoundError` if the request names one that does not exist."""
-    tracks.view_by_name(ctx, request.application)
+    tracks.context_for_application(ctx, request.application)
     wanted = (request.application,) if request.application else tracks.application_names(ctx.state)
-    releases = await release_views.of_system(ctx, request.application) if wanted else ()
+    releases = await release_views.all_unfinished_releases(ctx, request.application) if wanted else ()
     result = []
     for name in wanted:
-        own = _Application(ctx, name, releases)
+        own = _ApplicationObserver(ctx, name, releases)
         sites = own.sites()
         revisions = {own.revision, *own.staged, *(revision for site in sites for revision in site.revisions)}
         versions = [await _version(ctx, name, revision) for revision in sorted(revisions, reverse=True)]
@@ -58,10 +58,10 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
     """Return the metrics of the applications, or nothing if the document declares none."""
     if not (listed := tracks.application_names(ctx.state)):
         return ()
-    releases = await release_views.of_system(ctx)
+    releases = await release_views.all_unfinished_releases(ctx)
     revisions, sites = dict[str, float](), list[tuple[Mapping[str, str], float]]()
     for name in listed:
-        own = _Application(ctx, name, releases)
+        own = _ApplicationObserver(ctx, name, releases)
         revisions[name], counts = own.revision, collections.Counter(site.state for site in own.sites())
         sites += (({"application": name, "state": state}, counts[state]) for state in api.STATES)
     return (
@@ -77,13 +77,13 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
     )
 
 
-class _Application:
+class _ApplicationObserver:
     """Observes one application."""
 
     def __init__(self, ctx: context.RequestContext, name: str, releases: Sequence[stages.Release]) -> None:
         self._ctx, self._name = ctx, name
         self.releases = tuple(one for one in releases if name in (one.applications or (name,)))
-        entries = tracks.changes(ctx.state, (name,))
+        entries = tracks.history_of_applications(ctx.state, (name,))
         self._changes = [one.version for one in entries if not one.keeps_versions or one is entries[-1]]
         self.revision = self._changes[0].revision if self._changes else 0
         records = (one for latest in ctx.state.tracks.values() for one in (*latest.owed, latest.record))
@@ -114,14 +114,14 @@ class _Application:
 
     def _site(self, site: str, servers: Sequence[names.ServerId]) -> api.Site:
         facts = self._ctx.convergence.facts
-        servers = [server for server in servers if health.is_installed(self._ctx, server)]
+        servers = [server for server in servers if health.has_ever_connected(self._ctx, server)]
         acks = {one: by_application.ack_of(ack, (self._name,)) for one in servers if (ack := facts[one].ack)}
         running = filter(None, (self._running(server, acks.get(server)) for server in servers))
         awaited = [one for one in self.releases if site in one.sites.waiting]
         has_failed = any(site in one.sites.failed for one in self.releases) or any(
             role_states.server_health(ack) == conditions.FAILED for ack in acks.values()
         )
-        revisions = set(map(self._introduced, running))
+        revisions = set(map(self._introducing_revision, running))
         is_waiting = bool(awaited) or not revisions <= {self.revision, *self.staged}
         applies = (has_failed, is_waiting, bool(servers), True)
         waits = self._waits(names.SiteName(site), servers, awaited) if is_waiting else ()
@@ -141,7 +141,7 @@ class _Application:
         revision = pending.running_revision(self._ctx, server, self._name)
         return names.Version(self._ctx.state.version.generation, revision) if revision else None
 
-    def _introduced(self, running: names.Version) -> int:
+    def _introducing_revision(self, running: names.Version) -> int:
         """Return the revision that introduced the application's version in a revision that a server runs."""
         change = next((one.revision for one in self._changes if one <= running), 0)
         for record in self._records:
@@ -157,8 +157,8 @@ class _Application:
         """Yield what the servers of a waiting site wait for, each with the end of the wait if that is known."""
         if any(one.state != stages.RUNNING for one in awaited):
             yield "rollout", 0.0
-        view, wall = tracks.view(self._ctx, self._name), self._ctx.clock.wall()
-        owing = servers if pending.exists(view) else ()
+        view, wall = tracks.context_for_track(self._ctx, self._name), self._ctx.clock.wall()
+        owing = servers if pending.has_pending_restarts(view) else ()
         restarts = [one for server in owing if (one := pending.restart_of(view, server))]
         if not restarts and any(one.revision in self.staged for one in awaited):
             yield "stage", 0.0

@@ -30,7 +30,7 @@ async def unfinished_releases(ctx: context.RequestContext) -> tuple[stages.Relea
     """Describe the releases that servers still owe, oldest first. A migration has its own view."""
     latest = ctx.state.latest_rollout
     described = [
-        await _of_record(tracks.of_record(ctx, one), one)
+        await _of_record(tracks.context_for_release(ctx, one), one)
         for one in latest.unfinished
         if one.steps and not one.is_replaced and not one.migration
     ]
@@ -38,9 +38,11 @@ async def unfinished_releases(ctx: context.RequestContext) -> tuple[stages.Relea
     return tuple(one for one in described if one.id == current or one.sites.waiting or one.sites.failed)
 
 
-async def of_system(ctx: context.RequestContext, application: str = "") -> tuple[stages.Release, ...]:
+async def all_unfinished_releases(
+    ctx: context.RequestContext, application: str = ""
+) -> tuple[stages.Release, ...]:
     """Describe the unfinished releases of all tracks, or those in which an application takes part, oldest first."""
-    found = [one for own in tracks.busy_views(ctx) for one in await unfinished_releases(own)]
+    found = [one for own in tracks.busy_contexts(ctx) for one in await unfinished_releases(own)]
     wanted = (one for one in found if not application or application in (one.applications or (application,)))
     return (
         tuple(sorted(wanted, key=lambda one: one.revision))
@@ -50,7 +52,7 @@ async def of_system(ctx: context.RequestContext, application: str = "") -> tuple
 
 
 async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Release:
-    attribution = await faults.of_rollout(ctx, record)
+    attribution = await faults.attributor_for_rollout(ctx, record)
     return stages.Release(
         id=record.id,
         revision=record.first_version.revision,
@@ -69,14 +71,14 @@ def _programs(scope: scopes.Scope | None) -> tuple[str, ...]:
     return () if scope is None else scope.programs[:PROGRAMS]
 
 
-def _sites(ctx: context.RequestContext, attribution: faults.Attribution) -> stages.Sites:
+def _sites(ctx: context.RequestContext, attribution: faults.FailureAttributor) -> stages.Sites:
     view, scope, now = ctx.convergence, attribution.scope, ctx.clock.monotonic()
     found: dict[str, set[str]] = collections.defaultdict(set)
     for server, entry in view.targets.items():
         if scope is not None and entry.name not in scope.servers:
             continue
         if not attribution.has_started(server):
-            if not health.is_installed(ctx, server):
+            if not health.has_ever_connected(ctx, server):
                 found["not_installed"].add(entry.site)
                 continue
             found["waiting"].add(entry.site)
@@ -93,7 +95,7 @@ def _sites(ctx: context.RequestContext, attribution: faults.Attribution) -> stag
     return stages.Sites(**{name: tuple(sorted(sites)) for name, sites in found.items()})
 
 
-async def of_active_change(ctx: context.RequestContext, entry: records.Rollout) -> stages.Release:
+async def describe_active_change(ctx: context.RequestContext, entry: records.Rollout) -> stages.Release:
     """Describe the change that the active revision makes, whatever the state of the programs that it leaves alone."""
     scope, record = (
         await scopes.of_revision(ctx, entry.version.revision),
@@ -102,14 +104,14 @@ async def of_active_change(ctx: context.RequestContext, entry: records.Rollout) 
     own = next(
         (one for one in ctx.state.latest_rollout.unfinished if one.own_revision == record.revision), None
     )
-    attribution = faults.Attribution(
+    attribution = faults.FailureAttributor(
         ctx.convergence,
         scope,
         ctx.state.expanded,
         lambda version: version >= entry.version or (own is not None and own.is_contained_in(version)),
         (*entry.already_failing, *(own.already_failing if own else ())),
     )
-    states = {stages.DONE, *_states(ctx, attribution, entry)}
+    states = {stages.DONE, *_server_progress_states(ctx, attribution, entry)}
     is_open = _STARTING in states or not ctx.settled
     return stages.Release(
         id=entry.id if own is None else own.id,
@@ -123,12 +125,12 @@ async def of_active_change(ctx: context.RequestContext, entry: records.Rollout) 
     )
 
 
-def _states(
-    ctx: context.RequestContext, attribution: faults.Attribution, entry: records.Rollout
+def _server_progress_states(
+    ctx: context.RequestContext, attribution: faults.FailureAttributor, entry: records.Rollout
 ) -> Iterator[str]:
     """Yield the progress of each reachable server that the change has to wait for."""
     view, scope, now = ctx.convergence, attribution.scope, ctx.clock.monotonic()
-    hurried = _expedited_servers(ctx)
+    hurried = _early_starting_servers(ctx)
     for server, place in view.targets.items():
         facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
         if (
@@ -142,7 +144,7 @@ def _states(
         elif facts.sync not in {_Sync.CONVERGED, _Sync.FAILED, _Sync.HELD}:
             yield stages.FAILED
         elif not attribution.has_started(server):
-            wait = _wait(ctx, server)
+            wait = _wait_reason(ctx, server)
             if is_affected or (place.name in hurried and wait == stages.RUNNING):
                 yield wait
         elif place.name in hurried and _has_new_failure(facts, entry):
@@ -158,7 +160,7 @@ def _states(
             )
 
 
-def _expedited_servers(ctx: context.RequestContext) -> set[names.ServerName]:
+def _early_starting_servers(ctx: context.RequestContext) -> set[names.ServerName]:
     """Return the servers that start earlier changes together with the active revision, without a window. The active
     revision answers for those changes too.
     """
@@ -182,7 +184,7 @@ def _has_new_failure(facts: convergence.Facts, entry: records.Rollout) -> bool:
     )
 
 
-def _wait(ctx: context.RequestContext, server: names.ServerId) -> str:
+def _wait_reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return what keeps a connected server from starting the revision that it should run."""
     ack, restart = ctx.convergence.facts[server].ack, pending.restart_of(ctx, server)
     if ack is None or restart is None or restarts.awaited_revision(ack) != restart.revision:

@@ -74,7 +74,7 @@ def _from_history(ctx: context.RequestContext) -> Record:
             "no revision is active", hint="run `tiercast status` to see the state of the system"
         )
     version = names.Version(revision.generation, revision.revision)
-    parent = names.Version(revision.generation, history.parent(ctx, revision.revision))
+    parent = names.Version(revision.generation, history.previous_revision(ctx, revision.revision))
     step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.convergence.targets))
     return Record(
         id=state.rollout if is_active else f"r{revision.revision}",
@@ -100,7 +100,7 @@ def is_only_prepared(ctx: context.RequestContext, record: Record) -> bool:
     return record.in_progress and not record.activated and ctx.state.latest_rollout.in_progress is None
 
 
-def _outcome(ctx: context.RequestContext, record: Record) -> str:
+def _completed_outcome(ctx: context.RequestContext, record: Record) -> str:
     """Return how the servers fared with the revision of a completed rollout, for example `converged` or `failed`.
 
     Return an empty string if the rollout is not complete, or if its revision is not the active one.
@@ -115,12 +115,12 @@ def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
     still starting the revision or have failed.
     """
     can_revert = record.migration is None and record.previous.revision > 0
-    return can_revert and _outcome(ctx, record) in _UNFINISHED
+    return can_revert and _completed_outcome(ctx, record) in _UNFINISHED
 
 
 async def is_done(ctx: context.RequestContext, record: Record) -> bool:
     """Return whether `current` reports a rollout of any kind as done."""
-    return _UNFINISHED.get(await _own_outcome(ctx, record), record.state) is State.DONE
+    return _UNFINISHED.get(await _outcome_of_own_change(ctx, record), record.state) is State.DONE
 
 
 async def poll_rollout(
@@ -130,30 +130,32 @@ async def poll_rollout(
     describe the rollout. Raises `NotFoundError` if there is no rollout to report.
     """
     await long_poll.wait_until_above(ctx, request.index, request.wait_s)
-    own = selection.of_request(ctx, request.application, request.revision)
+    own = selection.track_for_request(ctx, request.application, request.revision)
     return await current(own, any_kind=request.any_kind, application=request.application)
 
 
 async def current(ctx: context.RequestContext, *, any_kind: bool, application: str = "") -> stages.StagesView:
     """Describe the `select_rollout` rollout, together with the unfinished releases of all applications or of one."""
-    releases = await release_views.of_system(ctx, application)
+    releases = await release_views.all_unfinished_releases(ctx, application)
     record = select_rollout(ctx, any_kind=any_kind)
-    described = view(ctx, record, any_kind=any_kind, outcome=await _own_outcome(ctx, record))
+    described = describe_rollout(
+        ctx, record, any_kind=any_kind, outcome=await _outcome_of_own_change(ctx, record)
+    )
     return msgspec.structs.replace(described, releases=releases)
 
 
-async def _own_outcome(ctx: context.RequestContext, record: Record) -> str:
-    """Return the `_outcome` of a rollout without the failures of programs that its change leaves alone."""
-    entry, outcome = ctx.state.rollouts.get(ctx.state.rollout), _outcome(ctx, record)
+async def _outcome_of_own_change(ctx: context.RequestContext, record: Record) -> str:
+    """Return the `_completed_outcome` of a rollout without the failures of programs that its change leaves alone."""
+    entry, outcome = ctx.state.rollouts.get(ctx.state.rollout), _completed_outcome(ctx, record)
     if entry is None or outcome != convergence.RolloutState.FAILED:
         return outcome
-    change = await release_views.of_active_change(ctx, entry)
+    change = await release_views.describe_active_change(ctx, entry)
     if change.state == stages.FAILED or change.sites.failed:
         return outcome
     return "" if change.state == stages.DONE else convergence.RolloutState.RUNNING
 
 
-def view(
+def describe_rollout(
     ctx: context.RequestContext, record: Record, *, any_kind: bool, outcome: str | None = None
 ) -> stages.StagesView:
     """Return the API's description of a rollout.
@@ -161,7 +163,7 @@ def view(
     If `any_kind` is false, the client is interested only in the stages. The rollout is then reported as done as
     soon as its revision is active.
     """
-    outcome, waiting = _outcome(ctx, record) if outcome is None else outcome, _waiting(ctx, record)
+    outcome, waiting = _completed_outcome(ctx, record) if outcome is None else outcome, _waiting(ctx, record)
     state = _UNFINISHED.get(outcome, record.state)
     if not any_kind and record.activated and record.state is not State.ABORTED:
         state = State.DONE
@@ -192,15 +194,15 @@ def view(
         first_revision=record.first_revision,
         id=record.id,
         applications=record.applications,
-        downloads=usage.downloads(ctx, ctx.convergence.targets),
-        confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
+        downloads=usage.download_progress_by_site(ctx, ctx.convergence.targets),
+        confirmation=None if record.confirmation is None else status.confirmation_view(ctx, record),
         migration=None
         if progress is None
         else stages.Steps(record.id, progress.done, progress.total, progress.back),
     )
 
 
-def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Waiting:
+def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.WaitReason:
     if record.state is State.RUNNING:
         waiting = (
             ctx.rollout_progress.waiting
@@ -210,8 +212,8 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
             if waiting.code == "window" and record.ignores_window
             else waiting
         )
-    if _outcome(ctx, record) != convergence.RolloutState.RUNNING:
-        return rollout_progress.Waiting()
+    if _completed_outcome(ctx, record) != convergence.RolloutState.RUNNING:
+        return rollout_progress.WaitReason()
     # A rollout ends without its offline servers, which may then return and wait for their window.
     view = ctx.convergence
     sites = [
@@ -225,9 +227,9 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
         and restart.conditions.period
     ]
     if not sites:
-        return rollout_progress.Waiting()
+        return rollout_progress.WaitReason()
     text = f"waiting for the maintenance window of {wording.listing(dict.fromkeys(sites), 3)}"
-    return rollout_progress.Waiting(
+    return rollout_progress.WaitReason(
         "window", text, "to restart the waiting servers now, run `tiercast rollout resume --now`"
     )
 
@@ -244,13 +246,15 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
     released = [
         server
         for server in servers
-        if runs and observation.is_released(ctx, record, server) and _is_updated(observed, record, server)
+        if runs
+        and observation.is_released_to_server(ctx, record, server)
+        and _has_started_revision(observed, record, server)
     ]
     online = sum(
         bool(observed.facts[server].links) and server not in observed.in_maintenance for server in servers
     )
     total = len(servers if state is State.DONE else step.servers)  # a removed server is not offline
-    planned = sum(not health.is_installed(ctx, server) for server in servers)
+    planned = sum(not health.has_ever_connected(ctx, server) for server in servers)
     return stages.Stage(
         step.stage,
         stage_state,
@@ -263,7 +267,7 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
     )
 
 
-def _is_updated(known: convergence.Convergence, record: Record, server: names.ServerId) -> bool:
+def _has_started_revision(known: convergence.Convergence, record: Record, server: names.ServerId) -> bool:
     """Return whether a server is starting the new revision or has reported that revision. The server must already
     have been instructed to run the revision.
     """
@@ -280,13 +284,16 @@ async def poll_revision(
     """Return the response of `status.rollout`. For the active revision, add the progress of its own change."""
     entry = history.find(ctx, request.rollout)
     if request.rollout != history.ACTIVE:  # the releases of other applications neither delay nor supersede it
-        ctx = tracks.of_entry(ctx, entry)
+        ctx = tracks.context_for_history_entry(ctx, entry)
     response = await status.rollout(ctx, caller, request)
     entry = ctx.state.rollouts.get(names.RolloutId(response.id), entry)
-    is_open = entry.id == ctx.state.rollout and _may_differ_from_change(ctx, response.state)
+    is_open = entry.id == ctx.state.rollout and _may_differ_from_own_change(ctx, response.state)
     if not (is_open or _is_continued(ctx, entry)):
         return response
-    change, releases = await release_views.of_active_change(ctx, entry), await release_views.of_system(ctx)
+    change, releases = (
+        await release_views.describe_active_change(ctx, entry),
+        await release_views.all_unfinished_releases(ctx),
+    )
     return msgspec.structs.replace(response, change=change, releases=releases)
 
 
@@ -304,9 +311,9 @@ def _is_continued(ctx: context.RequestContext, entry: records.Rollout) -> bool:
     )
 
 
-def _may_differ_from_change(ctx: context.RequestContext, state: str) -> bool:
+def _may_differ_from_own_change(ctx: context.RequestContext, state: str) -> bool:
     """Return whether the `state` of all servers may say something else than that of the active revision's change."""
-    if state == convergence.RolloutState.RUNNING and not pending.exists(ctx):
+    if state == convergence.RolloutState.RUNNING and not pending.has_pending_restarts(ctx):
         return False
     return state != convergence.RolloutState.CONVERGED or ctx.root.state.prepared is not None
 
@@ -333,9 +340,9 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
         )
     progress, waiting = record.migration, _waiting(ctx, record)
     if documents is not None:
-        stale = await outdated.describe_clients(ctx, documents.base, documents.ends(progress)[1])
+        stale = await outdated.describe_outdated_clients(ctx, documents.base, documents.ends(progress)[1])
     else:
-        stale = await outdated.describe_clients(
+        stale = await outdated.describe_outdated_clients(
             ctx, await ctx.document(record.base.revision), ctx.state.document
         )
     ids = {name: admission.server_id for name, admission in membership.by_name(ctx.state.content).items()}
@@ -381,7 +388,7 @@ def _blocking(
     ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None
 ) -> base.Blocking:
     if server is not None and server in ctx.convergence.targets:
-        return status.blocking(ctx, server)
+        return status.blocking_server_view(ctx, server)
     return base.Blocking(name, "", "unknown", membership.NOT_ENROLLED, 0.0)
 
 

@@ -21,7 +21,7 @@ REST = rollout_settings.REST
 Early = objects.EarlyServers
 
 
-class Member(msgspec.Struct, frozen=True):
+class AffectedServer(msgspec.Struct, frozen=True):
     """A server that the change affects."""
 
     id: names.ServerId
@@ -40,7 +40,7 @@ class Member(msgspec.Struct, frozen=True):
     """Whether the server shares a rotated secret, and enters its stage with all such servers of its site."""
 
 
-class Layout(msgspec.Struct, frozen=True):
+class StageLayout(msgspec.Struct, frozen=True):
     """The stages into which the servers of one revision are divided."""
 
     stages: tuple[str, ...] = ()
@@ -49,13 +49,15 @@ class Layout(msgspec.Struct, frozen=True):
     by_site: bool = False
 
 
-_Unit = tuple[Member, ...]
+_Unit = tuple[AffectedServer, ...]
 """The servers that enter a stage together: one server, the users of a rotated secret at one site, or with `--by site`
 all servers of one site.
 """
 
 
-def divide(layout: Layout, members: Collection[Member], version: names.Version) -> tuple[records.Cohort, ...]:
+def assign_to_stages(
+    layout: StageLayout, members: Collection[AffectedServer], version: names.Version
+) -> tuple[records.Cohort, ...]:
     """Assign the affected servers to stages, and return the servers that each stage adds. The last stage is `rest`.
 
     Raises `UsageError` if a stage such as `site:NAME` matches no server, and `ConflictError` if all servers of the
@@ -64,7 +66,7 @@ def divide(layout: Layout, members: Collection[Member], version: names.Version) 
     A stage can also be given as a number of servers. If earlier stages already include that many servers, the stage
     is always dropped.
     """
-    units = _units(members, version, by_site=layout.by_site)
+    units = _stage_units(members, version, by_site=layout.by_site)
     remaining, cohorts = units, list[records.Cohort]()
     for stage in layout.stages:
         if stage == REST:
@@ -81,17 +83,21 @@ def divide(layout: Layout, members: Collection[Member], version: names.Version) 
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
 
-def unreachable_stages(layout: Layout, members: Collection[Member], version: names.Version) -> list[str]:
+def unreachable_stages(
+    layout: StageLayout, members: Collection[AffectedServer], version: names.Version
+) -> list[str]:
     """Return the named stages that a lenient layout omits although the change affects their servers."""
-    offline = {selector for member in members if not member.online for selector in _selectors(member)}
+    offline = {
+        selector for member in members if not member.online for selector in _matching_stage_selectors(member)
+    }
     if not layout.lenient or offline.isdisjoint(layout.stages):
         return []
-    omitted = offline - {cohort.text for cohort in divide(layout, members, version)}
+    omitted = offline - {cohort.text for cohort in assign_to_stages(layout, members, version)}
     return [stage for stage in layout.stages if stage in omitted]
 
 
-def divide_upgrade(
-    layout: Layout, members: Collection[Member], version: names.Version, leader: str
+def assign_upgrade_stages(
+    layout: StageLayout, members: Collection[AffectedServer], version: names.Version, leader: str
 ) -> tuple[tuple[records.Cohort, ...], int]:
     """Assign servers to the stages of an upgrade, in which each coordinator has a stage of its own after all other
     servers, and the `leader` comes last. Also return how many stages come from the layout, before `rest`.
@@ -100,7 +106,7 @@ def divide_upgrade(
     """
     others = [member for member in members if not member.last]
     is_lenient = layout.lenient or not any(member.online for member in others)
-    *canaries, rest = divide(msgspec.structs.replace(layout, lenient=is_lenient), others, version)
+    *canaries, rest = assign_to_stages(msgspec.structs.replace(layout, lenient=is_lenient), others, version)
     coordinators = sorted(
         (one for one in members if one.last), key=lambda one: (one.name == leader, one.name)
     )
@@ -113,14 +119,16 @@ def divide_upgrade(
     return (*canaries, *earlier, records.Cohort(last.text, (*last.servers, *offline))), len(canaries)
 
 
-def _units(members: Collection[Member], version: names.Version, *, by_site: bool) -> list[_Unit]:
+def _stage_units(
+    members: Collection[AffectedServer], version: names.Version, *, by_site: bool
+) -> list[_Unit]:
     """Group the servers into the units that enter a stage together: single servers, or whole sites.
 
     The units are sorted by a hash (`effective.position`), so that a large stage can be sent to the servers as a
     range of hash values instead of a list. Units that run a coordinator come last.
     """
-    ordered = sorted(members, key=lambda member: _position(version, member.id))
-    grouped: dict[str, list[Member]] = {}
+    ordered = sorted(members, key=lambda member: _hash_position(version, member.id))
+    grouped: dict[str, list[AffectedServer]] = {}
     for member in ordered:
         grouped.setdefault(member.site if by_site or member.is_bound else member.id, []).append(member)
     units = [tuple(sorted(group, key=lambda member: member.active)) for group in grouped.values()]
@@ -138,7 +146,7 @@ def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
     return sorted(units, key=lambda unit: (any(member.last for member in unit), unit[0].active))
 
 
-def _position(version: names.Version, server: names.ServerId) -> int:
+def _hash_position(version: names.Version, server: names.ServerId) -> int:
     return effective.position(version.generation, version.revision, server)
 
 
@@ -148,7 +156,9 @@ def _is_online(unit: _Unit) -> bool:
 
 def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) -> Sequence[_Unit]:
     if ":" in stage:
-        matches = [unit for unit in remaining if any(stage in _selectors(member) for member in unit)]
+        matches = [
+            unit for unit in remaining if any(stage in _matching_stage_selectors(member) for member in unit)
+        ]
         return _standbys_first(matches, len(matches))
     count = int(stage.removesuffix("%"))
     if stage.endswith("%"):
@@ -157,7 +167,7 @@ def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) ->
     return _standbys_first(list(filter(_is_online, remaining)), count)[: max(0, missing)]
 
 
-def _selectors(member: Member) -> Iterable[str]:
+def _matching_stage_selectors(member: AffectedServer) -> Iterable[str]:
     return rollout_settings.matching_stages(member.name, member.site, member.labels)
 
 
@@ -167,7 +177,7 @@ def _unusable_stage_error(stage: str, units: Sequence[_Unit], *, is_offline: boo
             f"every server of stage {stage} is offline, so the stage would not test the change",
             hint="wait until a server reconnects, or remove the stage",
         )
-    known = {selector for unit in units for member in unit for selector in _selectors(member)}
+    known = {selector for unit in units for member in unit for selector in _matching_stage_selectors(member)}
     if stage in known:
         return errors.UsageError(
             f"stage {stage} adds no server, because earlier stages already include its servers",
@@ -196,11 +206,11 @@ def encode_early_servers(
         return Early(servers=tuple(sorted(released)))
     held_back = [server for server in sites if server not in released]
     below = min(
-        (_position(version, server) for server in held_back if server not in optional),
+        (_hash_position(version, server) for server in held_back if server not in optional),
         default=effective.POSITIONS,
     )
     incomplete = {sites[server] for server in held_back}
-    beyond = sorted(server for server in released if _position(version, server) >= below)
+    beyond = sorted(server for server in released if _hash_position(version, server) >= below)
     return Early(
         tuple(sorted({sites[server] for server in beyond} - incomplete)),
         tuple(server for server in beyond if sites[server] in incomplete),
@@ -208,7 +218,7 @@ def encode_early_servers(
     )
 
 
-def fits(description: Early) -> bool:
+def fits_in_target(description: Early) -> bool:
     """Return whether this selection of servers is small enough for the signed message that tells servers which
     revision to run (the target).
     """

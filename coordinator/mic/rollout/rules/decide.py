@@ -189,9 +189,9 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
     """Return the next action of a rollout in progress. `now` is the monotonic time."""
     decision = _next_action(record, observed, now)
     if record.policy.window and observed.servers and isinstance(decision, Wait | Release | Activate):
-        hold = _hold(record, observed).union(observed.owed_hold)
+        hold = _servers_to_hold(record, observed).union(observed.owed_hold)
         return decision if hold == observed.hold else hold
-    return observed.owed_hold if _outlives_its_cause(record, observed) else decision
+    return observed.owed_hold if _is_hold_obsolete(record, observed) else decision
 
 
 def decide_owed(record: Record, observed: ObservedOwed) -> Finish | Stop | Revert | Wait:
@@ -210,7 +210,7 @@ def decide_owed(record: Record, observed: ObservedOwed) -> Finish | Stop | Rever
     return Revert(failure.reason) if is_reverted else Stop(failure.reason)
 
 
-def _outlives_its_cause(record: Record, observed: Observed) -> bool:
+def _is_hold_obsolete(record: Record, observed: Observed) -> bool:
     """Return whether a hold must end that an abort or a restore has left, although the rollout has no window."""
     if (
         record.policy.window
@@ -225,14 +225,14 @@ def _outlives_its_cause(record: Record, observed: Observed) -> bool:
     return isinstance(step, steps.Wait) or (isinstance(step, steps.Step) and step.action is not None)
 
 
-def _hold(record: Record, observed: Observed) -> objects.HeldServers:
+def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
     """Return the servers that must not restart yet, even if their maintenance window is open.
 
     Each server chooses the time of its own restart, so the coordinator can only hold a server back. Servers are
     held back during a pause, after a failure and during a freeze. However, a paused rollout by site may finish the
     sites that it has begun. At other times, only the queued servers that run release 0.3.0 are held back.
     """
-    stage = frozenset(_stage(record))
+    stage = frozenset(_current_step_servers(record))
     due = [
         server
         for server in observed.servers.values()
@@ -256,7 +256,7 @@ def _hold(record: Record, observed: Observed) -> objects.HeldServers:
     )
 
 
-def _stage(record: Record) -> tuple[names.ServerId, ...]:
+def _current_step_servers(record: Record) -> tuple[names.ServerId, ...]:
     """Return the servers of the rollout's current step. For the last step, return all affected servers, because
     some servers may have missed the update in their own stage.
     """
@@ -275,9 +275,11 @@ def _next_action(record: Record, observed: Observed, now: float) -> Decision:
         return Wait("coordinator", "waiting for the servers to connect to the new coordinator")
     step = record.current
     if step is None:
-        return _after_steps(record, observed)
+        return _decide_after_last_step(record, observed)
     decision = (
-        _failure(record, step, observed, now) or observed.blocked or _progress(record, step, observed, now)
+        _check_for_failure(record, step, observed, now)
+        or observed.blocked
+        or _progress(record, step, observed, now)
     )
     if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT and not decision.is_earlier_fault:
         return Revert(
@@ -299,12 +301,12 @@ def _while_halted(record: Record, observed: Observed) -> Decision:
         begun = _begun_sites(record, observed)
         later = {server for step in record.steps[record.step + 1 :] for server in step.servers}
         pending = [one for one in servers if one.site in begun and not one.released and one.id not in later]
-        if batch := _batch(record, observed, [server for server in pending if server.is_online]):
+        if batch := _next_batch(record, observed, [server for server in pending if server.is_online]):
             return Release(batch)
     return Wait("operator")
 
 
-def _after_steps(record: Record, observed: Observed) -> Decision:
+def _decide_after_last_step(record: Record, observed: Observed) -> Decision:
     match observed.next_step:
         case steps.Step() as step:
             return observed.blocked or Migrate(step)
@@ -331,7 +333,9 @@ def _after_steps(record: Record, observed: Observed) -> Decision:
             return Finish()
 
 
-def _failure(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Stop | Wait | None:
+def _check_for_failure(
+    record: Record, step: rollout_record.Step, observed: Observed, now: float
+) -> Stop | Wait | None:
     """Check whether a server that runs the new revision has failed. The servers of earlier steps are checked too."""
     for server in observed.servers.values():
         if not server.released:
@@ -350,7 +354,9 @@ def _failure(record: Record, step: rollout_record.Step, observed: Observed, now:
 
 def _progress(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Decision:
     is_last = record.step == len(record.steps) - 1
-    stage = [observed.servers[server] for server in _stage(record) if server in observed.servers]
+    stage = [
+        observed.servers[server] for server in _current_step_servers(record) if server in observed.servers
+    ]
     released = [server for server in observed.servers.values() if server.released]
     if lost := [server for server in released if server.health is Health.LOST]:
         return _wait_for("reconnect", lost, "to reconnect")
@@ -361,7 +367,7 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
         and (not step.is_gradual or (ready and _satisfies_keep(record, observed, ready)))
     ):
         return Activate()
-    if batch := _batch(record, observed, ready):
+    if batch := _next_batch(record, observed, ready):
         return Release(batch)
     if updating := [server for server in released if server.health is Health.UPDATING]:
         return _wait_for("servers", updating, "to become ready")
@@ -372,16 +378,16 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
         return Activate()
     if waiting := [server for server in stage if server.health is Health.WAITING]:
         return _wait_for_window(record, waiting)
-    if unrepaired := _only_unrepaired(stage):
+    if unrepaired := _still_failing_server(stage):
         if record.retried and now - observed.since < RETRY_GRACE_S:
             return Wait("recovery", f"waiting for the recovery of {unrepaired}", SKIP, Skip((unrepaired.id,)))
         return Stop(
             f"{unrepaired}; the fault is older than the change, but no other server can test the change", True
         )
-    return _watch(step, stage, now, needs_proof=not is_last)
+    return _decide_stage_exit(step, stage, now, needs_proof=not is_last)
 
 
-def _only_unrepaired(stage: Sequence[Server]) -> Server | None:
+def _still_failing_server(stage: Sequence[Server]) -> Server | None:
     """Return a server that was failing before the change, if no server of the stage has been healthy on the change."""
     if any(server.healthy_s is not None for server in stage):
         return None
@@ -395,7 +401,9 @@ def _satisfies_keep(record: Record, observed: Observed, servers: Sequence[Server
     return bool(record.policy.window) or len(_allowed_by_keep(record, observed, servers)) == len(servers)
 
 
-def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, needs_proof: bool) -> Decision:
+def _decide_stage_exit(
+    step: rollout_record.Step, stage: Sequence[Server], now: float, *, needs_proof: bool
+) -> Decision:
     """Decide whether the rollout may leave the current stage. The stage's servers must first have stayed healthy
     for the stage time (`--stage-time`).
 
@@ -431,12 +439,12 @@ def _allowed_by_keep(record: Record, observed: Observed, candidates: Sequence[Se
     budget, chosen = restart_gate.Budget(observed.replicas), []
     for server in candidates:
         if _short_of(record, budget, server) is None:
-            budget.spend(_restart(record, server))
+            budget.spend(_restart_request(record, server))
             chosen.append(server)
     return chosen
 
 
-def _restart(record: Record, server: Server) -> restart_gate.Restart:
+def _restart_request(record: Record, server: Server) -> restart_gate.Restart:
     policy, is_announced = record.policy, server.id in record.last_replicas
     owed = objects.Conditions("", policy.keep, policy.keep_per, policy.kind, ignores_offline=is_announced)
     return restart_gate.Restart(server.name, server.site, owed, server.stops)
@@ -444,20 +452,24 @@ def _restart(record: Record, server: Server) -> restart_gate.Restart:
 
 def _short_of(record: Record, budget: restart_gate.Budget, server: Server) -> restart_gate.Wait | None:
     """Return the replicas for which a server must wait, or None if it may restart."""
-    verdict = budget.verdict(_restart(record, server))
+    verdict = budget.verdict(_restart_request(record, server))
     return verdict if isinstance(verdict, restart_gate.Wait) else None
 
 
-def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> tuple[names.ServerId, ...]:
+def _next_batch(
+    record: Record, observed: Observed, candidates: Sequence[Server]
+) -> tuple[names.ServerId, ...]:
     """Return the servers to update next. Servers of partly updated sites come first."""
     begun = _begun_sites(record, observed)
     ordered = sorted(candidates, key=lambda server: server.site not in begun)
-    return _addressable(
+    return _trim_to_fit_target(
         record, observed, ordered if record.policy.window else _allowed_by_keep(record, observed, ordered)
     )
 
 
-def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
+def _trim_to_fit_target(
+    record: Record, observed: Observed, chosen: Sequence[Server]
+) -> tuple[names.ServerId, ...]:
     """Shorten the list of `chosen` servers until it fits into the signed message that tells servers to update.
     Return the servers that fit.
 
@@ -471,7 +483,7 @@ def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -
             waiting = {s.site for s in servers if s.is_online and not s.released and s.id not in batch}
             complete = {server.site for server in chosen} - waiting
             batch |= dict.fromkeys(s.id for s in servers if s.site in complete and not s.released)
-        if cohorts.fits(encode_early_servers(record, observed, tuple(batch))):
+        if cohorts.fits_in_target(encode_early_servers(record, observed, tuple(batch))):
             return tuple(batch)
         chosen = chosen[: len(chosen) // 2]
     return ()
@@ -527,7 +539,7 @@ def _wait_for_replicas(
             SKIP,
             fallback,
         )
-    batch = _addressable(record, observed, blocked)
+    batch = _trim_to_fit_target(record, observed, blocked)
     name, site = short.shortfall.replica_set, short.shortfall.site
     text = (
         f"waiting for more replicas of {name}{site and f' at {site}'} before {server.name} restarts: "

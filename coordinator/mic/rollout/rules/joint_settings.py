@@ -35,7 +35,7 @@ class _Stage(NamedTuple):
     """The only servers or sites that may have the release by then, or None if a number has left the choice open."""
 
 
-def combine(sections: _Sections, members: Sequence[cohorts.Member]) -> Combination:
+def combine(sections: _Sections, members: Sequence[cohorts.AffectedServer]) -> Combination:
     """Return the settings for a change of several applications. `members` are the servers that the change affects."""
     by_site = any(one.by == "site" for one in sections.values())
     watching = [one for one in sections.values() if _stages_of(one) or one.auto_revert]
@@ -85,7 +85,7 @@ def _merge_keep_per(
 
 
 def _merge_stages(
-    sections: Sequence[model.Rollout], members: Sequence[cohorts.Member], *, by_site: bool
+    sections: Sequence[model.Rollout], members: Sequence[cohorts.AffectedServer], *, by_site: bool
 ) -> tuple[str, ...] | None:
     """Return stages in which no application gets ahead of its own stages, or None if there are none."""
     if by_site and any(one.by != "site" and _divides_a_site(_stages_of(one), members) for one in sections):
@@ -111,11 +111,11 @@ def _merge_stages(
     return (*dict.fromkeys(stage.text for stage in merged), *(() if needs_approval else (cohorts.REST,)))
 
 
-def _unit(member: cohorts.Member, *, by_site: bool) -> str:
+def _unit(member: cohorts.AffectedServer, *, by_site: bool) -> str:
     return member.site if by_site else member.name
 
 
-def _named_units(members: Sequence[cohorts.Member], *, by_site: bool) -> _Units:
+def _named_units(members: Sequence[cohorts.AffectedServer], *, by_site: bool) -> _Units:
     result: dict[str, set[str]] = {}
     for member in members:
         for stage in rollout_settings.matching_stages(member.name, member.site, member.labels):
@@ -123,7 +123,7 @@ def _named_units(members: Sequence[cohorts.Member], *, by_site: bool) -> _Units:
     return {stage: frozenset(matching) for stage, matching in result.items()}
 
 
-def _divides_a_site(stages: Sequence[str], members: Sequence[cohorts.Member]) -> bool:
+def _divides_a_site(stages: Sequence[str], members: Sequence[cohorts.AffectedServer]) -> bool:
     """Return whether stages of single servers would release fewer servers than the same stages of whole sites."""
     servers, sites = _named_units(members, by_site=False), _named_units(members, by_site=True)
     has_larger_site = len({one.site for one in members}) < len(members)
@@ -134,7 +134,9 @@ def _divides_a_site(stages: Sequence[str], members: Sequence[cohorts.Member]) ->
     )
 
 
-def _named_canary(lists: Sequence[Sequence[str]], members: Sequence[cohorts.Member], *, by_site: bool) -> str:
+def _named_canary(
+    lists: Sequence[Sequence[str]], members: Sequence[cohorts.AffectedServer], *, by_site: bool
+) -> str:
     """Return the stage that stands for a single canary. It belongs to the first stage of the applications that name one."""
     named = _named_units(members, by_site=by_site)
     firsts = [named[stages[0]] for stages in lists if stages[0] in named]

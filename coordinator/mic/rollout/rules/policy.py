@@ -15,7 +15,7 @@ from coordinator import errors
 from coordinator.apitypes import stages as stage_types
 from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.host import durations
-from coordinator.mic.state.rollout_record import Origin, Policy
+from coordinator.mic.state.rollout_record import Policy, PolicyValueSource
 from coordinator.propagation.protocol import objects, restarts
 
 CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
@@ -87,7 +87,7 @@ AT_REST = Situation()
 
 class _Setting(NamedTuple, Generic[_Value]):
     value: _Value
-    origin: Origin
+    origin: PolicyValueSource
 
 
 class _Inputs(msgspec.Struct, frozen=True):
@@ -99,7 +99,7 @@ class _Inputs(msgspec.Struct, frozen=True):
     situation: Situation
 
     @property
-    def is_forced(self) -> bool:
+    def ends_all_waits(self) -> bool:
         """Whether the change ends every wait for a window or for a busy program."""
         if self.kind is Kind.UPGRADE_ROLLBACK:
             return self.options.at_once or not (self.options.window or self.options.by)
@@ -111,11 +111,11 @@ class _Inputs(msgspec.Struct, frozen=True):
         return self.situation.restores_untried and not self.options.at_once
 
     @property
-    def schedule_override(self) -> Origin | None:
+    def schedule_override(self) -> PolicyValueSource | None:
         """What sets the document's stages and window aside, or None if they apply."""
         if self.options.at_once or self.options.urgent:
-            return Origin.OPTION
-        return Origin.KIND if self.kind in UNDOS or self.is_forced else None
+            return PolicyValueSource.OPTION
+        return PolicyValueSource.KIND if self.kind in UNDOS or self.ends_all_waits else None
 
 
 def check_options(kind: Kind, options: stage_types.Options) -> None:
@@ -158,13 +158,16 @@ def resolve(
     }:  # no role changes, but --now still ends the wait for earlier changes
         return Policy(respects_windows=not options.at_once, forced=options.at_once)
     given = _Inputs(kind, options, document, rollout_settings.of_document(document), situation)
-    by, window = _batch_unit(given), _window(given)
+    by, window = _resolve_batch_unit(given), _resolve_window(given)
     is_site = by.value == "site"
     is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
-    stages = _stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
+    stages = _resolve_stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
     is_gradual = bool(stages.value or window.value)
-    keep, keep_per = _keep(given, is_gradual=is_gradual), _keep_per(given, is_as_in_0_2=is_as_in_0_2)
-    stage_time, auto_revert = _stage_time(given), _auto_revert(given)
+    keep, keep_per = (
+        _resolve_keep(given, is_gradual=is_gradual),
+        _resolve_keep_per(given, is_as_in_0_2=is_as_in_0_2),
+    )
+    stage_time, auto_revert = _resolve_stage_time(given), _resolve_auto_revert(given)
     return Policy(
         stages=stages.value,
         lenient=options.stages_default or not options.stages,
@@ -177,8 +180,8 @@ def resolve(
         auto_revert=auto_revert.value,
         kind=_restart_kind(given, is_gradual=is_gradual),
         respects_windows=_respects_windows(given),
-        forced=given.is_forced,
-        from_document=window.origin is Origin.DOCUMENT,
+        forced=given.ends_all_waits,
+        from_document=window.origin is PolicyValueSource.DOCUMENT,
         skip_frozen=options.skip_frozen,
         origins={
             "stages": stages.origin,
@@ -187,13 +190,13 @@ def resolve(
             "keep": keep.origin,
             "keep_per": keep_per.origin,
             "window": window.origin,
-            "confirm": Origin.OPTION if options.confirm_s else Origin.DEFAULT,
+            "confirm": PolicyValueSource.OPTION if options.confirm_s else PolicyValueSource.DEFAULT,
             "auto_revert": auto_revert.origin,
         },
     )
 
 
-def settings(policy: Policy) -> Iterator[tuple[str, str, Origin]]:
+def settings(policy: Policy) -> Iterator[tuple[str, str, PolicyValueSource]]:
     """Yield the name, the value as a user would write it, and the origin of each setting. An empty value means none."""
     values = {
         "stages": ",".join(policy.stages),
@@ -208,7 +211,7 @@ def settings(policy: Policy) -> Iterator[tuple[str, str, Origin]]:
     return ((name, values[name], origin) for name, origin in policy.origins.items() if name in values)
 
 
-def warnings(kind: Kind, policy: Policy, situation: Situation) -> Iterator[str]:
+def unused_setting_warnings(kind: Kind, policy: Policy, situation: Situation) -> Iterator[str]:
     """Yield a message for each safety setting of the document that this change cannot use, although the user has not
     asked to set it aside.
     """
@@ -221,7 +224,7 @@ def warnings(kind: Kind, policy: Policy, situation: Situation) -> Iterator[str]:
     else:
         return
     for name in () if kind in UNDOS else ("stages", "auto_revert"):
-        if policy.origins.get(name) is Origin.KIND:
+        if policy.origins.get(name) is PolicyValueSource.KIND:
             yield f"the setting `{name}` does not apply, because {cause}"
 
 
@@ -239,98 +242,100 @@ def keep_of(document: model.Document, *, implied: bool = True) -> objects.Keep:
     return objects.Keep(section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else ""))
 
 
-def _from_document(value: _Value, default: _Value, override: Origin | None = None) -> _Setting[_Value]:
+def _from_document(
+    value: _Value, default: _Value, override: PolicyValueSource | None = None
+) -> _Setting[_Value]:
     """Return the document's value of a setting, unless `override` sets that value aside."""
     if value == default:
-        return _Setting(default, Origin.DEFAULT)
-    return _Setting(value, Origin.DOCUMENT) if override is None else _Setting(default, override)
+        return _Setting(default, PolicyValueSource.DEFAULT)
+    return _Setting(value, PolicyValueSource.DOCUMENT) if override is None else _Setting(default, override)
 
 
-def _batch_unit(given: _Inputs) -> _Setting[str]:
+def _resolve_batch_unit(given: _Inputs) -> _Setting[str]:
     if given.options.by:
-        return _Setting(given.options.by, Origin.OPTION)
+        return _Setting(given.options.by, PolicyValueSource.OPTION)
     return _from_document(str(given.section.by), _DEFAULTS.by, given.schedule_override)
 
 
-def _stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Setting[tuple[str, ...]]:
+def _resolve_stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Setting[tuple[str, ...]]:
     options, situation = given.options, given.situation
     if options.stages and not options.stages_default:
-        return _Setting(options.stages, Origin.OPTION)
+        return _Setting(options.stages, PolicyValueSource.OPTION)
     if given.kind is Kind.REFRESH:
-        return _Setting((), Origin.DEFAULT)
+        return _Setting((), PolicyValueSource.DEFAULT)
     stages: _Setting[tuple[str, ...]]
     if options.stages and not (options.at_once or options.urgent):
-        stages = _Setting(options.stages, Origin.OPTION)
+        stages = _Setting(options.stages, PolicyValueSource.OPTION)
     else:
         stages = _from_document(tuple(map(str, given.section.stages)), (), given.schedule_override)
-    if not stages.value and (by_site or (given.kind is Kind.UPGRADE and not given.is_forced)):
-        stages = _Setting(ONE_CANARY, Origin.DEFAULT)
+    if not stages.value and (by_site or (given.kind is Kind.UPGRADE and not given.ends_all_waits)):
+        stages = _Setting(ONE_CANARY, PolicyValueSource.DEFAULT)
     is_unstaged_in_0_2 = is_as_in_0_2 and bool(options.confirm_s or situation.needs_migration)
     if stages.value and (situation.joins_migration or situation.passes_rollout or is_unstaged_in_0_2):
-        return _Setting((), Origin.KIND)
+        return _Setting((), PolicyValueSource.KIND)
     return stages
 
 
-def _stage_time(given: _Inputs) -> _Setting[float]:
+def _resolve_stage_time(given: _Inputs) -> _Setting[float]:
     if given.options.stage_s is not None:
-        return _Setting(given.options.stage_s, Origin.OPTION)
+        return _Setting(given.options.stage_s, PolicyValueSource.OPTION)
     written, default = (
         durations.parse_seconds(given.section.stage_time),
         durations.parse_seconds(_DEFAULTS.stage_time),
     )
-    return _from_document(written, default, Origin.KIND if given.kind in UNDOS else None)
+    return _from_document(written, default, PolicyValueSource.KIND if given.kind in UNDOS else None)
 
 
-def _window(given: _Inputs) -> _Setting[str]:
+def _resolve_window(given: _Inputs) -> _Setting[str]:
     if given.options.window:
-        return _Setting(given.options.window, Origin.OPTION)
+        return _Setting(given.options.window, PolicyValueSource.OPTION)
     common, situation = given.section.window, given.situation
     written = maintenance_windows.PER_SITE if situation.site_windows - {common} else common
     if written or given.schedule_override or given.kind is not Kind.ROTATION:
         return _from_document(written, "", given.schedule_override)
     if situation.awaited_window and not maintenance_windows.has_site_windows(given.document):
         # A rotation shows no plan, so it waits as long as the servers do unless it is asked not to.
-        return _Setting(situation.awaited_window, Origin.KIND)
-    return _Setting("", Origin.DEFAULT)
+        return _Setting(situation.awaited_window, PolicyValueSource.KIND)
+    return _Setting("", PolicyValueSource.DEFAULT)
 
 
-def _keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
+def _resolve_keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
     options = given.options
     if options.keep is not None:
-        return _Setting(options.keep, Origin.OPTION)
+        return _Setting(options.keep, PolicyValueSource.OPTION)
     asks_for_turns = is_gradual or options.urgent or bool(options.keep_per)
     if options.at_once and not asks_for_turns:
-        return _Setting(0, Origin.OPTION)
+        return _Setting(0, PolicyValueSource.OPTION)
     if given.kind in UNDOS and given.situation.undone.replicas:
-        return _Setting(given.situation.undone.replicas, Origin.KIND)
+        return _Setting(given.situation.undone.replicas, PolicyValueSource.KIND)
     written = keep_of(given.document, implied=given.situation.implies_keep).replicas
     if given.kind is Kind.UPGRADE_ROLLBACK and not written:  # the changes that servers owe still take turns
-        return _Setting(_DEFAULTS.keep, Origin.KIND)
+        return _Setting(_DEFAULTS.keep, PolicyValueSource.KIND)
     if written or given.section.keep == 0:
-        return _Setting(written, Origin.DOCUMENT)
-    return _Setting(_DEFAULTS.keep if asks_for_turns else 0, Origin.DEFAULT)
+        return _Setting(written, PolicyValueSource.DOCUMENT)
+    return _Setting(_DEFAULTS.keep if asks_for_turns else 0, PolicyValueSource.DEFAULT)
 
 
-def _keep_per(given: _Inputs, *, is_as_in_0_2: bool) -> _Setting[str]:
+def _resolve_keep_per(given: _Inputs, *, is_as_in_0_2: bool) -> _Setting[str]:
     options, undone = given.options, given.situation.undone
     if options.keep_per:
-        return _Setting(options.keep_per, Origin.OPTION)
+        return _Setting(options.keep_per, PolicyValueSource.OPTION)
     if given.kind in UNDOS and undone.replicas and not options.by:
         if undone.per:
-            return _Setting(undone.per, Origin.KIND)
+            return _Setting(undone.per, PolicyValueSource.KIND)
     elif given.section.keep_per:
-        return _Setting(given.section.keep_per, Origin.DOCUMENT)
+        return _Setting(given.section.keep_per, PolicyValueSource.DOCUMENT)
     elif (options.by or given.section.by) == "site":
-        return _Setting(replica_sets.SITE, Origin.DEFAULT)
-    return _Setting(replica_sets.SYSTEM if is_as_in_0_2 else "", Origin.DEFAULT)
+        return _Setting(replica_sets.SITE, PolicyValueSource.DEFAULT)
+    return _Setting(replica_sets.SYSTEM if is_as_in_0_2 else "", PolicyValueSource.DEFAULT)
 
 
-def _auto_revert(given: _Inputs) -> _Setting[bool]:
+def _resolve_auto_revert(given: _Inputs) -> _Setting[bool]:
     if given.options.auto_revert:
-        return _Setting(value=True, origin=Origin.OPTION)
+        return _Setting(value=True, origin=PolicyValueSource.OPTION)
     situation = given.situation
     cannot_revert = situation.passes_rollout or situation.joins_migration or situation.is_irreversible
-    override = Origin.KIND if cannot_revert or given.kind in {*UNDOS, Kind.REFRESH} else None
+    override = PolicyValueSource.KIND if cannot_revert or given.kind in {*UNDOS, Kind.REFRESH} else None
     return _from_document(given.section.auto_revert, _DEFAULTS.auto_revert, override)
 
 

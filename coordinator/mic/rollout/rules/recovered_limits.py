@@ -21,7 +21,9 @@ _EARLIER_GENERATION = 0
 """The revision that a server counts as running while its revision dates from before a recovery."""
 
 
-def freezes(target: objects.Target, known: Iterable[records.Hold], wall: float) -> tuple[records.Hold, ...]:
+def freezes_in_target(
+    target: objects.Target, known: Iterable[records.Hold], wall: float
+) -> tuple[records.Hold, ...]:
     """Return the freezes in force according to a target. A freeze keeps its author and its reason if it is `known`."""
     # A target of release 0.4.0 lists only the freezes of the sites that owe a change.
     listed = (
@@ -41,22 +43,22 @@ def freezes(target: objects.Target, known: Iterable[records.Hold], wall: float) 
     )
 
 
-def all_holds(
+def recovered_holds(
     newest: objects.Target, stored: Iterable[records.Hold], wall: float, *, is_backup_older: bool
 ) -> tuple[records.Hold, ...]:
     """Return the maintenance periods and freezes of a recovered store, whose backup had the holds `stored`."""
-    current = holds.in_force(stored, wall)
+    current = holds.unexpired_holds(stored, wall)
     shows_thaws = is_backup_older and newest.freezes is not None
     kept = (one for one in current if one.kind != holds.FREEZE or not shows_thaws)
-    return tuple({one.subject: one for one in (*kept, *freezes(newest, current, wall))}.values())
+    return tuple({one.subject: one for one in (*kept, *freezes_in_target(newest, current, wall))}.values())
 
 
 def is_halted(target: objects.Target) -> bool:
     """Return whether a target holds servers back from its active revision, because a rollout is paused or has stopped."""
-    return any(map(holds_back, _views(target)))
+    return any(map(holds_back, _per_application_targets(target)))
 
 
-def _views(target: objects.Target) -> list[objects.Target]:
+def _per_application_targets(target: objects.Target) -> list[objects.Target]:
     """Return the target as each application sees it, or else the target itself."""
     views = [
         msgspec.structs.replace(by_application.target_of(target, one.name), applications=(one,))
@@ -85,8 +87,8 @@ def applications(
     takes over the hold of a joint release.
     """
     result = []
-    for one, view in zip(target.applications, _views(target), strict=False):
-        settings = restart_policy_of(view) or objects.RestartPolicy("")
+    for one, view in zip(target.applications, _per_application_targets(target), strict=False):
+        settings = reissued_restart_policy(view) or objects.RestartPolicy("")
         hold = view.restart_policy.hold if view.restart_policy and holds_back(view) else objects.HeldServers()
         result.append(
             objects.Application(
@@ -97,7 +99,7 @@ def applications(
     return tuple(result)
 
 
-def restart_policy_of(target: objects.Target) -> objects.RestartPolicy | None:
+def reissued_restart_policy(target: objects.Target) -> objects.RestartPolicy | None:
     """Return the restart policy with which a target's active revision is issued again."""
     if target.restart_policy is None:
         return None
@@ -122,7 +124,7 @@ def with_return_conditions(
     """Add the conditions under which servers return from the revisions of the target `lost` to the `restored` revision,
     whose document is `document`. Healthy replicas return in turn if they had started in turn.
     """
-    for view in _views(lost):
+    for view in _per_application_targets(lost):
         settings = _add_return_conditions(settings, view, restored, document, admissions)
     return settings
 
@@ -135,7 +137,7 @@ def _add_return_conditions(
     admissions: Mapping[names.ServerId, mirror.SignedAdmission],
 ) -> objects.RestartPolicy | None:
     is_replaced = lost.active.digest != restored.digest and lost.active.revision > restored.revision
-    keeps = (*_keeps(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
+    keeps = (*_keeps_of_lost_changes(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
     keep = max(keeps, key=lambda one: one.replicas, default=objects.Keep())
     settings_or_new = settings or objects.RestartPolicy("", pending=())
     if not keep.replicas or settings_or_new.pending is None:  # release 0.3.0 has one `keep` for all restarts
@@ -158,7 +160,7 @@ def _add_return_conditions(
     return msgspec.structs.replace(settings_or_new, pending=listed)
 
 
-def _keeps(lost: objects.Target, restored: objects.Pointer) -> Iterator[objects.Keep]:
+def _keeps_of_lost_changes(lost: objects.Target, restored: objects.Pointer) -> Iterator[objects.Keep]:
     """Yield the `keep` of each change that the target `lost` has begun, and that the restored revision lacks."""
     if lost.early is not None:
         yield lost.early.keep_on_recovery

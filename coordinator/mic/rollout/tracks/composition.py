@@ -36,23 +36,23 @@ _Prepared = document_source.Prepared
 _Texts = kept_source.Texts
 
 
-def _pairs(texts: Iterable[records.Text | base.File]) -> tuple[tuple[str, str], ...]:
+def _name_text_pairs(texts: Iterable[records.Text | base.File]) -> tuple[tuple[str, str], ...]:
     return tuple((file.name, file.text) for file in texts)
 
 
-def are_sources(*documents: _Prepared) -> bool:
+def all_have_sources(*documents: _Prepared) -> bool:
     """Return whether all these documents have `tiercast/2` source files."""
     return all(kept_source.is_source(one.texts) for one in documents)
 
 
 async def declared_applications(texts: Iterable[records.Text | base.File]) -> frozenset[str]:
     """Return the applications that have a section in some source files. Raises `UsageError` for unreadable text."""
-    return await anyio.to_thread.run_sync(application_sections.declared_applications, _pairs(texts))
+    return await anyio.to_thread.run_sync(application_sections.declared_applications, _name_text_pairs(texts))
 
 
 async def has_shared_part(texts: _Texts) -> bool:
     """Return whether source files have any content besides `schema` and the sections of applications."""
-    return await anyio.to_thread.run_sync(application_sections.has_shared_part, _pairs(texts))
+    return await anyio.to_thread.run_sync(application_sections.has_shared_part, _name_text_pairs(texts))
 
 
 async def splice_sections(
@@ -61,7 +61,7 @@ async def splice_sections(
     sections: Collection[str],
 ) -> _Texts:
     """Return the source `onto` with some sections, which may include `SHARED`, taken from the source `origin`."""
-    first, second = _pairs(onto), _pairs(origin)
+    first, second = _name_text_pairs(onto), _name_text_pairs(origin)
 
     def splice() -> tuple[tuple[str, str], ...]:
         if SHARED not in sections:
@@ -90,13 +90,15 @@ async def with_section(
     except document_source.InvalidError as error:
         if application == SHARED:
             raise
-        reading = await document_source.read(ctx, [base.File(one.name, one.text) for one in texts])
-        files = _pairs(texts), _pairs(current), _pairs(given)
+        reading = await document_source.parse_and_validate(
+            ctx, [base.File(one.name, one.text) for one in texts]
+        )
+        files = _name_text_pairs(texts), _name_text_pairs(current), _name_text_pairs(given)
         located = await anyio.to_thread.run_sync(
             application_sections.relocate_findings, reading.findings, *files, (application,)
         )
         if located:
-            error.findings = document_source.faults(located, dict(_pairs(given)))
+            error.findings = document_source.to_api_faults(located, dict(_name_text_pairs(given)))
         raise
 
 
@@ -104,7 +106,9 @@ async def changes_shared_part(old: _Prepared, new: _Prepared) -> bool:
     """Return whether a change alters anything that belongs to no application's section."""
     if application_parts.shared_parts_differ(old.document, new.document):
         return True
-    return are_sources(old, new) and SHARED in await section_history.differing_sections(old.texts, new.texts)
+    return all_have_sources(old, new) and SHARED in await section_history.differing_sections(
+        old.texts, new.texts
+    )
 
 
 async def with_shared_edits(common: _Texts, one: _Texts, other: _Texts) -> _Texts:
@@ -127,7 +131,7 @@ async def transplant_change(
     moved: Collection[str],
     *,
     with_shared: bool,
-    secrets: tuple[versions.Rotation, ...] = (),
+    secrets: tuple[versions.VersionToRollOut, ...] = (),
 ) -> _Prepared:
     """Return the document `onto`, with what a `change` from one document to another does to the `moved` applications,
     and optionally to the shared part. `secrets` are the versions that the transaction is about to store.
@@ -150,7 +154,7 @@ async def transplant_change(
     flat = release_labels.with_releases(
         flat, release_labels.of_document((origin if is_upgrade else onto).document)
     )
-    if not are_sources(onto, common, origin):
+    if not all_have_sources(onto, common, origin):
         return await validate_combination(ctx, flat, ())
     if SHARED not in await section_history.differing_sections(common.texts, onto.texts):
         return await validate_combination(
@@ -168,7 +172,7 @@ async def transplant_change(
         raise merging.OverlapError(f"their combination is invalid: {next(causes, error.message)}") from None
     result = await plan.run_in_thread_if_large(result, document_source.with_release_of, ctx, result, flat)
     pinned = await plan.run_in_thread_if_large(
-        result, secret_pins.with_pins_of, ctx, result, (result.document, flat), ()
+        result, secret_pins.pin_from_origins, ctx, result, (result.document, flat), ()
     )
     return document_source.Prepared(
         pinned.document, pinned.body, pinned.digest, (), pinned.texts, generated=result.generated
@@ -180,13 +184,13 @@ async def validate_combination(
 ) -> _Prepared:
     """Return a combined document with its source files. Raises `OverlapError` if the document is invalid."""
     result = await document_source.prepare_generated(ctx, document, texts)
-    findings = await document_source.findings_of(ctx, result.document)
+    findings = await document_source.validate_flat_document(ctx, result.document)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise merging.OverlapError(f"their combination is invalid: {error.message}")
     return result
 
 
-def members(ctx: context.RequestContext, record: Record) -> tuple[str, ...]:
+def release_applications(ctx: context.RequestContext, record: Record) -> tuple[str, ...]:
     """Return the applications of a release."""
     return record.applications or tracks.application_names(ctx.root.state)
 
@@ -206,7 +210,11 @@ async def staged_document(ctx: context.RequestContext, record: Record) -> _Prepa
     active = await secret_pins.active_document(ctx)
     try:
         return await transplant_change(
-            ctx, active, (active, staged), members(ctx, record), with_shared=record.changes_shared_part
+            ctx,
+            active,
+            (active, staged),
+            release_applications(ctx, record),
+            with_shared=record.changes_shared_part,
         )
     except merging.OverlapError as overlap:
         raise errors.RefusedError(
@@ -222,7 +230,7 @@ async def without_release(
     and the one before. Return None if a later change has altered those parts too. Raises what `transplant_change` raises.
     """
     released, previous = undo
-    if not are_sources(released, previous, active):
+    if not all_have_sources(released, previous, active):
         return None
     later = await section_history.differing_sections(released.texts, active.texts)
     if SHARED not in later:  # a rotation changes roles without changing their source
@@ -231,7 +239,7 @@ async def without_release(
         )
     else:
         later = later - {SHARED} | await plan.run_in_thread_if_large(
-            active, _with_other_secrets, released.document, active.document
+            active, _apps_with_changed_secrets, released.document, active.document
         )
     if not later.isdisjoint(record.applications):
         return None
@@ -239,7 +247,7 @@ async def without_release(
     return await transplant_change(ctx, active, undo, record.applications, with_shared=with_shared)
 
 
-def _with_other_secrets(old: model.Document, new: model.Document) -> frozenset[str]:
+def _apps_with_changed_secrets(old: model.Document, new: model.Document) -> frozenset[str]:
     """Return the applications that use a secret whose version differs between two documents."""
     before = secret_references.newest_versions(expansion.expand(old))
     users = secret_references.references_with_roles(expansion.expand(new))
@@ -248,8 +256,8 @@ def _with_other_secrets(old: model.Document, new: model.Document) -> frozenset[s
     )
 
 
-async def prepared_document(
-    ctx: context.RequestContext, own: _Prepared | None, secrets: tuple[versions.Rotation, ...]
+async def combined_staged_document(
+    ctx: context.RequestContext, own: _Prepared | None, secrets: tuple[versions.VersionToRollOut, ...]
 ) -> _Prepared:
     """Return the document that carries the staged releases of the other tracks. `own` is the document that the track of
     `ctx` is about to activate or prepare, or None if it withdraws its revision. Raises `RefusedError` if they conflict.
@@ -259,7 +267,7 @@ async def prepared_document(
     ]
     active = await secret_pins.active_document(ctx)
     change = active, await document_source.load_stored_revision(ctx, others[0].version.revision)
-    moved = {name for record in others for name in members(ctx, record)}
+    moved = {name for record in others for name in release_applications(ctx, record)}
     with_shared = any(record.changes_shared_part for record in others)
     try:
         return await plan.compute_cached(

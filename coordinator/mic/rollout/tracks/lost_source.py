@@ -29,7 +29,7 @@ async def with_section(ctx: context.RequestContext, application: str, given: _Te
     active servers and applications, and the errors of an invalid document.
     """
     active, revision = await secret_pins.active_document(ctx), await kept_source.last_source_revision(ctx)
-    last = await kept_source.of_revision(ctx, revision) if revision else ()
+    last = await kept_source.files_of_revision(ctx, revision) if revision else ()
     if application == composition.SHARED:
         return await composition.with_section(
             ctx, await _with_active_sections(ctx, last, given), given, application
@@ -44,7 +44,7 @@ async def with_section(ctx: context.RequestContext, application: str, given: _Te
     compiled = await document_source.prepare_document(ctx, _as_request(texts))
     result = await _with_roles_of(ctx, active, compiled, application)
     for candidate in filter(None, (compiled, whole)):
-        if await merging.describes(candidate, result.document):
+        if await merging.source_matches_document(candidate, result.document):
             return await pinning.resolve(ctx, candidate)
     origin = f"revision {revision}" if basis is stored else "your file"
     return document_source.with_warning(
@@ -59,7 +59,10 @@ async def with_roles_of_revision(ctx: context.RequestContext, application: str, 
     """Return the active document with an application's roles from a revision that has no source files. Raises
     `RefusedError` if that revision has other servers or applications.
     """
-    active, earlier = await secret_pins.active_document(ctx), await document_source.of_revision(ctx, revision)
+    active, earlier = (
+        await secret_pins.active_document(ctx),
+        await document_source.revalidate_revision(ctx, revision),
+    )
     if not _has_same_layout(active, earlier):
         raise errors.RefusedError(
             f"revision {revision} has no source files, and its servers or applications differ from the active ones",

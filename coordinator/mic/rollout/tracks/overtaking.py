@@ -36,7 +36,7 @@ from coordinator.support import wording
 _Prepared = document_source.Prepared
 
 
-def overtakes(record: Record | None, change: request.ChangeRequest) -> bool:
+def bypasses_running_rollout(record: Record | None, change: request.ChangeRequest) -> bool:
     """Return whether an urgent change leaves the rollout in progress running."""
     options = change.options
     if record is None or not options.urgent or options.replace or options.confirm_s or options.auto_revert:
@@ -46,7 +46,7 @@ def overtakes(record: Record | None, change: request.ChangeRequest) -> bool:
     return not (undoes_it or record.migration or record.awaits_confirmation)
 
 
-async def as_addition(
+async def split_if_only_additive(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
 ) -> tuple[_Prepared, _Prepared | None] | None:
     """Check whether a change passes the rollout in progress because it alters no existing role. If so, return the
@@ -84,7 +84,7 @@ def overtakes_applications(
     is_addition = _may_be_addition(staged[0], change) and _only_adds(
         ctx, staged[0], document.document, difference
     )
-    return is_addition or overtakes(staged[0], change)
+    return is_addition or bypasses_running_rollout(staged[0], change)
 
 
 def _may_be_addition(record: Record, change: request.ChangeRequest) -> bool:
@@ -114,7 +114,7 @@ def _only_adds(
     return len(sites) <= 1 or not any(one.stages or one.by == "site" for one in sections)
 
 
-def in_one_step(ctx: context.RequestContext, requested: _Prepared) -> _Prepared:
+def with_former_site_names(ctx: context.RequestContext, requested: _Prepared) -> _Prepared:
     """Let the sites that an urgent change renames keep their old names in `former`. The change would otherwise need a
     migration, which can neither pass a rollout nor finish while one of those sites is offline.
     """
@@ -129,7 +129,7 @@ async def separate_from_rollout(
     ctx: context.RequestContext,
     record: Record,
     requested: _Prepared,
-    rotations: tuple[versions.Rotation, ...],
+    rotations: tuple[versions.VersionToRollOut, ...],
 ) -> tuple[_Prepared, _Prepared]:
     """Return the document to activate now, and the new document of the staged rollout. Raises `OverlapError` if the
     change and the rollout modify the same values.
@@ -144,32 +144,36 @@ async def separate_from_rollout(
         active.document,
         requested.document,
     )
-    now = await _from_sources(ctx, staged, active, requested)
-    later = await _from_sources(ctx, active, staged, requested)
+    now = await _merge_and_compile_sources(ctx, staged, active, requested)
+    later = await _merge_and_compile_sources(ctx, active, staged, requested)
     if (
         now is None
         and later is not None
         and not overlap
-        and await merging.describes(requested, result.active)
+        and await merging.source_matches_document(requested, result.active)
     ):
         now = (
             requested  # it lacks the staged change already, which a merge of texts can mistake for a conflict
         )
     # The compiler copies a whole parameter into each role that differs from its template. A merge of compiled
     # documents would therefore mistake the rollout's value in such a copy for a part of this change.
-    is_compiled = kept_source.is_source(requested.texts) and kept_source.differ(active.texts, requested.texts)
+    is_compiled = kept_source.is_source(requested.texts) and kept_source.contents_differ(
+        active.texts, requested.texts
+    )
     if now is not None and later is not None and (overlap or is_compiled):
-        now = await plan.run_in_thread_if_large(now, in_one_step, ctx, now)
-        later = await plan.run_in_thread_if_large(later, in_one_step, ctx, later)
+        now = await plan.run_in_thread_if_large(now, with_former_site_names, ctx, now)
+        later = await plan.run_in_thread_if_large(later, with_former_site_names, ctx, later)
     else:
         if is_compiled and not overlap:
             overlap = await plan.run_in_thread_if_large(
-                requested, _shared_values, ctx, active, staged, result.active
+                requested, _overlapping_role_values, ctx, active, staged, result.active
             )
         if overlap:
             raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
-        now = await _with_source(ctx, result.active, requested, now)
-        later = await _with_source(ctx, _with_release_of(staged, result.goal), requested, later)
+        now = await _validate_and_attach_source(ctx, result.active, requested, now)
+        later = await _validate_and_attach_source(
+            ctx, _with_uniform_tiercast_release(staged, result.goal), requested, later
+        )
         if is_compiled and not now.texts and now.document.applications != active.document.applications:
             # `--app` replaces a section of the active source, so that source must not be lost.
             raise merging.OverlapError(
@@ -183,7 +187,7 @@ async def separate_from_rollout(
         later, document_source.with_release_of, ctx, later, staged.document
     )
     return now, await plan.run_in_thread_if_large(
-        later, secret_pins.with_pins_of, ctx, later, (now.document, staged.document), rotations
+        later, secret_pins.pin_from_origins, ctx, later, (now.document, staged.document), rotations
     )
 
 
@@ -199,7 +203,7 @@ async def amends_release(ctx: context.RequestContext, later: _Prepared | None) -
     return bool(difference.roles)
 
 
-def _shared_values(
+def _overlapping_role_values(
     ctx: context.RequestContext, active: _Prepared, staged: _Prepared, merged: model.Document
 ) -> tuple[str, ...]:
     """Return the values of roles that both the staged rollout and a merged change modify."""
@@ -214,12 +218,12 @@ def _shared_values(
     return tuple(sorted(of_rollout & of_change))
 
 
-def _with_release_of(origin: _Prepared, merged: model.Document) -> model.Document:
+def _with_uniform_tiercast_release(origin: _Prepared, merged: model.Document) -> model.Document:
     """Give all sites of a merged document one release of Tiercast, including the sites that an urgent change adds."""
     return release_labels.with_releases(merged, release_labels.of_document(origin.document))
 
 
-async def _from_sources(
+async def _merge_and_compile_sources(
     ctx: context.RequestContext, common: _Prepared, one: _Prepared, other: _Prepared
 ) -> _Prepared | None:
     """Merge the edits that two sets of source files have made to `common`, and compile the result. This separates two
@@ -235,7 +239,7 @@ async def _from_sources(
     return None
 
 
-async def _with_source(
+async def _validate_and_attach_source(
     ctx: context.RequestContext, document: model.Document, *candidates: _Prepared | None
 ) -> _Prepared:
     """Validate a merged document, and give it the files of the first candidate that describes it."""
@@ -247,20 +251,20 @@ async def _with_source(
         compared = await plan.run_in_thread_if_large(
             candidate, document_source.with_release_of, ctx, candidate, document
         )
-        if not texts and await merging.describes(compared, document):
+        if not texts and await merging.source_matches_document(compared, document):
             texts = candidate.texts
     return await document_source.prepare_generated(ctx, document, texts)
 
 
-async def without_rollout(ctx: context.RequestContext, record: Record) -> _Prepared:
+async def document_undoing_rollout(ctx: context.RequestContext, record: Record) -> _Prepared:
     """Return the document that undoes an activated rollout. It keeps the changes that have passed the rollout,
     as far as they can be separated from it.
     """
     previous = await document_source.load_stored_revision(ctx, record.previous.revision)
     if not ctx.applications or record.own_revision == ctx.state.version.revision:
-        return (record.activated_as and await _separate_undo(ctx, record, previous)) or previous
+        return (record.activated_as and await _try_undo_only_this_rollout(ctx, record, previous)) or previous
     # Restoring `previous` would undo the later releases of other applications.
-    if (document := await _separate_undo(ctx, record, previous)) is None:
+    if (document := await _try_undo_only_this_rollout(ctx, record, previous)) is None:
         raise _inseparable_error(record, "later changes depend on it")
     return document
 
@@ -272,18 +276,18 @@ def _inseparable_error(record: Record, cause: str) -> errors.RefusedError:
     )
 
 
-async def without_owed_release(
+async def documents_undoing_owed_release(
     ctx: context.RequestContext, record: Record
 ) -> tuple[_Prepared, _Prepared | None]:
     """Return the document that undoes an owed release, and the new document of the staged rollout in progress, if there
     is one. Raises `RefusedError` if the undo would not leave the later changes intact, and the errors of
-    `pinning.check` if it needs a removed artifact.
+    `pinning.require_artifacts_stored` if it needs a removed artifact.
     """
     running, staged = ctx.state.latest_rollout.in_progress, None
     if not record.previous.revision:
         raise _inseparable_error(record, "the recovery has lost the revision before it")
     previous = await document_source.load_stored_revision(ctx, record.previous.revision)
-    document = await _separate_undo(ctx, record, previous) if record.activated_as else previous
+    document = await _try_undo_only_this_rollout(ctx, record, previous) if record.activated_as else previous
     cause = "later changes depend on it"
     if running is not None and (running.migration or running.awaits_confirmation):
         document, cause = None, "a migration or an unconfirmed change is in progress"
@@ -294,12 +298,14 @@ async def without_owed_release(
             document, cause = None, overlap.message
     if document is None or document.digest == ctx.state.content.digest:
         raise _inseparable_error(record, cause)
-    pinning.check(ctx, document)
-    await _check_secrets(ctx, record, document)
+    pinning.require_artifacts_stored(ctx, document)
+    await _check_secret_versions_exist(ctx, record, document)
     return document, staged
 
 
-async def _check_secrets(ctx: context.RequestContext, record: Record, document: _Prepared) -> None:
+async def _check_secret_versions_exist(
+    ctx: context.RequestContext, record: Record, document: _Prepared
+) -> None:
     """Raise `RefusedError` if an undo returns to a version of a secret that has been removed since."""
     if not secret_references.may_be_in(document.body):
         return
@@ -317,7 +323,7 @@ async def _check_secrets(ctx: context.RequestContext, record: Record, document: 
         )
 
 
-async def _separate_undo(
+async def _try_undo_only_this_rollout(
     ctx: context.RequestContext, record: Record, previous: _Prepared
 ) -> _Prepared | None:
     """Return the active document without the change of a rollout, or None if that document would be invalid."""
@@ -329,7 +335,7 @@ async def _separate_undo(
         with contextlib.suppress(merging.OverlapError):
             if undone := await composition.without_release(ctx, record, (released, previous), active):
                 return undone
-    from_sources = await _from_sources(ctx, released, previous, active)
+    from_sources = await _merge_and_compile_sources(ctx, released, previous, active)
     is_upgrade = release_labels.of_document(previous.document) != release_labels.of_document(own)
     versioned = previous if is_upgrade else active  # the document whose release of Tiercast stays
     # If both have changed a value, the urgent change keeps it, unless the document is then invalid.
@@ -338,13 +344,20 @@ async def _separate_undo(
             result, overlap = await plan.run_in_thread_if_large(
                 previous, merge.merge_with_conflicts, own, winner.document, own, other.document
             )
-            merged = await _with_source(ctx, _with_release_of(versioned, result.goal), previous, from_sources)
+            merged = await _validate_and_attach_source(
+                ctx, _with_uniform_tiercast_release(versioned, result.goal), previous, from_sources
+            )
             if from_sources is None or not (overlap or kept_source.is_source(active.texts)):
                 return merged
             separate = await plan.run_in_thread_if_large(
                 from_sources, document_source.with_release_of, ctx, from_sources, versioned.document
             )
             return await plan.run_in_thread_if_large(
-                separate, secret_pins.with_pins_of, ctx, separate, (previous.document, merged.document), ()
+                separate,
+                secret_pins.pin_from_origins,
+                ctx,
+                separate,
+                (previous.document, merged.document),
+                (),
             )
     return None

@@ -22,7 +22,7 @@ def with_revision(
     )
 
 
-def of_active(
+def renumber_activated_rollout(
     ctx: context.RequestContext,
     record: Record,
     version: names.Version,
@@ -30,11 +30,13 @@ def of_active(
     rollout: names.RolloutId,
 ) -> Record:
     """Return an activated rollout that continues with the active revision `version`."""
-    record = msgspec.structs.replace(_with_offline(ctx, record), activated_as=record.own_revision)
+    record = msgspec.structs.replace(
+        _with_offline_servers_noted(ctx, record), activated_as=record.own_revision
+    )
     return with_revision(record, version, digest, rollout)
 
 
-def of_staged(
+def renumber_staged_rollout(
     ctx: context.RequestContext,
     record: Record,
     active: names.Version,
@@ -43,7 +45,7 @@ def of_staged(
 ) -> Record:
     """Return a staged rollout that continues with the revision `prepared`, which is based on the revision `active`."""
     record = msgspec.structs.replace(
-        _with_offline(ctx, record),
+        _with_offline_servers_noted(ctx, record),
         base=active,
         previous=active,
         earlier_revisions=(*record.earlier_revisions, record.version.revision),
@@ -53,7 +55,7 @@ def of_staged(
     )
 
 
-def _with_offline(ctx: context.RequestContext, record: Record) -> Record:
+def _with_offline_servers_noted(ctx: context.RequestContext, record: Record) -> Record:
     """Record which servers are offline when a rollout gets a new revision, which cannot have cut them off."""
     facts = ctx.convergence.facts
     offline = (
@@ -66,16 +68,20 @@ def _with_offline(ctx: context.RequestContext, record: Record) -> Record:
     )
 
 
-def of_changes(changes: Iterable[pending.OwedChange], old: int, new: int) -> Iterator[pending.OwedChange]:
+def renumber_pending_changes(
+    changes: Iterable[pending.PendingChange], old: int, new: int
+) -> Iterator[pending.PendingChange]:
     """Move the pending changes of the staged revision `old` to the revision `new`."""
     return (
-        pending.OwedChange(msgspec.structs.replace(owed.change, revision=new), owed.servers)
+        pending.PendingChange(msgspec.structs.replace(owed.change, revision=new), owed.servers)
         if owed.change.revision == old and not owed.change.withdrawn
         else owed
         for owed in changes
     )
 
 
-def of_stage(early: objects.EarlyServers | None, record: Record) -> objects.EarlyServers | None:
+def stable_canary_selection(
+    early: objects.EarlyServers | None, record: Record
+) -> objects.EarlyServers | None:
     """Return a selection of canaries that stays the same when the rollout gets a new revision."""
     return early and msgspec.structs.replace(early, hashed_with=record.first_version.revision)

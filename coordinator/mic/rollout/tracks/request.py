@@ -38,7 +38,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """
     digest: str = ""
     """The digest of the API request, which is used to recognise a retry."""
-    rotations: tuple[versions.Rotation, ...] = ()
+    rotations: tuple[versions.VersionToRollOut, ...] = ()
     """The secret versions to roll out, if the change rotates secrets. The change then starts from the active
     document and ignores `source`.
     """
@@ -124,7 +124,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         return self.plan.verdict == "unchanged" and not (self.is_unchanged or self.amends_staged)
 
     @property
-    def repeats_running(self) -> bool:
+    def repeats_staged_rollout(self) -> bool:
         """Whether the request submits the same document as the staged rollout in progress. If so, no new rollout
         starts, and the caller waits for the existing rollout.
         """

@@ -25,7 +25,7 @@ _SHARED = composition.SHARED
 _UPGRADES = frozenset({policy.Kind.UPGRADE, policy.Kind.UPGRADE_ROLLBACK, policy.Kind.REFRESH})
 
 
-class Part(msgspec.Struct, frozen=True):
+class ReleasePart(msgspec.Struct, frozen=True):
     """One release of a change."""
 
     ctx: context.RequestContext
@@ -35,7 +35,7 @@ class Part(msgspec.Struct, frozen=True):
     """The active document with this release."""
 
 
-class _Group(msgspec.Struct, frozen=True):
+class _SectionGroup(msgspec.Struct, frozen=True):
     """Sections that are released together, and what they do to the active document."""
 
     sections: frozenset[str]
@@ -51,59 +51,63 @@ class _Group(msgspec.Struct, frozen=True):
 
 async def parts(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
-) -> list[Part]:
+) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
     if not tracks.application_names(ctx.state):
-        return [Part(ctx, change, requested)]
+        return [ReleasePart(ctx, change, requested)]
     active, joint = await secret_pins.active_document(ctx), ctx.state.latest_rollout.in_progress
     is_system_wide = change.options.confirm_s or change.prepare_only or change.kind is policy.Kind.ADOPTION
     if is_system_wide or (joint is not None and joint.is_system_wide) or not active.document.applications:
-        return _system_wide(ctx, change, requested, active)
+        return _system_wide_parts(ctx, change, requested, active)
     new, repeated = await _without_staged(ctx, change, requested, active)
     pinned = (
         await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name) if change.rotations else new
     )
     if pinned.digest == active.digest:
-        return await _unchanged(ctx, change, new, repeated)
+        return await _parts_for_unchanged_request(ctx, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
     restored = 0 if restored and history.was_never_active(ctx, restored) else restored
     whole = await plan.plan(ctx, pinned, caller.entry, restored=restored)
     if whole.refusals:
-        return _system_wide(ctx, change, requested, active)
+        return _system_wide_parts(ctx, change, requested, active)
     concerned = await plan.run_in_thread_if_large(
         pinned, application_changes.affected_applications, whole.difference, active.document, pinned.document
     )
-    groups = [_Group(concerned, new, whole.difference, concerned)]
-    if len(concerned) > 1 and composition.are_sources(active, new):
+    groups = [_SectionGroup(concerned, new, whole.difference, concerned)]
+    if len(concerned) > 1 and composition.all_have_sources(active, new):
         sections = await section_history.differing_sections(active.texts, new.texts)
-        groups = await _groups(ctx, active, msgspec.structs.replace(groups[0], sections=sections))
-    result: list[Part] = []
+        groups = await _split_into_independent_groups(
+            ctx, active, msgspec.structs.replace(groups[0], sections=sections)
+        )
+    result: list[ReleasePart] = []
     for group in groups:
         part = await _part(ctx, change, group)
         if any(one is part.ctx.state.latest_rollout.staged for one in repeated):
             part = await _with_own_rollout(part, requested, active, is_alone=len(groups) == 1)
-        result += (*_replaced(ctx, part, active), part)
+        result += (*_parts_ending_replaced_rollouts(ctx, part, active), part)
     return result
 
 
-async def _with_own_rollout(part: Part, requested: _Prepared, active: _Prepared, *, is_alone: bool) -> Part:
+async def _with_own_rollout(
+    part: ReleasePart, requested: _Prepared, active: _Prepared, *, is_alone: bool
+) -> ReleasePart:
     """Put the staged release of a part's own track back into its document, because the part passes or replaces it."""
     ctx, own = part.ctx.root, part.ctx.state.latest_rollout.staged
     assert own is not None
     document, _ = await _without_staged(ctx, part.change, requested, active, kept=own)
     if is_alone:
         return msgspec.structs.replace(part, document=document)
-    sections = part.change.sections | set(composition.members(ctx, own)) - {_SHARED}
+    sections = part.change.sections | set(composition.release_applications(ctx, own)) - {_SHARED}
     sections |= {_SHARED} if own.changes_shared_part else set()
     with contextlib.suppress(document_source.InvalidError):
         document = await composition.compile_source(
             ctx, await composition.splice_sections(active.texts, document.texts, sections)
         )
-        return Part(part.ctx, msgspec.structs.replace(part.change, sections=sections), document)
+        return ReleasePart(part.ctx, msgspec.structs.replace(part.change, sections=sections), document)
     return part
 
 
-async def without_staged(
+async def document_with_all_releases(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
 ) -> _Prepared:
     """Return the active document with all releases of a change, and with its secrets pinned."""
@@ -135,7 +139,7 @@ def joint_warnings(
             )
 
 
-async def rebase_part(ctx: context.RequestContext, part: Part, earlier: _Prepared) -> Part:
+async def rebase_part(ctx: context.RequestContext, part: ReleasePart, earlier: _Prepared) -> ReleasePart:
     """Return a part for the active document, which earlier parts of its change have made of the document `earlier`."""
     active = await secret_pins.active_document(ctx)
     if active.digest == earlier.digest:
@@ -146,11 +150,11 @@ async def rebase_part(ctx: context.RequestContext, part: Part, earlier: _Prepare
     return msgspec.structs.replace(part, document=await composition.compile_source(ctx, texts))
 
 
-def _system_wide(
+def _system_wide_parts(
     ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared, active: _Prepared
-) -> list[Part]:
-    part = Part(tracks.view(ctx, tracks.JOINT), change, requested)
-    return [*_replaced(ctx, part, active), part]
+) -> list[ReleasePart]:
+    part = ReleasePart(tracks.context_for_track(ctx, tracks.JOINT), change, requested)
+    return [*_parts_ending_replaced_rollouts(ctx, part, active), part]
 
 
 def concurrent_rollouts(ctx: context.RequestContext, applications: Collection[str]) -> dict[str, Record]:
@@ -163,12 +167,18 @@ def concurrent_rollouts(ctx: context.RequestContext, applications: Collection[st
     }
 
 
-def _replaced(ctx: context.RequestContext, part: Part, active: _Prepared) -> Iterable[Part]:
+def _parts_ending_replaced_rollouts(
+    ctx: context.RequestContext, part: ReleasePart, active: _Prepared
+) -> Iterable[ReleasePart]:
     """Yield the parts with which `--replace` ends the rollouts of single applications before a joint change."""
     if part.change.options.replace:
         for name, record in concurrent_rollouts(part.ctx, part.change.applications).items():
             if not record.is_replaceable:
-                yield Part(tracks.view(ctx, name), request.replacement_request(part.change, name), active)
+                yield ReleasePart(
+                    tracks.context_for_track(ctx, name),
+                    request.replacement_request(part.change, name),
+                    active,
+                )
 
 
 async def _without_staged(
@@ -182,9 +192,14 @@ async def _without_staged(
     user's files usually contain them, because they describe the state that is wanted in the end.
     """
     staged = [record for latest in ctx.state.tracks.values() if (record := latest.staged) is not None]
-    if not staged or change.adopted or change.rotations or not composition.are_sources(requested, active):
+    if (
+        not staged
+        or change.adopted
+        or change.rotations
+        or not composition.all_have_sources(requested, active)
+    ):
         return requested, []
-    prepared = await kept_source.of_revision(ctx, staged[0].version.revision)
+    prepared = await kept_source.files_of_revision(ctx, staged[0].version.revision)
     if not kept_source.is_source(prepared):
         return requested, []
     of_rollouts = await section_history.differing_sections(active.texts, prepared)
@@ -194,7 +209,7 @@ async def _without_staged(
         [],
     )
     for record in staged:
-        own = of_rollouts.intersection(composition.members(ctx, record)) - {_SHARED}
+        own = of_rollouts.intersection(composition.release_applications(ctx, record)) - {_SHARED}
         if record is kept or not own.isdisjoint(of_request):
             continue
         before = texts
@@ -209,35 +224,37 @@ async def _without_staged(
     return requested, []
 
 
-async def _unchanged(
+async def _parts_for_unchanged_request(
     ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, repeated: list[Record]
-) -> list[Part]:
+) -> list[ReleasePart]:
     """Return the parts of a request that brings no new change. It can still repeat, hurry or replace earlier releases."""
     result = []
     for name, latest in ctx.state.tracks.items():
         if (record := latest.staged) is not None and any(record is one for one in repeated):
-            own = tracks.view(ctx, name, record.applications)
+            own = tracks.context_for_track(ctx, name, record.applications)
             again = msgspec.structs.replace(change, repeats_rollout=True, applications=record.applications)
-            result.append(Part(own, again, await composition.staged_document(own, record)))
+            result.append(ReleasePart(own, again, await composition.staged_document(own, record)))
     if change.application:
-        views = [tracks.view(ctx, change.application)]
+        views = [tracks.context_for_track(ctx, change.application)]
     elif change.options.at_once or change.options.replace:
-        views = [one for one in tracks.busy_views(ctx) if one.track or one.state.latest_rollout.unfinished]
+        views = [one for one in tracks.busy_contexts(ctx) if one.track or one.state.latest_rollout.unfinished]
     else:
         views = []
     taken = {part.ctx.track for part in result}
     views = [one for one in views if one.track not in taken] or (
-        [] if result else [tracks.view(ctx, tracks.JOINT)]
+        [] if result else [tracks.context_for_track(ctx, tracks.JOINT)]
     )
     return result + [
-        Part(one, msgspec.structs.replace(change, applications=(one.track,) if one.track else ()), document)
+        ReleasePart(
+            one, msgspec.structs.replace(change, applications=(one.track,) if one.track else ()), document
+        )
         for one in views
     ]
 
 
 async def _group(
     ctx: context.RequestContext, active: _Prepared, new: _Prepared, sections: frozenset[str]
-) -> _Group | None:
+) -> _SectionGroup | None:
     """Return the release of some sections of the document `new`, or None if they are invalid without the others."""
     try:
         document = await composition.compile_source(
@@ -251,10 +268,12 @@ async def _group(
     concerned = await plan.run_in_thread_if_large(
         document, application_changes.affected_applications, difference, active.document, document.document
     )
-    return _Group(sections, document, difference, concerned)
+    return _SectionGroup(sections, document, difference, concerned)
 
 
-async def _groups(ctx: context.RequestContext, active: _Prepared, whole: _Group) -> list[_Group]:
+async def _split_into_independent_groups(
+    ctx: context.RequestContext, active: _Prepared, whole: _SectionGroup
+) -> list[_SectionGroup]:
     """Divide a change into the largest number of independent releases."""
     if len(whole.sections) <= 1:
         return [whole]
@@ -285,15 +304,21 @@ async def _groups(ctx: context.RequestContext, active: _Prepared, whole: _Group)
     return sorted(groups, key=lambda one: (_SHARED not in one.sections, sorted(one.applications)))
 
 
-async def _part(ctx: context.RequestContext, change: request.ChangeRequest, group: _Group) -> Part:
+async def _part(
+    ctx: context.RequestContext, change: request.ChangeRequest, group: _SectionGroup
+) -> ReleasePart:
     names = tuple(sorted(group.applications))
     change = msgspec.structs.replace(change, applications=names, sections=group.sections)
-    if len(names) == 1 and change.kind not in _UPGRADES and not await _follows_joint(ctx, change, names[0]):
-        return Part(tracks.view(ctx, names[0]), change, group.document)
-    return Part(tracks.for_change(ctx, names), change, group.document)
+    if (
+        len(names) == 1
+        and change.kind not in _UPGRADES
+        and not await _depends_on_joint_rollout(ctx, change, names[0])
+    ):
+        return ReleasePart(tracks.context_for_track(ctx, names[0]), change, group.document)
+    return ReleasePart(tracks.context_for_change(ctx, names), change, group.document)
 
 
-async def _follows_joint(
+async def _depends_on_joint_rollout(
     ctx: context.RequestContext, change: request.ChangeRequest, application: str
 ) -> bool:
     """Return whether a change of one application must pass, replace or wait for the joint rollout in progress."""
@@ -304,7 +329,7 @@ async def _follows_joint(
         return True
     if record.is_replaceable or (change.options.urgent and not change.options.replace):
         return False
-    scope = await scopes.of_revision(tracks.view(ctx, application), record.own_revision)
+    scope = await scopes.of_revision(tracks.context_for_track(ctx, application), record.own_revision)
     return scope is None or any(one.action is not diff.RoleAction.START for one in scope.difference.roles)
 
 
@@ -336,7 +361,7 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
         return await lost_source.with_section(ctx, application, given)
     result = await composition.with_section(ctx, current, given, application)
     staged = (
-        await kept_source.of_revision(ctx, ctx.state.prepared.record.revision)
+        await kept_source.files_of_revision(ctx, ctx.state.prepared.record.revision)
         if ctx.state.prepared
         else current
     )

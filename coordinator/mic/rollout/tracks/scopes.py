@@ -51,16 +51,16 @@ class Scope:
     def _changed_servers(self) -> Mapping[str, diff.SiteOrServerChange]:
         return {item.name: item for item in self.difference.servers}
 
-    def causes(
+    def servers_that_can_break_role(
         self, role: names.RoleName, server: names.ServerName, expanded: expansion.Expanded
     ) -> frozenset[names.ServerName]:
         """Return the servers on which the start of the change can make a role of `server` fail."""
         if role in self.roles or server in self._changed_servers:
             return frozenset((server,))
-        changes = filter(None, map(self.roles.get, _requirements(expanded, role)))
+        changes = filter(None, map(self.roles.get, _role_with_dependencies(expanded, role)))
         return frozenset(change.new.server for change in changes if change.new is not None)
 
-    def is_untouched(self, role: names.RoleName, active: expansion.Expanded) -> bool:
+    def role_keeps_revision_params(self, role: names.RoleName, active: expansion.Expanded) -> bool:
         """Return whether a role that the revision changes still has the parameters that the revision gave it."""
         change, placed = self.roles.get(role), active.roles.get(role)
         return (
@@ -71,30 +71,36 @@ class Scope:
 
     def is_replaced(self, active: expansion.Expanded) -> bool:
         """Return whether a later document has none of the values that the revision has set."""
-        if any(_has_value(active, one, value) for value, changes in self._values.items() for one in changes):
+        if any(
+            _has_value(active, one, value)
+            for value, changes in self._role_changes_by_value.items()
+            for one in changes
+        ):
             return False
         return not any(_keeps_server(active, item) for item in self._changed_servers.values())
 
-    def overwritten(self, active: expansion.Expanded) -> Iterator[frozenset[names.ServerName]]:
+    def servers_of_overwritten_values(
+        self, active: expansion.Expanded
+    ) -> Iterator[frozenset[names.ServerName]]:
         """For each value of the revision that no role has in a later document, yield the servers that were to get it."""
-        for value, changes in self._values.items():
+        for value, changes in self._role_changes_by_value.items():
             if not any(_has_value(active, change, value) for change in changes):
                 yield frozenset(
                     location.server for one in changes for location in (one.old, one.new) if location
                 )
 
     @functools.cached_property
-    def _values(self) -> Mapping[_Value, Sequence[diff.RoleChange]]:
+    def _role_changes_by_value(self) -> Mapping[_Value, Sequence[diff.RoleChange]]:
         result: dict[_Value, list[diff.RoleChange]] = {}
         for change in self.difference.roles:
-            paths = [(one.path, index) for one in change.changes for index in _positions(one)]
+            paths = [(one.path, index) for one in change.changes for index in _changed_list_indexes(one)]
             of_params = [path for path in paths if path[0].startswith("params.")]
             for path, index in of_params or [("", _WHOLE)]:
                 result.setdefault((change.template or change.role, path, index), []).append(change)
         return result
 
 
-def _positions(change: diff.Change) -> list[int]:
+def _changed_list_indexes(change: diff.Change) -> list[int]:
     old, new = change.old, change.new
     if isinstance(old, list | tuple) and isinstance(new, list | tuple) and len(old) == len(new):
         return [index for index, items in enumerate(zip(old, new, strict=True)) if items[0] != items[1]]
@@ -134,7 +140,7 @@ def _keeps_server(active: expansion.Expanded, item: diff.SiteOrServerChange) -> 
     return (item.name in active.document.servers) != (item.action == "removed")
 
 
-def _requirements(expanded: expansion.Expanded, role: names.RoleName) -> set[names.RoleName]:
+def _role_with_dependencies(expanded: expansion.Expanded, role: names.RoleName) -> set[names.RoleName]:
     """Return a role and the roles that it needs, directly or through others: those that it refers to, starts after or
     follows, and the other instances of their standby groups.
     """
@@ -153,18 +159,19 @@ def _requirements(expanded: expansion.Expanded, role: names.RoleName) -> set[nam
     return found
 
 
-class _Scopes(dict[tuple[str, str], Scope]):
+class _ScopeCache(dict[tuple[str, str], Scope]):
     """The scopes of the active revision and of the unfinished releases, by the digests of their two documents."""
 
 
-def remember(ctx: context.RequestContext, differences: Mapping[int, diff.Difference]) -> None:
+def cache_differences(ctx: context.RequestContext, differences: Mapping[int, diff.Difference]) -> None:
     """Keep the differences of newly committed revisions, and forget the scopes that are no longer needed."""
-    known, state = ctx.component(_Scopes), ctx.root.state
+    known, state = ctx.component(_ScopeCache), ctx.root.state
     for revision, difference in differences.items():
         known[_key(state, revision)] = Scope(difference)
     needed = {state.version.revision, *(one.own_revision for one in state.unfinished_releases)}
     needed.update(
-        tracks.view(ctx, name).state.last_change.revision for name in tracks.application_names(state)
+        tracks.context_for_track(ctx, name).state.last_change.revision
+        for name in tracks.application_names(state)
     )
     for key in known.keys() - {_key(state, revision) for revision in needed & state.records.keys()}:
         del known[key]
@@ -178,11 +185,11 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Scope | Non
     """Return the scope of a committed revision, or None if its document or that of its parent is not stored. In the
     view of a track, the scope covers only the track's applications.
     """
-    state, known = ctx.state, ctx.component(_Scopes)
+    state, known = ctx.state, ctx.component(_ScopeCache)
     if revision not in state.records:
         return None
     if (scope := known.get(key := _key(state, revision))) is None:
-        before = await ctx.document(history.parent(ctx, revision))
+        before = await ctx.document(history.previous_revision(ctx, revision))
         after = None if before is None else await ctx.document(revision)
         if before is None or after is None:
             return None
@@ -200,10 +207,10 @@ async def _documents(ctx: context.RequestContext, revision: int) -> Sequence[mod
     """Return the documents that assign the roles of a revision to applications. The active one suffices, unless a
     release adds or removes a whole template.
     """
-    active, known = ctx.state.document, ctx.component(_Scopes)[_key(ctx.state, revision)]
+    active, known = ctx.state.document, ctx.component(_ScopeCache)[_key(ctx.state, revision)]
     if known.has_part(ctx.applications) or all(
         one.template in active.templates for one in known.difference.roles if one.template
     ):
         return (active,)
-    found = [await ctx.document(number) for number in (history.parent(ctx, revision), revision)]
+    found = [await ctx.document(number) for number in (history.previous_revision(ctx, revision), revision)]
     return (*filter(None, found), active)

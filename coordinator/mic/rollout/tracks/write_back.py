@@ -38,7 +38,7 @@ def with_target(state: mic_state.State, target: objects.Target) -> mic_state.Sta
     return _replace(state, content=state.content.with_object(mirror.SignedTarget(b"", target)))
 
 
-def with_tracks(state: mic_state.State, found: Mapping[str, _Latest]) -> mic_state.State:
+def with_track_records(state: mic_state.State, found: Mapping[str, _Latest]) -> mic_state.State:
     """Return a state with other records."""
     own = {
         name: _Latest(latest.record, owed=latest.owed)
@@ -48,22 +48,22 @@ def with_tracks(state: mic_state.State, found: Mapping[str, _Latest]) -> mic_sta
     return _replace(state, latest_rollout=found[_JOINT], application_rollouts=own)
 
 
-def is_needed(ctx: context.RequestContext, after: mic_state.State) -> bool:
+def system_has_applications(ctx: context.RequestContext, after: mic_state.State) -> bool:
     """Return whether the system has applications before or after a transaction."""
     return bool(ctx.applications or after.document.applications)
 
 
-def is_outdated(state: mic_state.State) -> bool:
+def target_lacks_application(state: mic_state.State) -> bool:
     """Return whether the target lacks an application of the active document, as after a recovery by an older release."""
     return not set(applications.of_document(state.document)).issubset(tracks.application_names(state))
 
 
-def moves_documents(ctx: context.RequestContext, after: mic_state.State) -> bool:
+def changes_active_or_prepared(ctx: context.RequestContext, after: mic_state.State) -> bool:
     """Return whether a transaction activates, prepares or withdraws a revision."""
     return after.version != ctx.state.version or after.prepared is not ctx.state.prepared
 
 
-def staged_elsewhere(ctx: context.RequestContext) -> list[Record]:
+def other_tracks_staged_rollouts(ctx: context.RequestContext) -> list[Record]:
     """Return the staged rollouts of the other tracks."""
     found = ctx.root.state.tracks.items()
     return [record for name, latest in found if name != ctx.track and (record := latest.staged) is not None]
@@ -76,7 +76,12 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     Raises `RefusedError` if an application's track moves the documents while a rollout needs the whole target.
     """
     running = ctx.root.state.latest_rollout.in_progress
-    if ctx.track and running is not None and running.is_system_wide and moves_documents(ctx, after):
+    if (
+        ctx.track
+        and running is not None
+        and running.is_system_wide
+        and changes_active_or_prepared(ctx, after)
+    ):
         raise errors.RefusedError(
             "a migration or an unconfirmed change is in progress", hint="try again when it has ended"
         )
@@ -87,14 +92,14 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
             name: latest if name == ctx.track else _after_overtaking(ctx, latest, after)
             for name, latest in found.items()
         }
-    changes, parts = _changes(ctx, after), _parts(ctx, after)
+    changes, parts = _all_pending_changes(ctx, after), _application_target_parts(ctx, after)
     joint = own.restart_policy if ctx.track == _JOINT else target_of(before).restart_policy
     early = own.early if ctx.track == _JOINT else target_of(before).early
     if not ctx.applications:
-        changes = await _attribute_changes(ctx, after, changes)
+        changes = await _assign_changes_to_applications(ctx, after, changes)
         found, parts, joint = await _divide_into_tracks(ctx, after, found, joint or objects.RestartPolicy(""))
-    is_kept = not moves_documents(ctx, after) and (
-        own.prepared == target_of(before).prepared or bool(staged_elsewhere(ctx))
+    is_kept = not changes_active_or_prepared(ctx, after) and (
+        own.prepared == target_of(before).prepared or bool(other_tracks_staged_rollouts(ctx))
     )
     if not is_kept:  # the offer of an urgent fix has ended
         parts = {
@@ -107,7 +112,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     needed = _needed_applications(after.document, found, changes)
     if not needed:
         changes, settings = (
-            [pending.of_application(one, "") for one in changes],
+            [pending.copy_for_application(one, "") for one in changes],
             _replace(settings, cleared=()),
         )
     restart_policy = _replace(settings, pending=pending.encode_changes(changes, after.document))
@@ -124,7 +129,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
         ),
     )
     after = _replace(after, prepared=before.prepared if is_kept else after.prepared)
-    return with_tracks(
+    return with_track_records(
         with_target(after, target), {name: found[name] for name in found.keys() & {_JOINT, *needed}}
     )
 
@@ -134,35 +139,41 @@ def _after_overtaking(ctx: context.RequestContext, latest: _Latest, after: mic_s
     if record is None or not record.activated:
         return latest
     return latest.with_record(
-        renumbering.of_active(ctx.root, record, after.version, after.content.digest, record.rollout)
+        renumbering.renumber_activated_rollout(
+            ctx.root, record, after.version, after.content.digest, record.rollout
+        )
     )
 
 
-def _changes(ctx: context.RequestContext, after: mic_state.State) -> list[pending.OwedChange]:
+def _all_pending_changes(ctx: context.RequestContext, after: mic_state.State) -> list[pending.PendingChange]:
     """Return the pending changes of all applications, ordered by application."""
     root = ctx.root
     if not ctx.applications:
         return list(pending.changes_of(ctx, after))
     names = [name for name in tracks.application_names(root.state) if name not in ctx.applications]
-    others = tuple(_for_each(pending.changes_of(root, root.state), names))
+    others = tuple(_changes_per_application(pending.changes_of(root, root.state), names))
     if after.version != root.state.version:
         others = pending.drop_started(root, others)
-        others = pending.with_vanishing_windows(root, others, root.state.document, after.document)
-    own = _for_each(pending.changes_of(ctx, after), sorted(ctx.applications))
+        others = pending.inline_removed_windows(root, others, root.state.document, after.document)
+    own = _changes_per_application(pending.changes_of(ctx, after), sorted(ctx.applications))
     return sorted((*others, *own), key=lambda owed: owed.change.application)
 
 
-def _for_each(changes: Iterable[pending.OwedChange], names: Collection[str]) -> Iterable[pending.OwedChange]:
+def _changes_per_application(
+    changes: Iterable[pending.PendingChange], names: Collection[str]
+) -> Iterable[pending.PendingChange]:
     """Yield the changes of these applications. A change that names no application becomes one for each."""
     return (
-        pending.of_application(owed, name)
+        pending.copy_for_application(owed, name)
         for owed in changes
         for name in names
         if owed.change.application in {"", name}
     )
 
 
-def _parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, objects.Application]:
+def _application_target_parts(
+    ctx: context.RequestContext, after: mic_state.State
+) -> dict[str, objects.Application]:
     """Return each application's part of the target, with the settings that the transaction has chosen."""
     own, parts = target_of(after), {one.name: one for one in target_of(ctx.root.state).applications}
     if ctx.track != _JOINT:
@@ -173,7 +184,7 @@ def _parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, obj
         own.restart_policy or objects.RestartPolicy(""),
     )
     added = [server for server in settings.exempt if server not in earlier.exempt]
-    is_new = moves_documents(ctx, after)
+    is_new = changes_active_or_prepared(ctx, after)
     for name in ctx.applications if added or is_new else ():
         part = parts.get(name, objects.Application(name))
         restart_policy = part.restart_policy or objects.RestartPolicy("", pending=())
@@ -186,7 +197,7 @@ def _parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, obj
 
 
 def _needed_applications(
-    document: model.Document, found: Mapping[str, _Latest], changes: Iterable[pending.OwedChange]
+    document: model.Document, found: Mapping[str, _Latest], changes: Iterable[pending.PendingChange]
 ) -> list[str]:
     """Return the applications that the target must list. A removed application stays until no server owes it anything."""
     names = {*applications.of_document(document), *(one.change.application for one in changes if one.servers)}
@@ -249,11 +260,13 @@ def with_prepared(
     """Return the state of the whole system with a new prepared revision, and with the records that continue with it."""
     target, changes, record = target_of(state), pending.changes_of(ctx, state), prepared.record
     for one in staged.values():
-        changes = tuple(renumbering.of_changes(changes, one.earlier_revisions[-1], record.revision))
+        changes = tuple(
+            renumbering.renumber_pending_changes(changes, one.earlier_revisions[-1], record.revision)
+        )
 
     def selection(name: str, early: objects.EarlyServers | None) -> objects.EarlyServers | None:
         own = staged.get(name) or staged.get(_JOINT)
-        return early if own is None else renumbering.of_stage(early, own)
+        return early if own is None else renumbering.stable_canary_selection(early, own)
 
     target = _replace(
         target,
@@ -270,7 +283,7 @@ def with_prepared(
     found = {
         name: one.with_record(staged[name]) if name in staged else one for name, one in state.tracks.items()
     }
-    return with_tracks(with_target(_replace(state, prepared=prepared), target), found)
+    return with_track_records(with_target(_replace(state, prepared=prepared), target), found)
 
 
 # --- the first revision with applications -----------------------------------------------------------------------------
@@ -285,16 +298,16 @@ def _changed_applications(difference: diff.Difference, *documents: model.Documen
     )
 
 
-async def _attribute_changes(
-    ctx: context.RequestContext, after: mic_state.State, changes: Iterable[pending.OwedChange]
-) -> list[pending.OwedChange]:
+async def _assign_changes_to_applications(
+    ctx: context.RequestContext, after: mic_state.State, changes: Iterable[pending.PendingChange]
+) -> list[pending.PendingChange]:
     """Give each pending change to the applications that differ between the revisions of its servers and the newest one.
     If that is unknown, the change applies to all applications.
     """
     view, names, result = (
         ctx.convergence,
         applications.of_document(after.document),
-        list[pending.OwedChange](),
+        list[pending.PendingChange](),
     )
     runs = {entry.name: pending.running_revision(ctx, server) for server, entry in view.targets.items()}
     newest = after.document if after.prepared is None else await ctx.decode_document(after.prepared.body)
@@ -313,7 +326,9 @@ async def _attribute_changes(
                     after, diff.difference, document, newest, ctx.catalogue
                 )
                 differing[revision] = _changed_applications(difference, document, after.document)
-        result += _for_each((owed,), sorted({name for one in revisions for name in differing[one]}) or names)
+        result += _changes_per_application(
+            (owed,), sorted({name for one in revisions for name in differing[one]}) or names
+        )
     return sorted(result, key=lambda owed: owed.change.application)
 
 

@@ -168,7 +168,7 @@ async def test_a_group_that_returns_without_its_last_active_instance_gets_a_warn
 ):
     for roles in ({"db1": ("n1", INSTANCE), "db2": ("n2", INSTANCE)}, {}):
         await operator.apply(roles=roles)
-    holder = commands.put(keys.LAST_ACTIVE + b"group:db", records.encode(records.Holder("n1", "db1")))
+    holder = commands.put(keys.LAST_ACTIVE + b"group:db", records.encode(records.ActiveInstance("n1", "db1")))
     await operator.system.world.store.commit(commands.Txn((), (holder,), ()))
     answer = await operator.apply(roles={name: (server, INSTANCE)})
     assert ("db1 on n1" in str(answer["warnings"])) == warns

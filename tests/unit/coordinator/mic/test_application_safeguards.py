@@ -126,5 +126,5 @@ async def test_a_waiting_release_follows_an_edit_of_its_applications_window(comm
     teams = await teams_with(common, settings(shop=before))
     await teams.change(source("2", "1", common, settings(shop=before)))
     await teams.change(source("2", "1", common, settings(shop=after)))
-    waiting = pending.restarts_by_server(tracks.view(teams.ctx, "shop")).values()
+    waiting = pending.restarts_by_server(tracks.context_for_track(teams.ctx, "shop")).values()
     assert ([one.conditions.period for one in waiting], teams.versions("shop")) == ([expected] * 2, "1 1")

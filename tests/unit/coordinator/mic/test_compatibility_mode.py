@@ -247,7 +247,7 @@ async def after_release(world, served, signer, last, **history):
     seen = [{mic_world.FIRST: [msgspec.structs.astuple(ack)[: FIELDS[last][1]], 0.0]}]
     writes = [
         commands.put(keys.TARGET, raw),
-        commands.put(keys.seen("central"), msgspec.msgpack.encode(seen)),
+        commands.put(keys.last_seen_key("central"), msgspec.msgpack.encode(seen)),
     ]
     for entry in served.ctx.state.rollouts.values():
         older = msgspec.structs.replace(entry, **{"was_scheduled": None, "implies_keep": None, **history})

@@ -6,7 +6,7 @@ from coordinator.config import model
 from coordinator.mic.rollout.rules import cohorts, joint_settings
 
 MEMBERS = [
-    cohorts.Member(
+    cohorts.AffectedServer(
         f"id-{site}{server}", f"{site}{server}", site, True, labels={"ring": "pilot"} if site == "a" else {}
     )
     for site in "abcde"

@@ -38,7 +38,7 @@ class System(branches.Chain):
         self.artifact_cache = artifact_cache.ArtifactCache(
             store.Store(folder / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process
         )
-        await catalogue.attach(self.ctx, self.artifact_cache)
+        await catalogue.load_records(self.ctx, self.artifact_cache)
 
     def packed(self, text):
         folder = self.folder / text
@@ -83,7 +83,7 @@ async def test_a_name_never_means_other_content_even_after_its_removal_and_a_fai
     assert (await system.put("shop/1", "other"))[0] == "conflict"
     assert await system.remove("shop/1") == ""
     await system.fail_over()
-    await catalogue.attach(system.ctx, system.artifact_cache)
+    await catalogue.load_records(system.ctx, system.artifact_cache)
     assert await system.names() == ["shop/2"]
     assert (await system.put("shop/1", "other"))[0] == "conflict"
     assert (await system.put("shop/1", "1"))[0] == ""
@@ -245,7 +245,9 @@ async def test_a_backup_and_a_download_leave_no_pack_behind(system):
         return await anyio.Path(path).write_bytes(b"store")
 
     folder = system.folder / "backups"
-    await export.attach(system.ctx, export.Source(disk.DirectoryDisk(system.folder), folder, snapshot))
+    await export.enable_backups(
+        system.ctx, export.Source(disk.DirectoryDisk(system.folder), folder, snapshot)
+    )
     begun = (await system.ask(Verb.BACKUP_BEGIN, backups.Begin()))[1]
     first, second = (one["digest"] for one in begun["artifacts"])
     system.artifact_cache.store.mark_damaged(first)

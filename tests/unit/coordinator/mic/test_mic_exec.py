@@ -110,7 +110,7 @@ async def test_added_rights_are_neither_inherited_nor_extended_by_a_token_that_l
 
 async def test_servers_with_the_same_result_share_audit_entries():
     async with running() as (_world, mic, _tree):
-        results, first = audit_entries.Results(ID), mic.ctx.state.audit_next
+        results, first = audit_entries.PendingAuditResults(ID), mic.ctx.state.audit_next
         servers, caller = (
             [f"b{number:03}-a" for number in range(200)],
             context.Caller("ada", "", "exec.start", ""),

@@ -132,7 +132,7 @@ async def test_a_target_that_moved_under_the_plan_is_a_conflict_and_nothing_is_d
     served, _ = await world.open()
 
     def sneak(txn: commands.Txn) -> None:
-        if any(op.key == keys.record(2) for op in txn.success):
+        if any(op.key == keys.revision_record_key(2) for op in txn.success):
             world.store.before = lambda _txn: None
             raw = served.ctx.state.content.target
             assert raw is not None
@@ -141,7 +141,7 @@ async def test_a_target_that_moved_under_the_plan_is_a_conflict_and_nothing_is_d
     world.store.before = sneak
     code, answer = await world.apply(served, builders.document())
     assert (code, answer["code"]) == ("conflict", "conflict")
-    assert await world.store.get(keys.record(2)) is None
+    assert await world.store.get(keys.revision_record_key(2)) is None
 
 
 @world_of
@@ -375,10 +375,10 @@ async def test_old_revisions_go_but_not_the_one_that_a_server_still_holds(world:
         number: objects.Record(1, number, "", past.content.digest, 1, "", "", 0.0) for number in range(1, 111)
     }
     full = msgspec.structs.replace(past, records=many)
-    operations, after = state.prune(full, frozenset({3}))
+    operations, after = state.prune_old_revisions(full, frozenset({3}))
     assert sorted(after.records) == [3, *range(11, 111)]
-    assert commands.delete(keys.record(4)) in operations
-    assert commands.delete(keys.record(3)) not in operations
+    assert commands.delete(keys.revision_record_key(4)) in operations
+    assert commands.delete(keys.revision_record_key(3)) not in operations
 
 
 @world_of
@@ -484,7 +484,7 @@ def test_a_seed_survives_its_file_and_a_foreign_one_is_refused() -> None:
     with pytest.raises(errors.DamagedError):
         bootstrap.decode(b"nonsense")
     with pytest.raises(errors.SignatureError):
-        bootstrap.content(world.seed, names.ClusterId("other"))
+        bootstrap.verify_seed(world.seed, names.ClusterId("other"))
 
 
 @world_of

@@ -65,7 +65,7 @@ def test_missing_and_misplaced_keys_are_reported() -> None:
     )
     target = next(item for item in held if item.key == keys.TARGET)
     swapped = [
-        port.KeyValue(item.key, target.value, 1, 1, 1) if item.key == keys.record(1) else item
+        port.KeyValue(item.key, target.value, 1, 1, 1) if item.key == keys.revision_record_key(1) else item
         for item in held
     ]
     assert any(

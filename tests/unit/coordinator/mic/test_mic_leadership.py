@@ -68,13 +68,13 @@ async def put(held: leadership.Leadership) -> int:
 @world_of
 async def test_no_other_server_acquires_the_leadership_while_it_is_held(world: World) -> None:
     first = await world.take(world.three)
-    assert await leadership.holder(world.three, THERE) == HERE
-    with pytest.raises(leadership.HeldError):
+    assert await leadership.other_leader_id(world.three, THERE) == HERE
+    with pytest.raises(leadership.LeadershipHeldError):
         await world.take(world.three, THERE)
     world.clock.now += limits.LEASE_TTL_S - 0.1
     await first.renew()
     world.clock.now += limits.LEASE_TTL_S - 0.1
-    assert await leadership.holder(world.three, THERE) == HERE
+    assert await leadership.other_leader_id(world.three, THERE) == HERE
 
 
 @world_of
@@ -98,7 +98,7 @@ async def test_whoever_cannot_renew_stops_before_another_could_have_the_lease(wo
     first = await world.take(world.three)
     world.clock.now += limits.LEASE_TTL_S * 2 / 3
     assert first.left_s == 0
-    assert await leadership.holder(world.three, THERE) == HERE  # nobody else yet
+    assert await leadership.other_leader_id(world.three, THERE) == HERE  # nobody else yet
     with pytest.raises(leadership.DeposedError):
         await put(first)
     assert await world.three.get(KEY) is None
@@ -116,7 +116,7 @@ async def test_the_same_server_reacquires_its_leadership_immediately(world: Worl
 async def test_a_released_leadership_is_available_immediately(world: World) -> None:
     first = await world.take(world.three)
     await first.release()
-    assert await leadership.holder(world.three, THERE) is None
+    assert await leadership.other_leader_id(world.three, THERE) is None
     with pytest.raises(leadership.DeposedError):
         await put(first)
 
@@ -128,7 +128,7 @@ async def test_with_one_member_being_late_costs_nothing(world: World) -> None:
     await put(held)
     assert await world.alone.get(keys.LEASE) is None
     await held.renew()
-    assert await leadership.holder(world.alone, THERE) == HERE
+    assert await leadership.other_leader_id(world.alone, THERE) == HERE
     await put(held)
 
 
@@ -312,7 +312,7 @@ def test_a_standby_says_bye_to_whoever_speaks() -> None:
 async def test_the_active_server_is_called_by_its_name_where_the_store_has_one(world: World) -> None:
     mics = mic_world.World()
     await mics.open()
-    assert await leadership.name_of(mics.store, mic_world.FIRST) == "c1"
-    assert await leadership.name_of(mics.store, THERE) == THERE
+    assert await leadership.server_display_name(mics.store, mic_world.FIRST) == "c1"
+    assert await leadership.server_display_name(mics.store, THERE) == THERE
     await mics.store.commit(commands.Txn((), (commands.put(keys.admission(THERE), b"damaged"),)))
-    assert await leadership.name_of(mics.store, THERE) == THERE
+    assert await leadership.server_display_name(mics.store, THERE) == THERE

@@ -112,7 +112,7 @@ def test_a_read_only_disk_is_a_fault_if_it_should_be_writable(
 
 
 def test_a_disk_that_was_writable_stays_a_fault_until_it_is_writable_again():
-    table, states = machine_table.Table(), []
+    table, states = machine_table.MachineFactsTable(), []
     for reported in ("mounted_read_only", "ok", "mounted_read_only", "mounted_read_only", "ok"):
         table.record_response(
             "n1", machine_facts.Facts(0.0, disks=(machine_facts.Disk("/srv", 9, 9, 9, reported),)), 0, 0

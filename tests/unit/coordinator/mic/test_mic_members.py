@@ -48,25 +48,25 @@ async def test_a_server_that_is_away_drops_its_copy_when_it_is_back() -> None:
     await prepare.prepare(one.ctx, {N1: "10.2.0.11"})
     assert one.ordered_servers() == ["n1"]
     one.tree.leave(one.servers["n1"])
-    await prepare.cancel(one.ctx)
-    assert await prepare.record(one.ctx) is not None, "n1 may still have the store"
+    await prepare.cancel_move(one.ctx)
+    assert await prepare.move_in_progress(one.ctx) is not None, "n1 may still have the store"
     one.tree.connect(one.servers["n1"])
     one.tree.ack(one.servers["n1"])
     one.tree.sent.clear()
-    await prepare.cancel(one.ctx)
+    await prepare.cancel_move(one.ctx)
     assert one.ordered_servers() == ["n1"]
-    assert await prepare.record(one.ctx) is None
+    assert await prepare.move_in_progress(one.ctx) is None
 
 
 async def test_who_has_copied_for_another_goal_drops_that_in_the_end() -> None:
     one = await cluster()
     await prepare.prepare(one.ctx, {N1: "10.2.0.11"})
     await prepare.prepare(one.ctx, {N2: "10.2.0.12"})
-    move = await prepare.record(one.ctx)
+    move = await prepare.move_in_progress(one.ctx)
     assert move is not None
     assert one.servers["n1"] in move.former
-    assert await finish.finish(one.ctx) == (), "it is not decided"
+    assert await finish.advance_cleanup(one.ctx) == (), "it is not decided"
     one.ordered_servers()
-    await prepare.cancel(one.ctx)
+    await prepare.cancel_move(one.ctx)
     assert sorted(one.ordered_servers()) == ["n1", "n2"]
-    assert await prepare.record(one.ctx) is None
+    assert await prepare.move_in_progress(one.ctx) is None

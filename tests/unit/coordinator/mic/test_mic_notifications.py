@@ -194,13 +194,13 @@ async def test_removing_a_receiver_resolves_its_alerts_and_then_frees_its_secret
     crash(chain, "b1")
     await watch(chain, 20)
     await replace_receivers(chain)
-    assert await alert_destinations.load_secret_users(chain.ctx.store) == {"hook": "ops"}
+    assert await alert_destinations.load_receivers_by_secret(chain.ctx.store) == {"hook": "ops"}
     if fails_over:
         await fail_over(chain)
     await watch(chain, 60)
     assert hook.summary() == [("firing", "role/b1/shopb1"), ("resolved", "role/b1/shopb1")]
     assert hook.bodies[1]["commonAnnotations"]["description"] == outbox.REMOVED
-    assert await alert_destinations.load_secret_users(chain.ctx.store) == {}
+    assert await alert_destinations.load_receivers_by_secret(chain.ctx.store) == {}
     assert (await chain.world.store.scan(notifying.PREFIX)).items == ()
 
 
@@ -312,7 +312,7 @@ def entry(site, noticed, severity="critical", cause="no server of the site is co
 
 def play(receiver, open_at, seconds, is_down=lambda _time: False):
     """Return the time and the content of each attempt. `open_at` returns the entries that are open at a time."""
-    box, attempts = outbox.Outbox("ops", receivers.Receiver("https://hooks.example", **receiver)), []
+    box, attempts = outbox.ReceiverOutbox("ops", receivers.Receiver("https://hooks.example", **receiver)), []
     for time in range(1, seconds, 2):
         box.update_notices({one.problem.id: one for one in open_at(time)}, time)
         if message := box.next_message(time, time):
@@ -365,7 +365,7 @@ def test_a_problem_that_ends_while_the_receiver_is_down_is_still_reported_and_th
 
 
 def test_a_message_is_given_up_after_a_day():
-    box = outbox.Outbox("ops", receivers.Receiver("https://hooks.example"))
+    box = outbox.ReceiverOutbox("ops", receivers.Receiver("https://hooks.example"))
     box.update_notices({"b1": entry("b1", 0)}, 100)
     assert box.next_message(110, 0)
     box.record_failure("down", 0)
@@ -388,7 +388,7 @@ def attempt(box, entries, time, result=lambda _message: outbox.DELIVERED):
     ],
 )
 def test_a_message_that_always_fails_delays_no_later_one_and_stays_a_problem(result, times):
-    box = outbox.Outbox("ops", receivers.Receiver("https://hooks.example", after="0s"))
+    box = outbox.ReceiverOutbox("ops", receivers.Receiver("https://hooks.example", after="0s"))
 
     def respond(message):
         return result if message.notices[0].problem.id == "b1" else outbox.DELIVERED
@@ -406,7 +406,9 @@ def test_a_message_that_always_fails_delays_no_later_one_and_stays_a_problem(res
 
 
 def test_a_receiver_that_asks_for_a_pause_gets_nothing_until_then():
-    box = outbox.Outbox("ops", receivers.Receiver("https://hooks.example", after="0s", heartbeat="10s"))
+    box = outbox.ReceiverOutbox(
+        "ops", receivers.Receiver("https://hooks.example", after="0s", heartbeat="10s")
+    )
     assert attempt(box, [], 0, lambda _message: outbox.Result("429", pause_s=100))
     attempts = [found[:2] for time in range(1, 105) if (found := attempt(box, [entry("b1", 0)], time))]
     assert (attempts, box.failure) == ([(100, "b1"), (101, "heartbeat")], "")

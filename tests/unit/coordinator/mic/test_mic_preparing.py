@@ -87,8 +87,8 @@ async def test_another_apply_overtakes_it_and_its_number_is_never_used() -> None
         assert applied["version"] == [1, 3]
         assert shown(at).prepared is None
         assert sorted(at.ctx.state.records) == [1, 3]
-        assert (await world.store.scan(keys.body(response["digest"]))).items == ()
-        assert await world.store.get(keys.record(2)) is None
+        assert (await world.store.scan(keys.document_body_prefix(response["digest"]))).items == ()
+        assert await world.store.get(keys.revision_record_key(2)) is None
 
 
 async def test_withdrawn_it_is_gone_and_its_number_is_never_used() -> None:
@@ -103,7 +103,7 @@ async def test_withdrawn_it_is_gone_and_its_number_is_never_used() -> None:
         assert code == "not_found", "somebody else was still asked whether to activate it"
         again = await good(world, at, V.PREPARE, wanted("one"))
         assert (again["version"], again["digest"]) == ([1, 3], response["digest"])
-        assert (await world.store.scan(keys.body(response["digest"]))).items != ()
+        assert (await world.store.scan(keys.document_body_prefix(response["digest"]))).items != ()
         assert sorted(at.ctx.state.records) == [1, 3]
         applied = await good(world, at, V.APPLY, wanted("one"))
         assert applied["version"] == [1, 3]
@@ -322,6 +322,6 @@ async def test_store_check_inspects_prepared_and_withdrawn_revisions() -> None:
         after = (await world.store.scan(b"")).items
     assert consistency_check.inspect(held, mic_world.CLUSTER).findings == ()
     assert consistency_check.inspect(after, mic_world.CLUSTER).findings == ()
-    without = [item for item in held if item.key != keys.record(2)]
+    without = [item for item in held if item.key != keys.revision_record_key(2)]
     (found,) = consistency_check.inspect(without, mic_world.CLUSTER).findings
     assert "prepared revision 2, but no record" in found

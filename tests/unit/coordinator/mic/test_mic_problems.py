@@ -42,7 +42,9 @@ async def listed(chain, **request):
 def measure(chain, server, **facts):
     wall = chain.world.clock.wall()
     measured = machine_facts.Facts(**{"now": wall} | facts)
-    chain.ctx.component(machine_table.Table).record_response(chain.agents[server].id, measured, wall, wall)
+    chain.ctx.component(machine_table.MachineFactsTable).record_response(
+        chain.agents[server].id, measured, wall, wall
+    )
 
 
 def report(chain, server, **changes):
@@ -219,7 +221,7 @@ async def test_a_failed_job_and_a_group_without_protection_are_problems():
 
     chain = await quiet_chain(change=add_job)
     run = job_messages.Run("1", "schedule", 0.0, "failed", detail="exited with status 3")
-    chain.ctx.component(job_table.Table).reports["a1"] = {"export": job_messages.Status((run,))}
+    chain.ctx.component(job_table.JobReportTable).reports["a1"] = {"export": job_messages.Status((run,))}
     groups = chain.ctx.component(failover.FailoverState).groups
     groups["db"] = group_states.Group("db", group_states.UNPROTECTED, "db2 is not synced", "a")
     assert await listed(chain) == {"job/a1/export": "warning", "group/db": "warning"}

@@ -116,10 +116,10 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
     world, served, tree = await placed()
     wanted = programs.ReadLog(role="web1", follow=True, wait_s=60.0)
     for waiting, granted in ((0, logs.WAIT_S), (logs.WAITING, 0.0)):
-        served.ctx.component(logs.Followers).waiting = waiting
+        served.ctx.component(logs.LogWaiterCount).waiting = waiting
         await world.ask(served, Verb.LOG, wanted)
         assert msgspec.json.decode(last_ask(tree, operations.LOG.name).data)["wait_s"] == granted
-        assert served.ctx.component(logs.Followers).waiting == waiting
+        assert served.ctx.component(logs.LogWaiterCount).waiting == waiting
 
 
 @pytest.mark.parametrize(

@@ -40,7 +40,7 @@ TARGETS = {N1: server_facts.TargetServer(names.ServerName("n1"), names.SiteName(
     ids=["left a second ago", "linked", "away for longer", "mic has just taken office", "never heard of"],
 )
 def test_which_servers_count_as_reconnecting(facts: Any, settled: bool, is_returning: bool) -> None:
-    assert bool(returning.expected_servers(TARGETS, facts, NOW, settled=settled)) is is_returning
+    assert bool(returning.expected_to_reconnect(TARGETS, facts, NOW, settled=settled)) is is_returning
 
 
 def move_all_parents(plain: Any) -> None:

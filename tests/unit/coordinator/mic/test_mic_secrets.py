@@ -313,7 +313,7 @@ async def test_a_key_rotation_encrypts_every_value_again_and_old_snapshots_stay_
         snapshot = await chunks.read(ctx.store, prefix)
         publics = {mic_world.FIRST: certificates.public_pem(certificates.new_key())}
         caller = context.Caller("root", "local", "server.rotate-keys", "")
-        await rotate_keys.rotate_keys(ctx, publics, caller)
+        await rotate_keys.rotate_signing_key(ctx, publics, caller)
         await rotate_keys.rotate_ca(ctx, publics, caller)
         await upkeep.reencrypt(ctx)
         with pytest.raises(errors.DamagedError):

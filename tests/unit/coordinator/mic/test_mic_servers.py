@@ -124,7 +124,7 @@ def test_a_rollout_is_waited_for_and_its_end_is_committed_once() -> None:
             assert (view["state"], view["ready"]) == ("converged", 1)
             assert view["converged_after_ms"] is not None
             await mic_world.until(lambda: served.ctx.state.rollouts[rollout].state == "converged")
-            assert (await world.store.get(keys.seen("central"))) is not None
+            assert (await world.store.get(keys.last_seen_key("central"))) is not None
 
     anyio.run(main)
 
@@ -155,7 +155,7 @@ def test_where_the_store_has_no_room_what_was_seen_is_tried_again_now_and_then()
         tries: list[commands.Txn] = []
 
         def full(txn: commands.Txn) -> None:
-            if any(operation.key == keys.seen("central") for operation in txn.success):
+            if any(operation.key == keys.last_seen_key("central") for operation in txn.success):
                 tries.append(txn)
                 raise errors.NoSpaceError("full")
 
@@ -163,12 +163,12 @@ def test_where_the_store_has_no_room_what_was_seen_is_tried_again_now_and_then()
             world.store.before = full
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-            await mic_world.until(lambda: request_rollout.has_unrecorded_end(served.ctx) and tries)
+            await mic_world.until(lambda: request_rollout.is_finish_unrecorded(served.ctx) and tries)
             for _ in range(1000):
                 await anyio.lowlevel.checkpoint()
             assert len(tries) <= 2
             world.store.before = lambda _txn: None
-            await mic_world.until(lambda: not request_rollout.has_unrecorded_end(served.ctx))
+            await mic_world.until(lambda: not request_rollout.is_finish_unrecorded(served.ctx))
 
     anyio.run(main)
 
@@ -270,7 +270,7 @@ def test_a_site_of_thousands_that_fail_is_remembered_as_far_as_there_is_room() -
         at.master.convergence.index += 1
         world.clock.now += 60.0
         assert not await watcher.commit()  # only times differ, also of those that had no room
-        item = await world.store.get(keys.seen("central"))
+        item = await world.store.get(keys.last_seen_key("central"))
         assert item is not None
         stored = records.SITE_SEEN.decode(item.value)
         assert 0.95 * last_seen.SITE_BYTES < len(item.value) <= last_seen.SITE_BYTES
@@ -302,7 +302,7 @@ def test_a_server_lost_during_apply_is_lost_to_the_next_mic_too() -> None:
         _, later = await world.ask(served, Verb.ROLLOUT, request)
         assert (later["state"], later["blocking"][0]["sync"]) == ("failed", "lost")
 
-    nobody = records.SiteSeen({})
+    nobody = records.LastKnownSiteState({})
     anyio.run(main)
 
 

@@ -19,7 +19,7 @@ from tests.support import mic_world
 pytestmark = pytest.mark.anyio
 
 NEXT = (membership.MemberId("t1", names.ServerId("s1"), "10.1.0.12").member,)
-DECIDED = port.KeyValue(keys.MOVE, msgspec.msgpack.encode(moves.Move(NEXT, (), decided=True)), 1, 1, 1)
+DECIDED = port.KeyValue(keys.MOVE, msgspec.msgpack.encode(moves.StoreMove(NEXT, (), decided=True)), 1, 1, 1)
 
 
 class EndedElsewhere:

@@ -127,7 +127,8 @@ async def test_the_state_of_a_group_is_in_the_status_the_roles_and_the_metrics()
         "unprotected": 1
     }
     assert (
-        lists._with_group(ctx, views.RoleRow("redis2", "process", "", "n2", "north", "ready")).group == group
+        lists._with_standby_group(ctx, views.RoleRow("redis2", "process", "", "n2", "north", "ready")).group
+        == group
     )
     states = next(metrics._of_groups(ctx)).samples
     assert [(one.labels["group"], one.labels["state"]) for one in states if one.value] == [
@@ -138,7 +139,7 @@ async def test_the_state_of_a_group_is_in_the_status_the_roles_and_the_metrics()
 
 async def test_only_a_lasting_change_of_state_is_an_event_even_after_a_change_of_leader() -> None:
     world, mic = await served()
-    log, events = await past_events.log(mic.ctx), group_events.GroupEvents(mic.ctx)
+    log, events = await past_events.load_event_log(mic.ctx), group_events.GroupEvents(mic.ctx)
     for state, seconds in (
         ("protected", 11),
         ("no_active", 3),

@@ -182,7 +182,7 @@ async def test_old_keys_are_trusted_until_every_server_has_confirmed_the_new_one
         for one in (mic_world.FIRST, server):
             tree.connect(one)
         await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
-        await rotate_keys.rotate_keys(at, PUBLICS, CALLER)
+        await rotate_keys.rotate_signing_key(at, PUBLICS, CALLER)
         body = at.state.content.trust.content
         assert body.roots == (first.ca_pem, at.deps.authority.ca_pem)
         assert [key.id for key in body.keys] == [first.signer().key_id, at.signer.key_id]
@@ -209,7 +209,7 @@ async def test_whoever_is_expelled_is_not_waited_for() -> None:
     async with world.running() as (served, tree):
         server = await enrolled(world, served)
         tree.connect(mic_world.FIRST)
-        await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
+        await rotate_keys.rotate_signing_key(served.ctx, PUBLICS, CALLER)
         await revoke.revoke(served.ctx, CALLER, server)
         says(served, tree, mic_world.FIRST, 1)
         assert await rotate_keys.retire(served.ctx)
@@ -221,9 +221,9 @@ async def test_the_next_mic_opens_what_was_sealed_to_it_and_goes_on() -> None:
     async with world.running() as (served, _tree):
         await enrolled(world, served)
         await rotate_keys.rotate_ca(served.ctx, PUBLICS, CALLER)
-        await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
+        await rotate_keys.rotate_signing_key(served.ctx, PUBLICS, CALLER)
         newest = served.ctx.deps.authority
-    item = await world.store.get(keys.sealed(mic_world.FIRST))
+    item = await world.store.get(keys.encrypted_ca_keys_key(mic_world.FIRST))
     assert item is not None
     assert newest.signing_private not in item.value
     opened = authority.Authority.decode(sealing.decrypt(OWN, item.value, mic_world.FIRST))
@@ -237,7 +237,7 @@ async def test_a_mic_without_the_newest_signing_key_is_not_believed_and_says_so(
     world = mic_world.World()
     async with world.running() as (served, tree):
         tree.connect(mic_world.FIRST)
-        await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
+        await rotate_keys.rotate_signing_key(served.ctx, PUBLICS, CALLER)
         says(served, tree, mic_world.FIRST, 1)
         assert await rotate_keys.retire(served.ctx)
     with pytest.raises(errors.IdentityError, match="does not trust this server's signing key"):
@@ -278,7 +278,7 @@ async def test_a_rotation_that_was_cut_short_is_completed(monkeypatch: pytest.Mo
         with monkeypatch.context() as patched:
             patched.setattr(rotate_keys, "sign_with_current_key", cut)
             with pytest.raises(errors.NoQuorumError):
-                await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
+                await rotate_keys.rotate_signing_key(served.ctx, PUBLICS, CALLER)
         target = served.ctx.state.content.target
         assert target is not None
         assert signing.decode_envelope(target.raw).key != served.ctx.signer.key_id
@@ -371,7 +371,7 @@ async def test_what_a_server_says_of_its_trust_stands_in_status_whatever_it_runs
 async def test_no_more_keys_count_side_by_side_than_a_handshake_can_carry() -> None:
     world = mic_world.World()
     async with world.running() as (served, _tree):
-        for rotate in (rotate_keys.rotate_ca, rotate_keys.rotate_keys):
+        for rotate in (rotate_keys.rotate_ca, rotate_keys.rotate_signing_key):
             for _ in range(rotate_keys.AT_A_TIME - 1):
                 await rotate(served.ctx, PUBLICS, CALLER)
             with pytest.raises(errors.RefusedError, match="too many"):

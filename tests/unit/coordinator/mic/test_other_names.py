@@ -30,7 +30,7 @@ ADDRESS = expansion.control_address(DOCUMENT.servers[names.ServerName("n1")])
     ],
 )
 def test_a_name_of_another_kind_of_object_gets_a_hint_with_its_command(word: str, hint: str) -> None:
-    assert other_names.hint(DOCUMENT, word, None) == hint
+    assert other_names.lookup_command_hint(DOCUMENT, word, None) == hint
 
 
 def test_people_of_other_domains_hear_of_their_sites_alone() -> None:
@@ -43,6 +43,6 @@ def test_people_of_other_domains_hear_of_their_sites_alone() -> None:
         ADDRESS,
         f"web1@{ADDRESS}",
     ]
-    reported = {word for word in every if other_names.hint(DOCUMENT, word, central)}
+    reported = {word for word in every if other_names.lookup_command_hint(DOCUMENT, word, central)}
     assert reported
     assert not reported & {"n1", "north", "NORTH", "web1", ADDRESS, f"web1@{ADDRESS}"}

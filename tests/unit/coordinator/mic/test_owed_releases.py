@@ -54,10 +54,10 @@ def test_a_release_ends_when_no_server_can_start_it_or_cause_its_revert(record, 
 @pytest.mark.parametrize("state", [State.PAUSED, State.STOPPED])
 def test_a_full_list_drops_its_oldest_running_release_and_keeps_a_halted_one(state):
     full = (release(0, state=state), *map(release, range(1, owed_releases.KEPT)))
-    assert owed_releases.with_release(full, release(99)) == (full[0], *full[2:], release(99))
-    assert owed_releases.with_release(full[:-1], release(99)) == (*full[:-1], release(99))
+    assert owed_releases.append_release(full, release(99)) == (full[0], *full[2:], release(99))
+    assert owed_releases.append_release(full[:-1], release(99)) == (*full[:-1], release(99))
 
 
 def test_the_list_grows_beyond_its_limit_if_every_release_is_halted():
     full = tuple(release(number, state=State.PAUSED) for number in range(owed_releases.KEPT))
-    assert owed_releases.with_release(full, release(99)) == (*full, release(99))
+    assert owed_releases.append_release(full, release(99)) == (*full, release(99))

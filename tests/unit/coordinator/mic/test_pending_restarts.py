@@ -171,7 +171,9 @@ async def test_a_replica_that_goes_offline_after_the_plan_is_waited_for(chain):
     await chain.change(document("v2"), 10, window=NIGHT)
     chain.agents["a2"].is_switched_off = True
     await chain.run(2 * limits.SILENT_S)
-    assert "waits for shopa2 on a2 (offline)" in restart_queue.replica_note(chain.ctx, chain.agents["a1"].id)
+    assert "waits for shopa2 on a2 (offline)" in restart_queue.describe_replica_wait(
+        chain.ctx, chain.agents["a1"].id
+    )
     await chain.at_utc(21)
     assert (chain.versions()[:11], chain.waiting) == ("v1 v1 v2 v2", "keep")
     assert (await chain.steer("skip", server="a1"))[0] == ""
@@ -220,9 +222,9 @@ async def test_a_site_restarts_in_its_own_window(chain):
         ("15:00 Europe/Berlin", "b"),
         ("22:00 Europe/Berlin", "a"),
     ]
-    assert restart_status.only_windows_remain(chain.ctx)
+    assert restart_status.all_wait_for_windows(chain.ctx)
     await chain.at_utc(13, 10)
-    assert not restart_status.only_windows_remain(chain.ctx)
+    assert not restart_status.all_wait_for_windows(chain.ctx)
     await chain.run(90, tick_s=5.0)
     await chain.at_utc(14)
     assert chain.versions() == "v1 v1 v2 v2 v2 v2"
@@ -241,11 +243,11 @@ async def test_the_list_does_not_grow_while_a_branch_stays_offline(chain):
 def test_the_list_stays_small_with_a_thousand_sites():
     sites = [[f"b{site:04}-{number}" for number in range(10)] for site in range(1000)]
     ordered, nightly = [server for site in sites for server in site], objects.Conditions(NIGHT, 1)
-    release = pending.OwedChange(
+    release = pending.PendingChange(
         objects.Pending(1, nightly), frozenset(random.Random(0).sample(ordered, 5000))
     )
     rotations = [
-        pending.OwedChange(objects.Pending(2 + n, nightly), frozenset(site[:2]))
+        pending.PendingChange(objects.Pending(2 + n, nightly), frozenset(site[:2]))
         for n, site in enumerate(sites)
     ]
     changes = pending.compact_changes([release, *rotations])

@@ -138,4 +138,4 @@ async def test_a_token_that_cannot_be_is_not_made(wrong: dict[str, Any], code: s
 
 def test_a_lifetime_above_the_limit_is_reported_in_days():
     with pytest.raises(errors.UsageError, match="lifetime: 90 d"):
-        people_tokens.ttl(90 * 86400.0, 30 * 86400.0)
+        people_tokens.validate_ttl(90 * 86400.0, 30 * 86400.0)

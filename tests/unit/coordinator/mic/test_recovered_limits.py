@@ -35,7 +35,7 @@ async def test_freezes_and_thaws_since_the_backup_are_recovered(chain):
     await chain.ask(Verb.THAW, holds.Thaw(site="a"))
     await freeze(chain, "d")
     await freeze(chain, "")
-    recovered = recovered_limits.all_holds(
+    recovered = recovered_limits.recovered_holds(
         chain.target, backup, chain.world.clock.wall(), is_backup_older=True
     )
     assert {one.subject: one.until for one in recovered} == {
@@ -48,7 +48,7 @@ async def test_a_target_of_release_0_4_0_adds_its_freezes_to_those_of_the_backup
     window = objects.RestartPolicy("", frozen=(objects.Freeze(50.0, ("b",)), objects.Freeze(5.0, ("d",))))
     backup = [records.Hold("freeze", "", "a", 99.0, 0.0, "ann")]
     target = msgspec.structs.replace(chain.target, window=window)
-    recovered = recovered_limits.all_holds(target, backup, 10.0, is_backup_older=True)
+    recovered = recovered_limits.recovered_holds(target, backup, 10.0, is_backup_older=True)
     assert [(one.site, one.until) for one in recovered] == [("a", 99.0), ("b", 50.0)]
 
 
@@ -68,7 +68,7 @@ async def paused_without_record(chain):
     await chain.run(4)
     txn = transaction.Transaction(chain.ctx, None)
     txn.save(rollout_record.with_state(chain.record, rollout_record.State.DONE))
-    txn.set_restart_policy(recovered_limits.restart_policy_of(chain.target))
+    txn.set_restart_policy(recovered_limits.reissued_restart_policy(chain.target))
     await txn.commit()
 
 

@@ -23,4 +23,4 @@ from coordinator.propagation.protocol.messages import Level, Outcome
 def test_every_view_shows_the_same_state(level, outcome, reported, state, health):
     ack = messages.RoleAck(names.RoleName("shop"), level, outcome, health=reported)
     assert (role_states.from_ack(ack), role_states.from_ack(ack).health) == (state, health)
-    assert lists._state(None, ack)[0] == state
+    assert lists._role_state_and_reason(None, ack)[0] == state

@@ -21,7 +21,7 @@ NEW = names.Version(1, 43)
 
 def members(count, *, offline=0, sites=2):
     return [
-        cohorts.Member(
+        cohorts.AffectedServer(
             f"id-{n}", f"n{n}", f"s{n % sites}", n >= offline, labels={"ring": "pilot" if n < 2 else "main"}
         )
         for n in range(count)
@@ -30,7 +30,7 @@ def members(count, *, offline=0, sites=2):
 
 def divide(stages, servers, **policy):
     rollout_settings.check_stages(stages)
-    return cohorts.divide(cohorts.Layout(tuple(stages), **policy), servers, NEW)
+    return cohorts.assign_to_stages(cohorts.StageLayout(tuple(stages), **policy), servers, NEW)
 
 
 def sizes(stages, servers, **policy):
@@ -78,7 +78,9 @@ def test_active_instances_do_not_make_a_large_stage_too_long_for_a_target():
     canaries, half, _rest = divide(["10%", "50%", "rest"], servers)
     assert not {member.id for member in servers if member.active} & set(canaries.servers)
     sites = {member.id: member.site for member in servers}
-    assert cohorts.fits(cohorts.encode_early_servers(NEW, {*canaries.servers, *half.servers}, sites))
+    assert cohorts.fits_in_target(
+        cohorts.encode_early_servers(NEW, {*canaries.servers, *half.servers}, sites)
+    )
 
 
 @pytest.mark.parametrize(
@@ -135,7 +137,7 @@ class Fleet:
             rollout_record.Step(
                 NEW, "d", cohort.text, cohort.servers, (Precondition.KEEP,), policy.healthy_s, on_failure
             )
-            for cohort in cohorts.divide(policy, servers, NEW)
+            for cohort in cohorts.assign_to_stages(policy, servers, NEW)
         )
         self.record = rollout_record.Record("r", "ann", "", 0.0, names.Version(1, 42), policy, steps=steps)
         self.servers = {

@@ -194,5 +194,7 @@ def test_the_state_of_the_system_supplies_some_values(kind, section, situation, 
     ],
 )
 def test_a_safety_setting_that_cannot_apply_causes_a_warning(situation, options, names):
-    warnings = policy.warnings(Kind.APPLY, resolved(Kind.APPLY, WRITTEN, situation, **options), situation)
+    warnings = policy.unused_setting_warnings(
+        Kind.APPLY, resolved(Kind.APPLY, WRITTEN, situation, **options), situation
+    )
     assert [warning.split("`")[1] for warning in warnings] == names

@@ -32,7 +32,9 @@ class Killing:
 
     def point(self, txn: commands.Txn) -> None:
         named = [getattr(one, "key", b"") for one in txn.success]
-        if not any(one.startswith((b"/config/", keys.sealed(mic_world.FIRST))) for one in named):
+        if not any(
+            one.startswith((b"/config/", keys.encrypted_ca_keys_key(mic_world.FIRST))) for one in named
+        ):
             return
         self.points += 1
         if self.points == self.until:
@@ -44,7 +46,7 @@ async def rotated(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None
     at = served.ctx
     tree.connect(mic_world.FIRST)
     await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
-    await rotate_keys.rotate_keys(at, PUBLICS, CALLER)
+    await rotate_keys.rotate_signing_key(at, PUBLICS, CALLER)
     await ended(served, tree, epoch)
 
 
@@ -70,7 +72,7 @@ async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
 
 async def newest(world: mic_world.World) -> authority.Authority:
     """The state as a coordinator finds it when it becomes the leader."""
-    item = await world.store.get(keys.sealed(mic_world.FIRST))
+    item = await world.store.get(keys.encrypted_ca_keys_key(mic_world.FIRST))
     if item is None:
         return world.authority
     found = authority.Authority.decode(sealing.decrypt(OWN, item.value, mic_world.FIRST))

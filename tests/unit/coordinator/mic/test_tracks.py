@@ -15,7 +15,7 @@ AT_NIGHT = {"rollout": NIGHT}
 
 async def test_a_view_shares_every_attribute_that_does_not_depend_on_the_track():
     root = (await two_teams.Teams().open(source())).ctx
-    view = tracks.view(root, "shop")
+    view = tracks.context_for_track(root, "shop")
     root.settled, root.moving, root.recovery = False, True, "the store is outdated"
     root.step_down(errors.NoCoordinatorError("the term has ended"))
     public = [name for name in vars(root) if not name.startswith("_")]
@@ -26,9 +26,9 @@ async def test_a_view_shares_every_attribute_that_does_not_depend_on_the_track()
 
 async def test_only_the_target_of_the_whole_system_is_signed_and_committed():
     root = (await two_teams.Teams().open(source())).ctx
-    view = tracks.view(root, "shop")
+    view = tracks.context_for_track(root, "shop")
     txn = transaction.Transaction(view, None)
-    txn.retarget()
+    txn.sign_new_target()
     for state in (view.state, txn.state):
         assert isinstance(state.content.target, tracks.ProjectedTarget)
         assert state.content.target.raw == b""
@@ -58,5 +58,6 @@ def holds_by_view(teams):
         (track, name)
         for name in two_teams.PROGRAMS
         for track in (tracks.JOINT, name)
-        if tracks.outside_hold(tracks.view(teams.ctx, track, (name,))) != objects.HeldServers()
+        if tracks.held_by_other_track(tracks.context_for_track(teams.ctx, track, (name,)))
+        != objects.HeldServers()
     }

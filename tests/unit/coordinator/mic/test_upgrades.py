@@ -43,7 +43,7 @@ class System(branches.Chain):
         self.artifact_cache = artifact_cache.ArtifactCache(
             store.Store(folder / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process
         )
-        await catalogue.attach(self.ctx, self.artifact_cache)
+        await catalogue.load_records(self.ctx, self.artifact_cache)
 
     def _ack(self, agent):
         return msgspec.structs.replace(
@@ -151,7 +151,7 @@ async def test_only_a_recorded_release_or_one_that_0_4_0_stored_is_offered(syste
         }
         put = commands.put(catalogue.PREFIX + name.encode(), msgspec.json.encode(stored | more))
         await system.ctx.store.commit(commands.Txn((), (put,)))
-    await catalogue.attach(system.ctx, system.artifact_cache)
+    await catalogue.load_records(system.ctx, system.artifact_cache)
     assert (await system.ask(Verb.UPGRADE_RELEASE, upgrades.Look()))[1]["version"] == "1.0"
     assert (await system.upgrade("3.0"))[0] == "not_found"
 
@@ -159,7 +159,7 @@ async def test_only_a_recorded_release_or_one_that_0_4_0_stored_is_offered(syste
 async def test_every_site_may_download_a_release_but_no_artifact_that_its_revisions_do_not_name(system):
     await system.upload("1.0")
     stored = catalogue.from_context(system.ctx).find(f"{release.FAMILY}/1.0")
-    assert await site_access.allows(system.ctx, "anywhere", stored.digest)
+    assert await site_access.may_download(system.ctx, "anywhere", stored.digest)
     active = system.ctx.state.document
     placed = next(
         one
@@ -172,8 +172,8 @@ async def test_every_site_may_download_a_release_but_no_artifact_that_its_revisi
     users = site_access.ArtifactConsumers(
         msgspec.structs.replace(active, roles={**active.roles, placed.name: role})
     )
-    assert [site for site in active.sites if users.include("b" * 64, active, site)] == [placed.site]
-    assert not await site_access.allows(system.ctx, placed.site, "b" * 64)
+    assert [site for site in active.sites if users.is_used_at_site("b" * 64, active, site)] == [placed.site]
+    assert not await site_access.may_download(system.ctx, placed.site, "b" * 64)
 
 
 @pytest.mark.parametrize("described", [{"store_level": 0}, {"protocol": 3}, {"platforms": ["x86_64-3.11"]}])
@@ -218,13 +218,13 @@ async def test_an_upgrade_that_meets_a_rollout_is_not_advised_to_be_urgent(syste
 
 def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
     members = [
-        cohorts.Member(
+        cohorts.AffectedServer(
             name, name, name[0], online=name not in {"s1", "c3"}, last=name[0] == "c" and name != "c4"
         )
         for name in ("c1", "c2", "c3", "c4", "n1", "s1")
     ]
-    policy = cohorts.Layout(stages=("site:n", "site:c", "rest"), by_site=True)
-    stages, requested = cohorts.divide_upgrade(policy, members, names.Version(1, 2), "c1")
+    policy = cohorts.StageLayout(stages=("site:n", "site:c", "rest"), by_site=True)
+    stages, requested = cohorts.assign_upgrade_stages(policy, members, names.Version(1, 2), "c1")
     assert ([stage.servers for stage in stages], requested) == (
         [("n1",), ("c4",), ("c2",), ("c1", "s1", "c3")],
         2,

@@ -132,7 +132,7 @@ async def test_a_backlog_waits_at_its_server_without_starving_another_and_resume
         assert 5 < last < 11
         assert not busy.receipt.outboxes[SALES].room.fits(1000)
         assert await other.deliver(other.signed([1, 2])) == 2
-        assert [one.id for one in of_sites.Survey(system.at.ctx).found if one.kind == "outbox"] == [
+        assert [one.id for one in of_sites.SiteObservation(system.at.ctx).found if one.kind == "outbox"] == [
             "outbox/n2"
         ]
         entries, *_others = backlogs.metrics(system.at.ctx)
@@ -245,7 +245,7 @@ async def test_an_entry_counts_from_its_arrival_until_it_is_taken(monkeypatch):
         later = ctx.clock.wall() + backlogs.PROBLEM_S + 1
         monkeypatch.setattr(ctx.clock, "wall", lambda: later)
         await server.deliver(server.signed([3]))
-        waiting = untaken.of_server(ctx, "n2")
+        waiting = untaken.untaken_backlog(ctx, "n2")
         assert (waiting.entries, waiting.size_bytes, waiting.age_s > backlogs.PROBLEM_S) == (3, 3000, True)
         assert [one.id for one in untaken.found_problems(ctx)] == ["outbox/untaken/sales/{server}/"]
         entries, *_others = untaken.metrics(ctx)
@@ -253,7 +253,7 @@ async def test_an_entry_counts_from_its_arrival_until_it_is_taken(monkeypatch):
             "site_outbox_untaken_entries", entries.help, [({"site": "north"}, 3)]
         )
         await take(processed=await take(limit=2), limit=0)
-        assert untaken.of_server(ctx, "n2") == backlog.Backlog(1, 1000, 0.0)
+        assert untaken.untaken_backlog(ctx, "n2") == backlog.Backlog(1, 1000, 0.0)
         assert not list(untaken.found_problems(ctx))
 
 

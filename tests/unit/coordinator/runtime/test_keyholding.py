@@ -45,7 +45,7 @@ async def test_a_mic_that_stands_by_opens_what_is_sealed_to_its_server_and_keeps
         held = authority.Authority.load(root)
         assert await authority_keys.load_newest(world.store, root, second, held) is held
         await rotate_keys.rotate_ca(served.ctx, publics, CALLER)
-        await rotate_keys.rotate_keys(served.ctx, publics, CALLER)
+        await rotate_keys.rotate_signing_key(served.ctx, publics, CALLER)
         newest = served.ctx.deps.authority
         found = await authority_keys.load_newest(world.store, root, second, held)
         assert found == newest == authority.Authority.load(root)
@@ -64,7 +64,9 @@ async def test_an_older_authority_never_takes_the_place_of_a_newer_one(tmp_path:
     box = sealing.encrypt(
         certificates.public_pem(own.key_pem), world.authority.with_new_signer().encode(), own.server_id
     )
-    await world.store.commit(commands.Txn((), (commands.put(keys.sealed(own.server_id), box),), (), None))
+    await world.store.commit(
+        commands.Txn((), (commands.put(keys.encrypted_ca_keys_key(own.server_id), box),), (), None)
+    )
     root = disk.DirectoryDisk(tmp_path)
     assert await authority_keys.load_newest(world.store, root, own, newer) is newer
     assert root.names() == []

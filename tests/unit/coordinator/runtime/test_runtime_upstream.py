@@ -20,7 +20,7 @@ PARENT = events.Parent(mic_world.C1, "10.1.0.11", 7401)
 def content() -> mirror.Content:
     made = mic_world.World().seed
     assert made is not None
-    return bootstrap.content(made, mic_world.CLUSTER)
+    return bootstrap.verify_seed(made, mic_world.CLUSTER)
 
 
 def linked(

@@ -51,8 +51,8 @@ def test_the_plan_knows_the_members_by_the_names_of_their_servers() -> None:
         store.shown, world.store = ("memory",), store
         served, _tree = await world.open()
         second = await world.enroll(served, "c2")
-        assert await plan.members(served.ctx) == {"c1"}
+        assert await plan.store_members(served.ctx) == {"c1"}
         store.shown = (f"a/{mic_world.FIRST}/10.1.0.11", f"b/{second}/10.1.0.12", "c/nobody/10.1.0.13")
-        assert await plan.members(served.ctx) == {"c1", "c2", "nobody"}
+        assert await plan.store_members(served.ctx) == {"c1", "c2", "nobody"}
 
     anyio.run(main)

@@ -21,7 +21,7 @@ A, B = names.ServerId("id-a"), names.ServerId("id-b")
 
 def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recovery.SearchResult:
     assert world.seed is not None
-    content = bootstrap.content(world.seed, mic_world.CLUSTER)
+    content = bootstrap.verify_seed(world.seed, mic_world.CLUSTER)
     trusts = [
         mirror.SignedTrust(
             b"raw", msgspec.structs.replace(content.trust.content, seq=1 + number, revoked=one)
@@ -76,7 +76,7 @@ def test_lost_records_are_reported_only_if_some_may_be_lost(known: int, lost: st
     target = msgspec.structs.replace(best.content.target.content, active=active)
     signed = msgspec.structs.replace(best.content.target, content=target)
     best = msgspec.structs.replace(best, content=msgspec.structs.replace(best.content, target=signed))
-    state = adoption.with_puts(mvcc.State(), (commands.put(keys.record(known), b"record"),))
+    state = adoption.with_puts(mvcc.State(), (commands.put(keys.revision_record_key(known), b"record"),))
     lines = list(recovery_summary.summary(msgspec.structs.replace(survey, best=best, state=state)))
     named = [line for line in lines if "records of" in line]
     assert named == ([f"lost      records of {lost}, if there were any"] if lost else [])
@@ -118,7 +118,7 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
 
     for owner, found_here in ((certificates.new_key(), False), (key, True)):
         box = sealing.encrypt(certificates.public_pem(owner), after.encode(), A)
-        state = adoption.with_puts(mvcc.State(), (commands.put(keys.sealed(A), box),))
+        state = adoption.with_puts(mvcc.State(), (commands.put(keys.encrypted_ca_keys_key(A), box),))
         survey = msgspec.structs.replace(survey, state=state)
         if found_here:
             assert adoption._signer(world.disk, here, survey).key_id == new.id
