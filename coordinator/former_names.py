@@ -897,150 +897,226 @@ BY_MODULE: dict[str, str] = {
         "blocking=blocking_server_view confirmation=confirmation_view good=is_converged_without_warning "
         "view=rollout_view"
     ),
-    "coordinator.propagation.bundles": "is_taken=is_processed",
-    "coordinator.propagation.child.freshness": "Freshness.heard=on_heartbeat",
+    "coordinator.propagation.bundles": "check=check_applicable feed=feed_to_verifier is_taken=is_processed",
+    "coordinator.propagation.child.freshness": (
+        "Freshness=StalenessTracker StalenessTracker.heard=on_heartbeat "
+        "StalenessTracker.is_quiet=is_coordinator_silent"
+    ),
     "coordinator.propagation.child.handshake": "Dialled=DialledPeer Me=ChildIdentity mistrust=rejection_reason",
     "coordinator.propagation.child.next_target": (
         "PendingTarget.awaits=set_record PendingTarget.has_previous=begin_active_download "
-        "PendingTarget.nudge=retry_stalled PendingTarget.start_again=restart_download "
-        "Wanted=PendingTarget previous=revert_digests"
+        "PendingTarget.is_stuck=should_switch_link PendingTarget.nudge=retry_stalled "
+        "PendingTarget.start_again=restart_download Wanted=PendingTarget "
+        "out_of_order=check_target_is_newer previous=digests_needed_for_revert"
     ),
     "coordinator.propagation.child.object_verifier": (
-        "Intake=Verifier Verifier.again=allow_refetch Verifier.busy=is_busy "
-        "Verifier.distrust=last_rejection Verifier.gone=on_disconnect Verifier.hold=enable_prefetch "
-        "Verifier.judged=on_validated Verifier.nudge=retry_stalled Verifier.offered=on_offer "
-        "Verifier.piece=on_chunk Verifier.refusing=has_rejected Verifier.shelf=bodies "
-        "Verifier.stored=on_stored"
+        "Changed=ContentStored Intake=Verifier Verifier.again=allow_refetch Verifier.busy=is_busy "
+        "Verifier.distrust=last_rejection_reason Verifier.gone=on_disconnect "
+        "Verifier.hold=enable_prefetch Verifier.judged=on_validated Verifier.nudge=retry_stalled "
+        "Verifier.offered=on_offer Verifier.piece=on_chunk Verifier.refusing=has_rejected "
+        "Verifier.shelf=bodies Verifier.stored=on_stored Verifier.storing_target=target_being_stored"
     ),
     "coordinator.propagation.child.parent_search": (
-        "Order=ParentOrder Search.cut_off=cut_off_parents Search.failed=on_failure "
-        "Search.follow=set_parents Search.lagging=mark_lagging Search.linked=current_attempt "
+        "Order=StreamSources Phase=AttemptPhase Search.by_link=attempt_by_link "
+        "Search.cut_off=cut_off_parents Search.failed=on_failure Search.follow=set_parents "
+        "Search.forget=remove_attempt Search.lagging=mark_lagging Search.linked=current_attempt "
         "Search.referred=on_referral Search.start_over=reset_backoff Search.turned_away=on_denied "
-        "Search.welcomed=on_welcome"
+        "Search.welcomed=on_welcome for_streams=order_stream_parents"
     ),
     "coordinator.propagation.child.prepared_body": (
         "Holding=Prefetch Prefetch.again=allow_refetch Prefetch.gone=on_disconnect "
         "Prefetch.nudge=retry_stalled Prefetch.piece=add_chunk Prefetch.refused=mark_refused "
         "Prefetch.stored=mark_stored Prefetch.teach=cache_encoding Prefetch.want=set_revision "
-        "Told=PrepareStatus Trouble=Problem full=storage_refusal"
+        "Stage=DownloadStage Told=PrepareStatus Trouble=Problem full=storage_refusal"
     ),
-    "coordinator.propagation.child.referrals": "Referrals.take=update",
+    "coordinator.propagation.child.referrals": "ParentList.take=update Referrals=ParentList",
     "coordinator.propagation.child.refusal_log": "Complaints=RejectionLog RejectionLog.gone=on_disconnect",
     "coordinator.propagation.child.subscriber": (
-        "Freshened=HeartbeatReceived Subscriber.follow=set_parents Subscriber.intake=verifier "
-        "Subscriber.shown=on_child_heartbeat TellAgain=ResendRequired"
+        "Down=ParentDisconnected Freshened=HeartbeatReceived RaiseBoot=BootCounterTooLow "
+        "Subscriber.follow=set_parents Subscriber.intake=verifier Subscriber.shown=on_child_heartbeat "
+        "Subscriber.use_streams_of=set_stream_parents "
+        "Subscriber.yield_to_original=disconnect_as_duplicate TellAgain=ResendRequired Up=ParentConnected"
     ),
     "coordinator.propagation.convergence": (
-        "Asked=TargetServer Convergence.asked=targets Convergence.defers=is_deferring "
+        "Asked=TargetServer Convergence.asked=targets Convergence.defers=is_waiting_for_window "
         "Convergence.excuse=set_maintenance Convergence.excused=in_maintenance "
-        "Convergence.identity_remark=identity_warning Convergence.remark=warning "
-        "Convergence.remarked=servers_with_warnings Convergence.remember=state_to_store "
-        "Convergence.rows=record_rows"
+        "Convergence.identity_remark=identity_warning Convergence.is_good=is_converged_without_warning "
+        "Convergence.keeps_newer=keeps_newer_revision Convergence.note_copies=set_duplicate_warnings "
+        "Convergence.remark=warning Convergence.remarked=servers_with_warnings "
+        "Convergence.remember=state_to_store Convergence.rows=record_rows"
     ),
     "coordinator.propagation.expected": (
-        "Expected=ExpectedRevisions ExpectedRevisions.ahead=ahead_summary "
-        "ExpectedRevisions.changed=changed_servers ExpectedRevisions.keep=retain "
-        "ExpectedRevisions.of=for_server ExpectedRevisions.others=others_summary "
+        "Expected=ExpectedRevisions ExpectedRevisions.ahead=reached_servers_summary "
+        "ExpectedRevisions.changed=changed_servers "
+        "ExpectedRevisions.is_ahead=is_reached_by_staged_rollout ExpectedRevisions.keep=retain "
+        "ExpectedRevisions.of=for_server ExpectedRevisions.others=unreached_servers_summary "
         "ExpectedRevisions.reverted=has_reverted"
     ),
-    "coordinator.propagation.failover.comparison": "judge_holder=evaluate_holder outdated=mark_outdated",
-    "coordinator.propagation.failover.coordinating": "Rest=IdlePeriod",
-    "coordinator.propagation.failover.copies": "noted=update_copies restored=restore_markers without=without_marker",
-    "coordinator.propagation.failover.evidence": "Seen=ObservedInstance",
-    "coordinator.propagation.failover.explanations": "waits=wait_reason",
-    "coordinator.propagation.failover.handovers": "unproven=takeover_obstacle",
-    "coordinator.propagation.failover.holders": "forced=force_holder",
-    "coordinator.propagation.failover.naming": "Names.of=from_revision",
-    "coordinator.propagation.failover.older": "resumed=resume_vote",
-    "coordinator.propagation.failover.placements": "departing=with_departure described=with_revision",
-    "coordinator.propagation.failover.site": "provisional=provisional_record strangers=unidentified_contacts",
-    "coordinator.propagation.failover.voting": (
-        "Participant.departed=departing_servers Participant.found=bootstrap Participant.heard=recent_report"
+    "coordinator.propagation.failover.comparison": (
+        "checked_standby=with_verified_sync_state expects_files=other_instance_has_files "
+        "judge_holder=evaluate_regressed_holder outdated=mark_outdated"
     ),
-    "coordinator.propagation.holdings": "Holdings.verified=verified_objects",
+    "coordinator.propagation.failover.coordinating": "Rest=IdlePeriod",
+    "coordinator.propagation.failover.copies": "Marking=MarkerScheduler noted=update_copies restored=restore_markers without=without_marker",
+    "coordinator.propagation.failover.departures": "Departure=RevisionPrerequisite",
+    "coordinator.propagation.failover.electorate": (
+        "candidates=voter_candidates limitation=coordinator_dependency_reason "
+        "settings_of=settings_for_members"
+    ),
+    "coordinator.propagation.failover.evidence": "Seen=ObservedInstance View.absence=absence_reason",
+    "coordinator.propagation.failover.explanations": "waits=wait_reason",
+    "coordinator.propagation.failover.handovers": "obstacle=handover_obstacle unproven=takeover_obstacle",
+    "coordinator.propagation.failover.holders": (
+        "candidates=takeover_candidates first_choice=first_holder_candidates "
+        "first_holder=with_first_holder forced=force_holder"
+    ),
+    "coordinator.propagation.failover.naming": "Names.of=from_revision",
+    "coordinator.propagation.failover.older": "decisions=to_legacy_decisions resumed=resume_vote",
+    "coordinator.propagation.failover.placements": "departing=with_departure described=with_revision",
+    "coordinator.propagation.failover.protection": "with_unchecked=mark_missing_sync_commands",
+    "coordinator.propagation.failover.records": (
+        "Copy=DataCopy Record.announcement=announced_holder Record.copy_of=recorded_data_of "
+        "Record.is_site_run=is_voted_by_site_servers Record.tenure=lease_validity_key"
+    ),
+    "coordinator.propagation.failover.site": "provisional=provisional_record strangers=unidentified_contacts",
+    "coordinator.propagation.failover.succession": "states=displayed_states",
+    "coordinator.propagation.failover.voting": (
+        "Participant.departed=departing_servers Participant.found=bootstrap "
+        "Participant.heard=recent_report Participant.is_changing=is_decision_in_progress "
+        "Participant.is_successor=is_replaced_machine Participant.override=force_record"
+    ),
+    "coordinator.propagation.holdings": "Holdings=RelayInventory RelayInventory.verified=verified_objects",
     "coordinator.propagation.keys.batch_signature": "unverified=decode_unverified",
     "coordinator.propagation.keys.flow": "Pace=RateLimiter",
     "coordinator.propagation.keys.grants": "readable=readable_prefixes",
     "coordinator.propagation.keys.hash_tree": "changed=apply_changes",
+    "coordinator.propagation.keys.history": "hides_keys=may_hide_transient_keys",
+    "coordinator.propagation.keys.messages": "Head=SiteKeyDigests",
     "coordinator.propagation.keys.receiver": "Receiver.take=apply_update",
-    "coordinator.propagation.keys.sender": "Shared=UpdateCache UpdateCache.towards=updates_to",
+    "coordinator.propagation.keys.sender": "Sender.skip_to=record_cached_update Shared=UpdateCache UpdateCache.towards=updates_to",
     "coordinator.propagation.keys.snapshot": "matching=matching_trees patched=apply_patches",
     "coordinator.propagation.master": "Master.freshen=set_heartbeat Master.shelf=bodies Served=ServedState",
     "coordinator.propagation.mirror": "Content.running=with_running Content.take=with_object Content.take_all=with_objects",
-    "coordinator.propagation.needs": "Items.lacking=describe_missing",
-    "coordinator.propagation.operations": "permitted=find_permitted",
-    "coordinator.propagation.outbox.messages": "Room=Capacity",
+    "coordinator.propagation.needs": "ArtifactsAndSecrets.lacking=describe_missing Fallback=LastGoodParams Items=ArtifactsAndSecrets",
+    "coordinator.propagation.operations": "Handler=HandlingComponent Sender=SenderKind permitted=find_permitted",
+    "coordinator.propagation.outbox.messages": "Room=Capacity Slice=EntryRange",
+    "coordinator.propagation.outbox.receiving": "accept=select_new_entries has_grown=should_announce_free_space",
+    "coordinator.propagation.outbox.sending": "Reported=ReportedKeysState Session.is_waiting=is_awaiting_receipt Session.slice=next_entry_slice",
+    "coordinator.propagation.outbox.window": "Sent=UnackedChunk",
     "coordinator.propagation.parent.ack_table": (
         "Table.claimed=record_claim Table.linked=record_connect Table.note=set_relay_warning "
         "Table.refused=record_refusal Table.remarked=set_warning Table.take_acks=record_acks "
         "Table.take_group=record_group Table.tell_all=schedule_full_report "
         "Table.unlinked=record_disconnect Table.wait=cancel_report"
     ),
-    "coordinator.propagation.parent.authorization": "judge=authorize",
+    "coordinator.propagation.parent.authorization": "Reader=ExpandedDocumentCache Situation=AuthorizationContext judge=authorize",
     "coordinator.propagation.parent.child_acks": "claimed=limit_to_scope take=record_ack take_group=record_group",
-    "coordinator.propagation.parent.children": "Child.remark=warning ChildRemarked=ChildWarningChanged ChildSign=ChildHeartbeat",
+    "coordinator.propagation.parent.children": (
+        "Child.admit_as=set_permissions Child.remark=warning ChildRemarked=ChildWarningChanged "
+        "ChildSign=ChildHeartbeat"
+    ),
     "coordinator.propagation.parent.drain": "Drain.over=is_over",
     "coordinator.propagation.parent.duplicate_identity": (
-        "DuplicateDetector.doubled=is_duplicate DuplicateDetector.taken_over=record_takeover "
+        "DuplicateDetector.doubled=is_duplicate DuplicateDetector.taken_over=record_replaced_connection "
         "Twins=DuplicateDetector"
     ),
-    "coordinator.propagation.parent.failover_polls": "Gathering=ResponseBatcher ResponseBatcher.pass_on=forward shared=mark_shared",
+    "coordinator.propagation.parent.failover_polls": "Gathering=ResponseBatcher ResponseBatcher.pass_on=forward shared=mark_for_shared_packet",
     "coordinator.propagation.parent.machines": (
-        "Machines.connected=record_connect Machines.disconnected=record_disconnect Machines.keep=retain "
-        "Machines.rejected=record_rejection Machines.remarks=warnings"
+        "ConnectedMachines.connected=record_connect ConnectedMachines.disconnected=record_disconnect "
+        "ConnectedMachines.is_copy=is_duplicate_machine ConnectedMachines.keep=retain "
+        "ConnectedMachines.rejected=record_rejection ConnectedMachines.remarks=warnings "
+        "ConnectedMachines.take_copies=take_duplicates_to_reject "
+        "ConnectedMachines.take_successors=promote_ignored_machines Machines=ConnectedMachines"
     ),
-    "coordinator.propagation.parent.metered_sites": "Schedule.excuses=is_silence_expected Schedule.gone=on_disconnect",
+    "coordinator.propagation.parent.metered_sites": (
+        "HeartbeatSchedule.excuses=is_silence_expected HeartbeatSchedule.gone=on_disconnect "
+        "Schedule=HeartbeatSchedule"
+    ),
     "coordinator.propagation.parent.missing_objects": (
-        "Lack=MissingObjects announced=heartbeat_groups due=permitted_numbers furthest=max_numbers "
-        "grouped=group_children lacking=for_child"
+        "Lack=MissingObjects announced=heartbeat_groups due=permitted_numbers frames=build_offer_frames "
+        "furthest=max_numbers grouped=group_children lacking=for_child sent_at_first=initial_sent_serials"
     ),
     "coordinator.propagation.parent.offered_revisions": (
-        "Offered=OfferedRevision Offers.gone=on_disconnect Offers.piece=add_chunk Offers.take=record_offer"
+        "Offered=OfferedRevision Offers.adopted_as=offer_adopted_by_document Offers.gone=on_disconnect "
+        "Offers.piece=add_chunk Offers.pulls=due_chunk_requests Offers.take=record_offer"
     ),
-    "coordinator.propagation.parent.parked_servers": "Sightings.keep=retain Sightings.remark=warning Sightings.rows=record_rows Sightings.way=route_to",
+    "coordinator.propagation.parent.parked_servers": (
+        "Sightings=UnassignedServerReports UnassignedServerReports.keep=retain "
+        "UnassignedServerReports.remark=warning UnassignedServerReports.rows=record_rows "
+        "UnassignedServerReports.way=route_to"
+    ),
     "coordinator.propagation.parent.publisher": (
-        "Publisher.freshen=set_heartbeat Publisher.refer=set_referrals Publisher.remember=record_epoch "
-        "Publisher.say_bye=disconnect_all Publisher.take_acks=record_acks "
-        "Publisher.take_beats=record_heartbeats Publisher.take_group=record_group"
+        "Publisher.beat_early=send_heartbeat_early Publisher.by_peer=newest_child_on_server "
+        "Publisher.freshen=set_heartbeat Publisher.may_ask=may_send_request Publisher.owns=is_child_link "
+        "Publisher.refer=set_referrals Publisher.remember=record_epoch Publisher.say_bye=disconnect_all "
+        "Publisher.take_acks=record_acks Publisher.take_beats=record_heartbeats "
+        "Publisher.take_group=record_group"
     ),
     "coordinator.propagation.parent.requests": (
-        "Asked=RequestReceived Asks=RequestTracker RequestTracker.answered=on_response "
-        "RequestTracker.gone=on_disconnect RequestTracker.received=on_request"
+        "Asked=RequestReceived Asks=RequestTracker Owner=Requester RequestTracker.answered=on_response "
+        "RequestTracker.gone=on_disconnect RequestTracker.received=on_request "
+        "refusal=not_allowed_response"
     ),
-    "coordinator.propagation.parent.seniority": "REMARK=WARNING_PREFIX remark=copy_warning",
+    "coordinator.propagation.parent.restart_permits": "Permits=RestartPermitIssuer as_reported=with_reported_state",
+    "coordinator.propagation.parent.seniority": (
+        "IdentityArbiter.replaces=new_machine_wins REMARK=WARNING_PREFIX Seniority=IdentityArbiter "
+        "remark=duplicate_machine_warning"
+    ),
     "coordinator.propagation.protocol.ack_bounds": (
         "fitting=truncate_ack fitting_of_node=truncate_node_ack fitting_rollup=truncate_rollup "
         "fitting_rows=truncate_rows"
     ),
-    "coordinator.propagation.protocol.activity": "Told=InstanceReport",
+    "coordinator.propagation.protocol.activity": "Active=ActiveInstanceNotice Decision=ModeDecision Told=InstanceReport",
     "coordinator.propagation.protocol.effective": (
-        "Began=ConfirmationStart Kept=KeptRevision named=find_by_digest others=other_revisions "
-        "running=running_revision share=share_threshold"
+        "Began=ConfirmationStart Kept=KeptRevision is_early=is_reached_by_staged_rollout "
+        "named=find_by_digest others=other_revisions running=running_revision share=canary_hash_threshold"
     ),
-    "coordinator.propagation.protocol.events": "Gone=Disconnected Heard=FrameReceived Judge=Validate Judged=Validated",
+    "coordinator.propagation.protocol.events": (
+        "Arrived=ChildConnected Gone=Disconnected Heard=FrameReceived Judge=Validate "
+        "Judged=ValidationResult Note=LogEntry Proof=PeerAuthInfo Receiving=SlowFrameArriving "
+        "Stored=StoreResult"
+    ),
+    "coordinator.propagation.protocol.exec_orders": "Connect=ConnectToLocalPort Input=TerminalInput Open=OpenFile Read=ReadOutput Start=RunCommand",
     "coordinator.propagation.protocol.join_messages": (
-        "Carried=RelayedRequest answer=decode_answer carried=decode_relayed framed=encode_frame "
-        "grant=decode_grant greeting=decode_greeting leave=decode_leave request=decode_request"
+        "Carried=RelayedRequest Leave=LeaveRequest Left=LeaveResponse Sealed=AuthenticatedGrant "
+        "answer=decode_answer carried=decode_relayed framed=encode_frame grant=decode_grant "
+        "greeting=decode_greeting leave=decode_leave request=decode_request"
     ),
     "coordinator.propagation.protocol.messages": "Level.word=label",
     "coordinator.propagation.protocol.objects": (
-        "Application.window=restart_policy Early=EarlyServers Fresh=CoordinatorHeartbeat "
-        "HeldServers.joined=union Hold=HeldServers Window=RestartPolicy"
+        "Admission.names_key=accepts_key Application.window=restart_policy Conditions=RestartConditions "
+        "Early=EarlyServers Fresh=CoordinatorHeartbeat HeldServers.joined=union Hold=HeldServers "
+        "Keep=MinReadyReplicas Numbers=SerialNumbers Pending=PendingChange Pointer=RevisionPointer "
+        "Record.is_of=describes_active_revision Window=RestartPolicy decode_fresh=decode_heartbeat "
+        "with_recovered=extend_recovered_serials"
     ),
+    "coordinator.propagation.protocol.orders": "Number=CommandSequenceNumber Orders=OrderVerifier",
     "coordinator.propagation.protocol.port_messages": "Asked=PortCheck Held=PortCheckResult Place=UnavailablePort",
     "coordinator.propagation.protocol.restarts": (
-        "applying=applies_to_switch combined=combine_conditions overdue=overdue_conditions "
-        "passes=overrides_halt selected=selected_servers selecting=with_servers"
+        "applying=applies_to_switch awaits_offline=awaits_offline_replicas combined=combine_conditions "
+        "is_postponed=is_postponed_by_program overdue=overdue_conditions passes=overrides_halt "
+        "period=maintenance_window_text selected=selected_servers selecting=with_servers"
     ),
-    "coordinator.propagation.protocol.split_acks": "joined=join whole=with_full_acks",
+    "coordinator.propagation.protocol.split_acks": (
+        "is_healthy=reports_no_problem joined=join rows=expand_groups_to_rows states=rebuild_group_acks "
+        "whole=with_full_acks"
+    ),
     "coordinator.propagation.protocol.versions": (
-        "addressed=frames_by_protocol agreed=negotiate restates=needs_ack_translation "
-        "spoken=translate_frame stated=translate_ack"
+        "addressed=frames_by_protocol agreed=negotiate refusal=incompatibility_reason "
+        "requests_accepted=concurrent_request_limit restates=needs_ack_translation "
+        "since=first_protocol_with spoken=translate_frame stated=translate_ack"
     ),
-    "coordinator.propagation.protocol.wire": "alone=single_payload",
-    "coordinator.propagation.restart_gate": "named=format_replicas",
-    "coordinator.propagation.role_states": "not_ready=unready_roles of=from_ack",
-    "coordinator.propagation.server_facts": "Asked=TargetServer Seen=StoredState",
+    "coordinator.propagation.protocol.wire": (
+        "ack_of=decode_ack_frame acks_in=split_ack_frames alone=single_payload "
+        "shared_of=decode_shared_ack_part"
+    ),
+    "coordinator.propagation.restart_gate": (
+        "Budget=DisruptionBudget DisruptionBudget.spend=record_allowed_restart Go=RestartAllowed "
+        "named=format_replicas"
+    ),
+    "coordinator.propagation.role_states": "has_arrived=has_finished_starting not_ready=unready_roles of=from_ack",
+    "coordinator.propagation.roll_call": "RollCall=SiteInventoryCollector SiteInventoryCollector.is_busy=is_transferring",
+    "coordinator.propagation.server_facts": "Asked=TargetServer Facts.note_stop=keep_ack_before_shutdown Seen=StoredState",
     "coordinator.propagation.signed_revision": "verified=verify_offer",
     "coordinator.propagation.site_reader": "unreadable=check_readable",
     "coordinator.propagation.stopwatch": (
@@ -1049,9 +1125,10 @@ BY_MODULE: dict[str, str] = {
         "Timed=TimedMachine Took=Timings"
     ),
     "coordinator.propagation.store_signs": (
-        "Signs=TermHeartbeats TermHeartbeats.recall=load TermHeartbeats.shown=verify_and_record "
-        "TermHeartbeats.take=record"
+        "Signs=TermHeartbeats TermHeartbeats.raws=signed_heartbeats TermHeartbeats.recall=load "
+        "TermHeartbeats.shown=verify_and_record TermHeartbeats.take=record"
     ),
+    "coordinator.propagation.sync_states": "Sync=ServerSyncState",
     "coordinator.propagation.transfer.chunks": (
         "ChunkQueue.drained=on_drained ChunkQueue.gone=on_disconnect ChunkQueue.pulled=on_pull "
         "Pieces=ChunkQueue"

@@ -66,7 +66,7 @@ class Agent:
                 outputs += self.subscriber.send_ack(ack)
             elif type(output) is subscriber.ResendRequired and self.subscriber.ack is not None:
                 outputs += self.subscriber.send(messages.Ack(self.subscriber.ack))
-            elif type(output) is not object_verifier.Changed:
+            elif type(output) is not object_verifier.ContentStored:
                 outputs += (output,)
         return outputs
 
@@ -76,10 +76,10 @@ class Agent:
     def perform(self, output: object) -> None:
         """Update the count of connected agents when this agent connects or disconnects. Other outputs are ignored."""
         match output:
-            case subscriber.Up():
+            case subscriber.ParentConnected():
                 self._received.linked += 1
                 self._received.ups.append(propagation_drivers.CLOCK.monotonic())
-            case subscriber.Down():
+            case subscriber.ParentDisconnected():
                 self._received.linked -= 1
             case _:
                 pass

@@ -78,7 +78,7 @@ class Agent(asyncio.Protocol):
         self._traffic = traffic
         self._transport: asyncio.Transport
         self._buffer = bytearray()
-        self._others = objects.Numbers()
+        self._others = objects.SerialNumbers()
         """The serial numbers that the site relay has announced for its trust object and its membership records."""
         self._target: objects.Target | None = None
         self._offer = b""
@@ -134,9 +134,9 @@ class Agent(asyncio.Protocol):
         self._send(messages.Heartbeat(b"", self._numbers, self._seq))
 
     @property
-    def _numbers(self) -> objects.Numbers:
+    def _numbers(self) -> objects.SerialNumbers:
         target = names.NO_SERIAL if self._acked is None else self._acked.serial
-        return objects.Numbers(target, self._others.trust, self._others.admission)
+        return objects.SerialNumbers(target, self._others.trust, self._others.admission)
 
     def _send(self, frame: messages.AnyFrame) -> None:
         self._write(wire.encode(frame))

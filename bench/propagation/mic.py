@@ -145,7 +145,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         "",
         ctx.clock.wall(),
     )
-    pointer = objects.Pointer(version.revision, digest)
+    pointer = objects.RevisionPointer(version.revision, digest)
     target = objects.Target(
         version.generation, before.content.seq + 1, pointer, None, rollout_id, ctx.require_writable().term
     )

@@ -161,7 +161,7 @@ class AckBatch:
     def _flush_acks(self, split: dict[bytes, Parts], whole: _Frames) -> None:
         groups = []
         for start, parts in split.items():
-            shared = wire.shared_of(start)
+            shared = wire.decode_shared_ack_part(start)
             if shared is None:
                 whole += [(link_id, start + own, now) for link_id, own, now in parts]
             else:
@@ -176,7 +176,7 @@ class AckBatch:
     def _flush_whole_acks(self, waiting: _Frames) -> None:
         self._count([data for _, data, _ in waiting])
         try:
-            acks = [(link_id, wire.ack_of(data), now) for link_id, data, now in waiting]
+            acks = [(link_id, wire.decode_ack_frame(data), now) for link_id, data, now in waiting]
         except (msgspec.DecodeError, ValueError, RecursionError):
             self._decode_individually(waiting)
         else:
@@ -189,7 +189,7 @@ class AckBatch:
     def _decode_individually(self, waiting: _Frames) -> None:
         for link_id, data, now in waiting:
             try:
-                state = wire.ack_of(data)
+                state = wire.decode_ack_frame(data)
             except (msgspec.DecodeError, ValueError, RecursionError):
                 self._refuse(link_id, data)
             else:

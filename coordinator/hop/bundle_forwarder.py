@@ -131,7 +131,7 @@ class BundleForwarder:
             self._receiver.current_intake(),
         )
         bundle = await anyio.to_thread.run_sync(bundles.verify, data, receiver.keyring)
-        bundles.check(bundle, receiver, self._receiver.server_id)
+        bundles.check_applicable(bundle, receiver, self._receiver.server_id)
         return bundle
 
     async def _step(self) -> None:
@@ -154,7 +154,7 @@ class BundleForwarder:
             self.bundle = None
             return
         if is_new or not bundles.is_processed(self.bundle, receiver):
-            self._receiver.perform(bundles.feed(self.bundle, receiver))
+            self._receiver.perform(bundles.feed_to_verifier(self.bundle, receiver))
         elif self._keys:
             keys, self._keys = self._keys, b""  # keys that cause an error are not tried again
             if not await self._receiver.adopt_keys(keys, self.bundle.created):

@@ -303,7 +303,7 @@ class Driver:
             for link_id in [
                 connection.id for connection in self._links.values() if connection.is_receiving()
             ]:
-                self.feed(events.Receiving(link_id))
+                self.feed(events.SlowFrameArriving(link_id))
 
     def _close_untrusted(self) -> None:
         """Close the connections whose peer has a certificate from a retired CA, so that the peers reconnect with
@@ -330,7 +330,7 @@ class Driver:
             self._dialled.add(made.id)
         peer, proof = _peer_identity(made)
         if dial_number is None:
-            self.feed(events.Arrived(made.id, peer, proof))
+            self.feed(events.ChildConnected(made.id, peer, proof))
         else:
             self.feed(events.Opened(dial_number, made.id, peer, proof))
 
@@ -364,7 +364,7 @@ class Driver:
                 self._mark_authenticated(link_id, protocol, documents=documents)
             case events.Dial():
                 self._spawn(self._dial(output))
-            case events.Note(severity, phrase, facts):
+            case events.LogEntry(severity, phrase, facts):
                 write = _LOG.warning if severity is events.Severity.WARNING else _LOG.info
                 write(phrase, **facts)
             case _:
@@ -437,7 +437,7 @@ class Driver:
         """Store a batch of signed objects and documents durably. The call blocks the event loop for two fsyncs,
         because the state machine's later outputs must wait until the batch is durable.
         """
-        stored = events.Stored(output.ticket)
+        stored = events.StoreResult(output.ticket)
         try:
             if self._cache is not None:
                 self._cache.store(output.objects, output.body, output.keep, output.frame, output.base)
@@ -445,7 +445,7 @@ class Driver:
             lacks = errors.lacking(error)
             if not (output.spare and lacks):
                 raise
-            stored = events.Stored(output.ticket, redaction.reason(error), lacks)
+            stored = events.StoreResult(output.ticket, redaction.reason(error), lacks)
         self._inbox.append(stored)
 
     async def _validate_in_thread(self, output: events.Validate) -> None:
@@ -455,7 +455,7 @@ class Driver:
         except Exception as problem:  # noqa: BLE001 as in `act`
             self._fail(problem)
             return
-        self.feed(events.Validated(output.digest, refusal))
+        self.feed(events.ValidationResult(output.digest, refusal))
 
     async def _dial(self, output: events.Dial) -> None:
         if output.delay_s > 0:
@@ -517,11 +517,11 @@ class Driver:
             await connection.lost()
 
 
-def _peer_identity(connection: link.Link) -> tuple[names.ServerId, events.Proof]:
+def _peer_identity(connection: link.Link) -> tuple[names.ServerId, events.PeerAuthInfo]:
     peer = connection.peer
     if isinstance(peer, peers.PeerIdentity):
-        return peer.server_id, events.Proof(peer.key, peer.expired, connection.local)
-    return names.ServerId(str(peer)), events.Proof(local=connection.local)
+        return peer.server_id, events.PeerAuthInfo(peer.key, peer.expired, connection.local)
+    return names.ServerId(str(peer)), events.PeerAuthInfo(local=connection.local)
 
 
 def _add_counters(total: link.Counters, more: link.Counters) -> None:

@@ -375,7 +375,9 @@ class Link(asyncio.Protocol):
                     if self._taken > self._free:
                         self._pace()
                     return
-                if ack_frames := wire.acks_in(data):  # a server that gets from `accepted` to `ready` quickly
+                if ack_frames := wire.split_ack_frames(
+                    data
+                ):  # a server that gets from `accepted` to `ready` quickly
                     for ack_frame in ack_frames:
                         self.data_received(ack_frame)
                     return

@@ -29,12 +29,12 @@ Output = (
     | events.Authenticated
     | events.Close
     | events.Store
-    | events.Note
+    | events.LogEntry
     | requests.Answered
-    | subscriber.Up
-    | subscriber.Down
+    | subscriber.ParentConnected
+    | subscriber.ParentDisconnected
 )
-_INNER = events.Dial | events.Send | events.Authenticated | events.Close | events.Store | events.Note
+_INNER = events.Dial | events.Send | events.Authenticated | events.Close | events.Store | events.LogEntry
 
 
 class ClientMachine:
@@ -79,7 +79,7 @@ class ClientMachine:
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send a request to the coordinator. The result arrives as `Answered(number, ...)`."""
-        owner = requests.Owner(None, number)
+        owner = requests.Requester(None, number)
         return self._filter_outputs(self.asks.ask(owner, self.subscriber.link, verb, "", data, now))
 
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
@@ -101,7 +101,7 @@ class ClientMachine:
         tickets = [store.ticket for store in verifier_outputs if isinstance(store, events.Store)]
         outputs = [output for output in verifier_outputs if not isinstance(output, events.Store)]
         for ticket in tickets:
-            outputs += subscriber_.handle(events.Stored(ticket), now)  # type: ignore[arg-type]
+            outputs += subscriber_.handle(events.StoreResult(ticket), now)  # type: ignore[arg-type]
         return self._filter_outputs(tuple(outputs))
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
@@ -114,10 +114,13 @@ class ClientMachine:
         outputs: list[Output] = []
         for output in inner:
             if isinstance(output, events.Authenticated):
-                self.asks.accepted = versions.requests_accepted(output.protocol)
+                self.asks.accepted = versions.concurrent_request_limit(output.protocol)
             if isinstance(output, requests.RequestReceived):
                 outputs += self._filter_outputs(self.asks.answer(output.link, output.id, "not_allowed", b""))
-            elif isinstance(output, _INNER | requests.Answered | subscriber.Up | subscriber.Down):
+            elif isinstance(
+                output,
+                _INNER | requests.Answered | subscriber.ParentConnected | subscriber.ParentDisconnected,
+            ):
                 outputs.append(output)
         return tuple(outputs)
 
@@ -207,10 +210,10 @@ class Upstream:
                 callback = self._answers.get(number)
                 if callback is not None:
                     callback(code, data)
-            case subscriber.Up():
+            case subscriber.ParentConnected():
                 self.away_since = None
                 self._up.set()
-            case subscriber.Down():
+            case subscriber.ParentDisconnected():
                 self.away_since = self._clock.monotonic()
                 self._up = anyio.Event()
             case _:

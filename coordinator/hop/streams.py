@@ -234,19 +234,21 @@ def authorize(
     In addition, its certificate must not have expired, and it must be assigned to a site unless `may_be_unassigned`
     is set. Raises `NotAllowedError` if the client is not authorized.
     """
-    situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
+    situation = authorization.AuthorizationContext(
+        content, signing.Keyring(peer.cluster, content.trust.content), None
+    )
     as_agent = messages.Hello(
         messages.GREETING,
         peer.cluster,
         messages.ChildKind.SHELL,
         "",
         0,
-        objects.Numbers(),
+        objects.SerialNumbers(),
         "",
         admission,
         None,
     )
-    proof = events.Proof(key=peer.key, expired=peer.expired)
+    proof = events.PeerAuthInfo(key=peer.key, expired=peer.expired)
     verdict = authorization.authorize(authorization.MIC, situation, peer.server_id, as_agent, proof)
     if isinstance(verdict, publisher.Refuse):
         raise errors.NotAllowedError(verdict.reason)

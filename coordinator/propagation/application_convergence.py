@@ -30,11 +30,11 @@ class Convergence(convergence.Convergence):
     def for_applications(self, applications: frozenset[str]) -> convergence.Convergence:
         """Return the progress that the servers would have if they ran only these applications."""
         if (part := self._parts.get(applications)) is None:
-            part = self._parts[applications] = self._copy(applications)
+            part = self._parts[applications] = self._build_for_applications(applications)
         self._read.add(applications)
         return part
 
-    def _copy(self, applications: frozenset[str]) -> convergence.Convergence:
+    def _build_for_applications(self, applications: frozenset[str]) -> convergence.Convergence:
         part = convergence.Convergence(applications)
         part.expect(self._target)
         part.targets, part.in_maintenance = self.targets, self.in_maintenance
@@ -43,14 +43,15 @@ class Convergence(convergence.Convergence):
         part.activated, part.converged_at = self.activated, self.converged_at
         for server, facts in self.facts.items():
             ack, before = (
-                one and by_application.ack_of(one, applications) for one in (facts.ack, facts.before_stop)
+                one and by_application.ack_for_applications(one, applications)
+                for one in (facts.ack, facts.before_stop)
             )
             part.facts[server] = dataclasses.replace(
                 facts,
                 links=dict(facts.links),
                 ack=ack,
                 before_stop=before,
-                oldest=_oldest(facts.oldest, facts.ack, ack),
+                oldest=_oldest_application_version(facts.oldest, facts.ack, ack),
             )
         part._grace = dict(self._grace)  # noqa: SLF001 the same class
         part._by_link = {  # noqa: SLF001 the same class
@@ -101,11 +102,15 @@ class Convergence(convergence.Convergence):
         super().row(link, row, now)
         for applications, part in self._parts.items():
             is_divided = row.ack is not None and bool(row.ack.applications)
-            ack = by_application.ack_of(row.ack, applications) if row.ack and is_divided else row.ack
+            ack = (
+                by_application.ack_for_applications(row.ack, applications)
+                if row.ack and is_divided
+                else row.ack
+            )
             part.row(link, msgspec.structs.replace(row, ack=ack) if is_divided else row, now)
 
     def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:
-        return split_acks.rows([group]) if self._parts else super().group(link, group, now)
+        return split_acks.expand_groups_to_rows([group]) if self._parts else super().group(link, group, now)
 
     def _unlink(self, link: names.LinkId, server: names.ServerId, now: float, last_contact: float) -> None:
         super()._unlink(link, server, now, last_contact)
@@ -131,7 +136,7 @@ class Convergence(convergence.Convergence):
         return min((one for one in deadlines if one is not None), default=None)
 
 
-def _oldest(
+def _oldest_application_version(
     of_server: names.Version, ack: messages.AckState | None, part: messages.AckState | None
 ) -> names.Version:
     """Return the oldest version that some applications may run, given that of the whole server."""

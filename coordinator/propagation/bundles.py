@@ -87,7 +87,7 @@ def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
         raise errors.SignatureError("the content of the bundle cannot be read") from error
 
 
-def check(bundle: Bundle, receiver: object_verifier.Verifier, server_id: names.ServerId) -> None:
+def check_applicable(bundle: Bundle, receiver: object_verifier.Verifier, server_id: names.ServerId) -> None:
     """Raise `RefusedError` if a bundle is for another site, or is older than the configuration that this server has
     accepted.
     """
@@ -97,11 +97,11 @@ def check(bundle: Bundle, receiver: object_verifier.Verifier, server_id: names.S
         )
     if bundle.serial < receiver.content.numbers.target:
         raise errors.RefusedError(
-            f"the bundle is older than this server's configuration: {_difference(bundle, receiver.content)}"
+            f"the bundle is older than this server's configuration: {_explain_why_older(bundle, receiver.content)}"
         )
 
 
-def _difference(bundle: Bundle, content: mirror.Content) -> str:
+def _explain_why_older(bundle: Bundle, content: mirror.Content) -> str:
     """Explain, for an error message, how a bundle is older than the signed objects that a server has.
 
     The revision numbers alone are not enough, because the coordinator can sign several targets for one revision.
@@ -117,7 +117,7 @@ def _difference(bundle: Bundle, content: mirror.Content) -> str:
     )
 
 
-def feed(bundle: Bundle, receiver: object_verifier.Verifier) -> list[object_verifier.Output]:
+def feed_to_verifier(bundle: Bundle, receiver: object_verifier.Verifier) -> list[object_verifier.Output]:
     """Pass the content of a bundle to a server's `Intake`, as if a parent had sent it. The verifier stores one batch
     at a time, so the caller must repeat the call until `is_processed` returns True.
     """

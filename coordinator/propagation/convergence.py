@@ -37,7 +37,7 @@ A server that changes its parent also has two connections, until the previous pa
 """
 
 
-Sync = sync_states.Sync
+Sync = sync_states.ServerSyncState
 RolloutState = sync_states.RolloutState
 WORST_FIRST = sync_states.WORST_FIRST
 Summary = sync_states.Summary
@@ -134,7 +134,7 @@ class Convergence:
             return
         self.in_maintenance = servers
         for server in servers & self.facts.keys():
-            self._clear_obligation(server, self.facts[server])
+            self._stop_awaiting_server(server, self.facts[server])
         self._recount(now)
 
     def spare(self, sites: frozenset[str], now: float) -> None:
@@ -143,7 +143,7 @@ class Convergence:
             self._newer_sites = sites
             self._recount(now)
 
-    def _clear_obligation(self, server: names.ServerId, facts: Facts) -> None:
+    def _stop_awaiting_server(self, server: names.ServerId, facts: Facts) -> None:
         if not facts.links:
             facts.latched = False
             self._grace.pop(server, None)
@@ -179,7 +179,7 @@ class Convergence:
                 facts.oldest = item.oldest
                 if item.owes and item.owes == self.rollout and server not in self.in_maintenance:
                     facts.latched = True
-                    self._grace[server] = now + _grace_s(facts.ack)
+                    self._grace[server] = now + _disconnect_grace_s(facts.ack)
         self._recount(now, keep_since=True)
 
     def state_to_store(self, server: names.ServerId, ack: messages.AckState | None, last: float) -> Seen:
@@ -205,7 +205,7 @@ class Convergence:
         if facts is None:
             facts = self.facts[server] = Facts({})
         if ack is not None and facts.is_outdated_by(ack):
-            facts.note_stop(ack)
+            facts.keep_ack_before_shutdown(ack)
             facts.ack, facts.oldest, facts.heard = ack, _oldest_version(ack, facts.oldest), True
         if row.linked:
             facts.silent = False
@@ -246,9 +246,9 @@ class Convergence:
         shared, version, linked = group.shared, self.version, self._by_link.get(link, {})
         is_expected = (shared.version, shared.digest, shared.outcome) == (version, self.digest, _OK)
         if self.expected or not is_expected or shared.level not in _PROGRESS:
-            return split_acks.rows([group])
+            return split_acks.expand_groups_to_rows([group])
         others, ready = list[messages.Row](), shared.level is _READY
-        acks = split_acks.states(shared, group.own)
+        acks = split_acks.rebuild_group_acks(shared, group.own)
         for server, facts, ack in zip(group.servers, list(map(linked.get, group.servers)), acks, strict=True):
             if (
                 facts is None
@@ -308,7 +308,7 @@ class Convergence:
             self._duplicate_since.pop(server, None)
             self._duplicates.discard(server)
 
-    def note_copies(self, remarks: Mapping[names.ServerId, str]) -> None:
+    def set_duplicate_warnings(self, remarks: Mapping[names.ServerId, str]) -> None:
         """Set the warnings about the servers of which the coordinator has rejected a copy."""
         if remarks != self._copies:
             self._copies = remarks
@@ -346,7 +346,7 @@ class Convergence:
             if anew:
                 facts.latched, facts.done, facts.silent = bool(facts.links), False, False
             before, expectation, ack = facts.sync, facts.asked, facts.ack
-            if (  # fast path for the usual case after an activation; the result equals that of `_sync`
+            if (  # fast path for the usual case after an activation; the result equals that of `_compute_sync_state`
                 not staged
                 and server not in in_maintenance
                 and ack is not None
@@ -363,10 +363,12 @@ class Convergence:
                 applying += 1
                 continue
             sync = facts.sync = (
-                Sync.PARKED if expectation is None else self._sync(server, facts, expectation, now)
+                Sync.PARKED
+                if expectation is None
+                else self._compute_sync_state(server, facts, expectation, now)
             )
             if not keep_since:
-                self._update_since(facts, before, now)
+                self._update_state_entry_time(facts, before, now)
             facts.reachable = expectation is not None and self._is_reachable(facts)
             if expectation is not None:
                 counts[sync] += 1
@@ -384,18 +386,20 @@ class Convergence:
         if facts.links:
             facts.latched = True
         elif server in self.in_maintenance:
-            self._clear_obligation(server, facts)
+            self._stop_awaiting_server(server, facts)
         elif facts.latched and not facts.done and server not in self._grace and before is not Sync.LOST:
-            self._grace[server] = now + _grace_s(facts.ack)
+            self._grace[server] = now + _disconnect_grace_s(facts.ack)
         request = self.targets.get(server)
-        sync = facts.sync = Sync.PARKED if request is None else self._sync(server, facts, request, now)
+        sync = facts.sync = (
+            Sync.PARKED if request is None else self._compute_sync_state(server, facts, request, now)
+        )
         if sync is Sync.FAILED:
             self._failed.add(server)
         elif before is Sync.FAILED:
             self._failed.discard(server)
         if self._grace and (facts.links or sync not in sync_states.MOVING):
             self._grace.pop(server, None)
-        self._update_since(facts, before, now)
+        self._update_state_entry_time(facts, before, now)
         facts.reachable = request is not None and self._is_reachable(facts)
         if request is not None:
             if sync is not before:
@@ -407,7 +411,7 @@ class Convergence:
         self._mark_changed(now)
 
     @staticmethod
-    def _update_since(facts: Facts, before: Sync, now: float) -> None:
+    def _update_state_entry_time(facts: Facts, before: Sync, now: float) -> None:
         """Update the time at which a server entered its current rollout state. An offline server keeps the time of
         its last message instead.
         """
@@ -415,9 +419,11 @@ class Convergence:
         if facts.since == 0.0 or (facts.sync is not before and may_update):
             facts.since = now
 
-    def _sync(self, server: names.ServerId, facts: Facts, request: TargetServer, now: float) -> Sync:
+    def _compute_sync_state(
+        self, server: names.ServerId, facts: Facts, request: TargetServer, now: float
+    ) -> Sync:
         sync = self._actual_sync(server, facts, request, now)
-        if sync is Sync.STALE and self.keeps_newer(server):
+        if sync is Sync.STALE and self.keeps_newer_revision(server):
             self._newer.add(server)
         return Sync.MAINTENANCE if server in self.in_maintenance and sync is not Sync.CONVERGED else sync
 
@@ -429,10 +435,10 @@ class Convergence:
             reached is Sync.CONVERGED
             and facts.ack is not None
             and facts.ack.applications
-            and self.is_deferring(server)
+            and self.is_waiting_for_window(server)
         ):
             reached = Sync.APPLYING  # one application is a canary that has not started the prepared revision
-        if self.is_deferring(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
+        if self.is_waiting_for_window(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
             assert facts.ack is not None
             reached = Sync.HELD if facts.ack.outcome is _OK else Sync.FAILED
             facts.latched = bool(facts.links)  # the revision has not started, so it cannot cut the server off
@@ -481,11 +487,11 @@ class Convergence:
         """
         moving = Sync.LEAVING if leaving else Sync.APPLYING
         if ack is None or ack.version != self.version or ack.digest != self.digest:
-            is_stale = ack is not None and (ack.code == messages.STALE or self.keeps_newer(server))
+            is_stale = ack is not None and (ack.code == messages.STALE or self.keeps_newer_revision(server))
             return Sync.STALE if is_stale else moving
         return self._progress(ack, messages.Level.RELEASED if leaving else messages.Level.READY, moving)
 
-    def keeps_newer(self, server: names.ServerId) -> bool:
+    def keeps_newer_revision(self, server: names.ServerId) -> bool:
         """Return whether a server keeps a newer revision than a recovery has found. No rollout can reach it.
 
         The ack of a server that waits to start a revision describes the running revision, so the site decides then.
@@ -536,25 +542,25 @@ class Convergence:
         if self._newer and counts[Sync.STALE]:
             kept = sum(
                 self.facts[server].sync is Sync.STALE
-                and self.keeps_newer(server)
-                and not self.expected.is_ahead(server)
+                and self.keeps_newer_revision(server)
+                and not self.expected.is_reached_by_staged_rollout(server)
                 for server in self._newer & self.targets.keys()
             )
             counts, reachable = counts | {Sync.STALE: counts[Sync.STALE] - kept}, reachable - kept
         if self._has_window and counts[Sync.FAILED]:
             waiting = sum(
                 self.facts[server].sync is Sync.FAILED
-                and self.is_deferring(server)
-                and not self.expected.is_ahead(server)
+                and self.is_waiting_for_window(server)
+                and not self.expected.is_reached_by_staged_rollout(server)
                 for server in self._failed & self.targets.keys()
             )
             counts = counts | {
                 Sync.FAILED: counts[Sync.FAILED] - waiting,
                 Sync.HELD: counts[Sync.HELD] + waiting,
             }
-        return self.expected.others_summary(counts, reachable, len(self.targets))
+        return self.expected.unreached_servers_summary(counts, reachable, len(self.targets))
 
-    def is_deferring(self, server: names.ServerId) -> bool:
+    def is_waiting_for_window(self, server: names.ServerId) -> bool:
         """Return whether the server is waiting for its maintenance window, according to its last ack. Such a server
         keeps running an earlier revision.
         """
@@ -568,7 +574,7 @@ class Convergence:
         facts = self.facts[server]
         refused = f"refused: {facts.refused}" if facts.refused and not facts.links else ""
         state_reason = self._state_reason(server)
-        if facts.links and facts.ack is not None and self.keeps_newer(server):
+        if facts.links and facts.ack is not None and self.keeps_newer_revision(server):
             awaited = restarts.awaited_revision(facts.ack)
             state_reason = (
                 f"keeps revision {awaited or facts.ack.version.revision}, which is newer than the recovered one"
@@ -593,7 +599,7 @@ class Convergence:
         parts = (warning, "" if copy in warning else copy, children.TWINS if is_duplicate else "")
         return "; ".join(filter(None, parts))
 
-    def is_good(self, server: names.ServerId) -> bool:
+    def is_converged_without_warning(self, server: names.ServerId) -> bool:
         """Return whether the server has converged and has no warning. This method must be fast, because it runs for
         every server each time that the coordinator checks the health of the system.
         """
@@ -635,7 +641,9 @@ class Convergence:
                 return "not connected; it has the revision and was still waiting to start it"
             case Sync.PENDING:
                 return "not connected"
-            case _ if ack is not None and (self.is_deferring(server) or ack.wait_reason in _LAST_CONDITIONS):
+            case _ if ack is not None and (
+                self.is_waiting_for_window(server) or ack.wait_reason in _LAST_CONDITIONS
+            ):
                 return ack.detail
             case Sync.REVERTED if ack is not None:
                 return ack.detail
@@ -659,7 +667,7 @@ class Convergence:
                 )
 
 
-def _grace_s(ack: messages.AckState | None) -> float:
+def _disconnect_grace_s(ack: messages.AckState | None) -> float:
     """Return how long a server that is applying a revision may be disconnected before it counts as lost."""
     is_upgrading = ack is not None and ack.code == messages.UPGRADE_PENDING
     return limits.UPGRADE_SILENT_S if is_upgrading else limits.SILENT_S

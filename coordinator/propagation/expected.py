@@ -27,15 +27,17 @@ class ExpectedRevisions:
         """A server is expected to run the prepared revision if all the `applications` must. The default is every one."""
         wanted = applications or by_application.application_names(target) or ("",)
         self._views = (
-            () if target is None else tuple(by_application.target_of(target, name) for name in wanted)
+            ()
+            if target is None
+            else tuple(by_application.target_for_application(target, name) for name in wanted)
         )
         staged = target is not None and (
             all(one.early for one in self._views) or target.unconfirmed is not None
         )
         self._target = target if staged else None
-        self._ahead: dict[names.ServerId, tuple[sync_states.Sync, bool]] = {}
+        self._ahead: dict[names.ServerId, tuple[sync_states.ServerSyncState, bool]] = {}
         """The servers that a staged rollout has reached, each with its rollout state and whether it is reachable."""
-        self._counts: dict[sync_states.Sync, int] = dict.fromkeys(sync_states.WORST_FIRST, 0)
+        self._counts: dict[sync_states.ServerSyncState, int] = dict.fromkeys(sync_states.WORST_FIRST, 0)
         self._reachable = 0
 
     def __bool__(self) -> bool:
@@ -53,7 +55,7 @@ class ExpectedRevisions:
         target = self._target
         if target is None or target.prepared is None:
             return None
-        if not all(effective.is_early(one, server, site) for one in self._views):
+        if not all(effective.is_reached_by_staged_rollout(one, server, site) for one in self._views):
             return None
         if ack is not None and ack.speaks < effective.SINCE:
             return None
@@ -108,17 +110,17 @@ class ExpectedRevisions:
         for server in [one for one in self._ahead if one not in asked]:
             self._drop(server)
 
-    def is_ahead(self, server: names.ServerId) -> bool:
+    def is_reached_by_staged_rollout(self, server: names.ServerId) -> bool:
         """Return whether a staged rollout has reached this server, so that it should already run the next revision."""
         return server in self._ahead
 
     @property
-    def ahead_summary(self) -> sync_states.Summary:
+    def reached_servers_summary(self) -> sync_states.Summary:
         """Return a rollout summary for the servers that a staged rollout has already reached."""
         return sync_states.summary(self._counts, self._reachable, len(self._ahead))
 
-    def others_summary(
-        self, counts: Mapping[sync_states.Sync, int], reachable: int, asked: int
+    def unreached_servers_summary(
+        self, counts: Mapping[sync_states.ServerSyncState, int], reachable: int, asked: int
     ) -> sync_states.Summary:
         """Summarise the servers that a staged rollout has not reached yet. These servers should still run the
         active revision. The arguments are the totals for all servers.

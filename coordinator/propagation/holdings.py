@@ -14,7 +14,7 @@ from coordinator.propagation import mirror
 from coordinator.trust import signing
 
 
-class Holdings(msgspec.Struct, frozen=True):
+class RelayInventory(msgspec.Struct, frozen=True):
     """What a site relay holds."""
 
     trust: bytes = b""

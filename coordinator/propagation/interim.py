@@ -56,7 +56,7 @@ def is_interim(target: mirror.SignedTarget | None) -> bool:
     return prepared.digest == active.digest and prepared.revision <= active.revision
 
 
-def delivery(
+def sign_delivery(
     signer: signing.Signer,
     real: objects.Target,
     server: objects.Admission,
@@ -67,17 +67,19 @@ def delivery(
     number, size = real.active.revision - 1, len(document.body)
     record = objects.Record(real.generation, number, "", document.digest, size, "tiercast", "interim", 0.0)
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
-    ordered, planned = sorted(document.servers), objects.Conditions()
-    later = (objects.Pending(one, planned, withdrawn=True) for one in revisions if one > document.revision)
+    ordered, planned = sorted(document.servers), objects.RestartConditions()
+    later = (
+        objects.PendingChange(one, planned, withdrawn=True) for one in revisions if one > document.revision
+    )
     pending = (
-        restarts.with_servers(objects.Pending(number, planned), frozenset(ordered), ordered),
+        restarts.with_servers(objects.PendingChange(number, planned), frozenset(ordered), ordered),
         *(restarts.with_servers(change, (server.name,), ordered) for change in later),
     )
     target = msgspec.structs.replace(
         real,
         seq=real.seq - 1,
-        active=objects.Pointer(number, document.digest, size),
-        prepared=objects.Pointer(document.revision, document.digest, size),
+        active=objects.RevisionPointer(number, document.digest, size),
+        prepared=objects.RevisionPointer(document.revision, document.digest, size),
         early=objects.EarlyServers(servers=(server.server_id,)),
         unconfirmed=None,
         window=objects.RestartPolicy("", hold=objects.HeldServers(everyone=True), pending=pending),

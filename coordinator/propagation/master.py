@@ -87,7 +87,7 @@ Output = (
     events.Send
     | events.Authenticated
     | events.Close
-    | events.Note
+    | events.LogEntry
     | requests.RequestReceived
     | requests.Answered
     | Released
@@ -143,8 +143,8 @@ class Master:
         self._convergence = application_convergence.Convergence()
         self._served_at: float | None = None
         """The time of the last `serve` call, if `convergence` has not been recomputed since that call."""
-        self.sightings = parked_servers.Sightings()
-        self.machines = machines.Machines()
+        self.sightings = parked_servers.UnassignedServerReports()
+        self.machines = machines.ConnectedMachines()
         self._rejecting: dict[int, tuple[names.ServerId, messages.Claim]] = {}
         self.signs = store_signs.TermHeartbeats()
         """The store's commit positions that servers have seen in coordinator heartbeats. They reveal a store that
@@ -178,16 +178,16 @@ class Master:
         """
 
     def _authorize(
-        self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof
+        self, peer: names.ServerId, hello: messages.Hello, proof: events.PeerAuthInfo
     ) -> authorization.Verdict:
         facts = self.convergence.facts.get(peer)
         if facts is not None and facts.heard and facts.ack is not None:
             self.publisher.record_epoch(peer, facts.ack.epoch)  # the welcome needs the server's boot counter
-        return authorization.authorize(authorization.MIC, self._situation, peer, hello, proof)
+        return authorization.authorize(authorization.MIC, self._authorization_context, peer, hello, proof)
 
     @property
-    def _situation(self) -> authorization.Situation:
-        return authorization.Situation(
+    def _authorization_context(self) -> authorization.AuthorizationContext:
+        return authorization.AuthorizationContext(
             self.served.content, self._keyring, self.served.expanded, replaced=self._replaced
         )
 
@@ -198,7 +198,7 @@ class Master:
         stored = self.served.content.admissions.get(child.peer)
         if stored is not None and stored.raw == child.hello.admission:
             return ()  # the usual case
-        newest = authorization.admission_of(self._situation, child.peer, child.hello)
+        newest = authorization.admission_of(self._authorization_context, child.peer, child.hello)
         if newest is None or (stored is not None and newest is stored.content):
             return ()
         return (NewerAdmission(newest),)
@@ -212,7 +212,7 @@ class Master:
     def serve(self, served: ServedState, now: float) -> tuple[Output, ...]:
         """Start distributing the objects that have been committed to the store."""
         if self._served_at is not None:
-            self._count_served(self._served_at)
+            self._sync_convergence_with_served(self._served_at)
         content = served.content
         if content.trust.raw != self.served.content.trust.raw:
             self._keyring = signing.Keyring(self._cluster, content.trust.content)
@@ -220,7 +220,7 @@ class Master:
         if served.expanded is not self.served.expanded:
             self._replaced = _replaced_relays(self._replaced, self.served.expanded, served.expanded)
             self.publisher.metered.intervals_s = _relay_intervals_s(served.expanded)
-        was_temporary, self.served = _is_temporary(self.served.content), served
+        was_temporary, self.served = _servers_may_roll_back(self.served.content), served
         if admissions_changed:
             self.sightings.retain(self._membership.parked)
         self._forget_settled_offers()
@@ -228,7 +228,7 @@ class Master:
         outputs = self._process(offers, now)
         return (
             (*outputs, *self._release_removed_servers())
-            if was_temporary and not _is_temporary(content)
+            if was_temporary and not _servers_may_roll_back(content)
             else outputs
         )
 
@@ -254,7 +254,7 @@ class Master:
     def request_report(self, link: names.LinkId) -> tuple[Output, ...]:
         """Ask a site relay to report all of its servers again."""
         is_connected = link in self.publisher.children
-        return (events.Send((link,), messages.Newest(objects.Numbers())),) if is_connected else ()
+        return (events.Send((link,), messages.Newest(objects.SerialNumbers())),) if is_connected else ()
 
     @property
     def convergence(self) -> application_convergence.Convergence:
@@ -264,10 +264,10 @@ class Master:
         sending a new configuration.
         """
         if self._served_at is not None:
-            self._count_served(self._served_at)
+            self._sync_convergence_with_served(self._served_at)
         return self._convergence
 
-    def _count_served(self, now: float) -> None:
+    def _sync_convergence_with_served(self, now: float) -> None:
         served, self._served_at = self.served, None
         content, target = served.content, served.content.target
         self._convergence.set_maintenance(served.excused, now)
@@ -295,7 +295,7 @@ class Master:
         outputs: list[Output] = []
         match event:
             case events.FrameReceived(link, messages.Ask() as ask) if self._is_denied(link, ask):
-                outputs.append(requests.refusal(link, ask))
+                outputs.append(requests.not_allowed_response(link, ask))
             case events.FrameReceived(link, messages.Ask() as ask) if link in self.publisher.children:
                 outputs += self._process(self._on_request_part(link, ask), now)
             case events.FrameReceived(link, messages.Answer() as answer) if link in self.publisher.children:
@@ -304,21 +304,21 @@ class Master:
                 self.convergence.tick(now)
                 outputs += self._process(self.asks.tick(now), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
-                outputs += self._raise_boots(now)
-                outputs += self._settle_copies(now)
+                outputs += self._request_higher_boot_counters(now)
+                outputs += self._resolve_duplicate_machines(now)
             case events.Disconnected(link):
                 outputs += self._process(self.asks.on_disconnect(link), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
             case _:
                 outputs += self._process(self.publisher.handle(event, now), now)
         if self.offers.by_child:
-            outputs += self.offers.pulls(now)
+            outputs += self.offers.due_chunk_requests(now)
         if self._drain.is_over(self.publisher.children.values(), self.served.content.version, now):
             outputs.append(Drained())
         return tuple(outputs)
 
     def _is_denied(self, link: names.LinkId, ask: messages.Ask) -> bool:
-        return link in self.publisher.children and not self.publisher.may_ask(link, ask.verb)
+        return link in self.publisher.children and not self.publisher.may_send_request(link, ask.verb)
 
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
@@ -333,15 +333,16 @@ class Master:
         ...)`.
         """
         link = self.route_to(server)
-        outputs = self.asks.ask(requests.Owner(None, number), link, verb, server, data, now)
+        outputs = self.asks.ask(requests.Requester(None, number), link, verb, server, data, now)
         child = (
             None if link is None or verb != operations.ACTIVITY.name else self.publisher.children.get(link)
         )
         if child is not None and child.hello.kind is messages.ChildKind.IC and len(outputs) == 1:
             polls = (
-                failover_polls.mark_shared(one) if isinstance(one, events.Send) else one for one in outputs
+                failover_polls.mark_for_shared_packet(one) if isinstance(one, events.Send) else one
+                for one in outputs
             )
-            outputs = (*polls, *self.publisher.beat_early(child.link, now))
+            outputs = (*polls, *self.publisher.send_heartbeat_early(child.link, now))
         return self._process(outputs, now)
 
     def ask_relay(
@@ -349,7 +350,7 @@ class Master:
     ) -> tuple[Output, ...]:
         """Send a request to a site relay itself. The result arrives as `Answered(number, ...)`."""
         route = link if link in self.publisher.children else None
-        return self._process(self.asks.ask(requests.Owner(None, number), route, verb, "", data, now), now)
+        return self._process(self.asks.ask(requests.Requester(None, number), route, verb, "", data, now), now)
 
     @property
     def relays(self) -> tuple[Relay, ...]:
@@ -384,7 +385,7 @@ class Master:
             )
         if kind not in messages.PEOPLE:
             return self.asks.on_request(link, ask)
-        most = versions.requests_accepted(messages.PROTOCOL)
+        most = versions.concurrent_request_limit(messages.PROTOCOL)
         return self.asks.on_request(link, ask, most_bytes=limits.ASK_BYTES, most=most)
 
     def route_to(self, server: names.ServerId) -> names.LinkId | None:
@@ -400,7 +401,7 @@ class Master:
             match output:
                 case publisher.ChildUp(link) | publisher.ChildAck(link) | publisher.ChildRemarked(link):
                     is_new = isinstance(output, publisher.ChildUp)
-                    outputs += self._child_report(self.publisher.children[link], now, is_new=is_new)
+                    outputs += self._record_agent_state(self.publisher.children[link], now, is_new=is_new)
                 case publisher.ChildDown() | publisher.ChildRefused():
                     self._on_disconnect(output, now)
                 case publisher.ChildRollup(link, rollup):
@@ -408,7 +409,7 @@ class Master:
                 case publisher.ChildSign(raw):
                     self.signs.verify_and_record(raw, self._keyring)
                 case publisher.UpwardOffer(link, offer):
-                    outputs += self._inspect_offer(offer)
+                    outputs += self._check_offer_for_stale_store(offer)
                     self.offers.record_offer(self.publisher.children[link], offer, self._keyring)
                     self._forget_settled_offers()
                     self.convergence.spare(frozenset(self.newer_sites), now)
@@ -426,7 +427,7 @@ class Master:
         if rejected is not None and not response.code:  # the response proves that the copy is running
             self.machines.record_rejection(*rejected, now)
 
-    def _child_report(self, child: publisher.Child, now: float, *, is_new: bool) -> tuple[Output, ...]:
+    def _record_agent_state(self, child: publisher.Child, now: float, *, is_new: bool) -> tuple[Output, ...]:
         """Record the state that a directly connected server agent reports. `is_new` means that the agent has just
         connected.
         """
@@ -437,14 +438,14 @@ class Master:
                 self.machines.record_rejection(child.peer, child.copy, now)
             return ()
         if is_new and child.hello.claim is not None:
-            self._note_machine(child.link, child.peer, child.hello.claim, now)
+            self._record_machine_claim(child.link, child.peer, child.hello.claim, now)
         if (child.link, child.peer) in self.machines.ignored:
             return ()
         row = messages.Row(child.peer, True, child.ack, child.warning)
         outputs = self._report_row(child.link, row, now)
         return (*outputs, *self._check_admission(child)) if is_new else outputs
 
-    def _note_machine(
+    def _record_machine_claim(
         self, link: names.LinkId, server: names.ServerId, claim: messages.Claim, now: float
     ) -> None:
         gone = messages.Row(server, False, None)
@@ -456,17 +457,17 @@ class Master:
             if facts is not None and ignored in facts.links:
                 self.convergence.row(ignored, gone, now)
 
-    def _settle_copies(self, now: float) -> list[Output]:
+    def _resolve_duplicate_machines(self, now: float) -> list[Output]:
         """Let a machine take over whose rival has disconnected, and send the remaining copies away."""
         outputs: list[Output] = []
-        for link in self.machines.take_successors(now):
+        for link in self.machines.promote_ignored_machines(now):
             outputs += self.request_report(link)
-        for (link, server), copy in self.machines.take_copies(now):
+        for (link, server), copy in self.machines.take_duplicates_to_reject(now):
             self._raises -= 1
             self._rejecting[self._raises] = server, copy
-            owner, verb = requests.Owner(None, self._raises), operations.REJECT_COPY.name
+            owner, verb = requests.Requester(None, self._raises), operations.REJECT_COPY.name
             outputs += self._process(self.asks.ask(owner, link, verb, server, copy.boot.encode(), now), now)
-        self.convergence.note_copies(self.machines.warnings(now))
+        self.convergence.set_duplicate_warnings(self.machines.warnings(now))
         return outputs
 
     def _note_connected(self, child: publisher.Child, now: float) -> None:
@@ -503,16 +504,24 @@ class Master:
             self.machines.retain(link, rollup.claims)
         for server, claim in rollup.claims.items():
             if self._membership.sites.get(server) == site or server in self._membership.parked:
-                self._note_machine(link, server, claim, now)
+                self._record_machine_claim(link, server, claim, now)
         if rollup.full or self._reused_epochs or self._replaced:  # these cases need a check of each server
             return self._record_rows(
-                link, site, (*rollup.rows, *split_acks.rows(rollup.groups)), now, full=rollup.full
+                link,
+                site,
+                (*rollup.rows, *split_acks.expand_groups_to_rows(rollup.groups)),
+                now,
+                full=rollup.full,
             )
         outputs = self._record_rows(link, site, rollup.rows, now)
         site_servers = self._membership.by_site.get(site, frozenset())
         for group in rollup.groups:
             is_own_site = site_servers.issuperset(group.servers)
-            remaining = self.convergence.group(link, group, now) if is_own_site else split_acks.rows([group])
+            remaining = (
+                self.convergence.group(link, group, now)
+                if is_own_site
+                else split_acks.expand_groups_to_rows([group])
+            )
             outputs += self._record_rows(link, site, remaining, now)
         return outputs
 
@@ -527,7 +536,7 @@ class Master:
     ) -> list[Output]:
         if not (reported_rows or full):
             return []
-        reported_rows = self._without_copies(link, reported_rows)
+        reported_rows = self._without_duplicate_machines(link, reported_rows)
         parked, rows = self._membership.parked, self._trusted_rows(reported_rows, site)
         self.sightings.record_rows(link, [row for row in reported_rows if row.server in parked], full=full)
         self.convergence.record_rows(link, full, rows, now)
@@ -537,7 +546,9 @@ class Master:
                 self.relays_to_ask.add(link)
         return [output for row in rows for output in self._after_row(row)]
 
-    def _without_copies(self, link: names.LinkId, rows: Sequence[messages.Row]) -> list[messages.Row]:
+    def _without_duplicate_machines(
+        self, link: names.LinkId, rows: Sequence[messages.Row]
+    ) -> list[messages.Row]:
         counted = [row for row in rows if (link, row.server) not in self.machines.ignored]
         for row in rows:
             if not row.linked:
@@ -585,7 +596,7 @@ class Master:
             self._track_epoch(row.server, row.ack, linked=row.linked)
             if self._replaced and row.ack.version == self.served.content.version:
                 self._forget_replaced_relay(row)
-        if expectation is None or not expectation.leaving or _is_temporary(self.served.content):
+        if expectation is None or not expectation.leaving or _servers_may_roll_back(self.served.content):
             return ()
         released = self.convergence.facts[row.server].sync is convergence.Sync.CONVERGED
         return (Released(row.server),) if released else ()
@@ -614,7 +625,7 @@ class Master:
         ):  # a relay's record of a closed connection says nothing about the server's current state
             self._reused_epochs.pop(server, None)
 
-    def _raise_boots(self, now: float) -> tuple[Output, ...]:
+    def _request_higher_boot_counters(self, now: float) -> tuple[Output, ...]:
         """Tell servers to raise their boot counter if they reuse old ack sequence numbers, as happens after a disk
         restore.
 
@@ -630,7 +641,7 @@ class Master:
             outputs += self.ask(self._raises, server, operations.RAISE_BOOT.name, str(boot).encode(), now)
         return tuple(outputs)
 
-    def _inspect_offer(self, offer: messages.Offer) -> list[Output]:
+    def _check_offer_for_stale_store(self, offer: messages.Offer) -> list[Output]:
         """Check whether a child's offer proves that the coordinator's store is out of date.
 
         If the offer contains a validly signed target that is newer than the store's, emit `NeedsRecovery`. The
@@ -659,7 +670,7 @@ class Master:
         return target.serial > self.served.content.numbers.target
 
 
-def _is_temporary(content: mirror.Content) -> bool:
+def _servers_may_roll_back(content: mirror.Content) -> bool:
     """Return whether servers may still roll back, because a staged rollout is in progress or the active revision is
     unconfirmed. While a rollback is possible, no server becomes unassigned.
     """

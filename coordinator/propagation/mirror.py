@@ -123,7 +123,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
     record: SignedRecord | None = None
     """The record of the active revision of `target`."""
     admissions: Mapping[names.ServerId, SignedAdmission] = {}
-    runs: objects.Pointer | None = None
+    runs: objects.RevisionPointer | None = None
     """The revision that this server runs, if that is not the active one. The server agent sets it for its
     workers.
     """
@@ -146,7 +146,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         return self.target.content.active.digest if self.runs is None else self.runs.digest
 
     @functools.cached_property
-    def numbers(self) -> objects.Numbers:
+    def numbers(self) -> objects.SerialNumbers:
         """Return the highest serial number of each kind of object.
 
         The result is cached, because every heartbeat needs it and there may be thousands of membership records.
@@ -155,7 +155,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         greatest = (
             admissions.greatest if isinstance(admissions, Admissions) else Admissions(admissions).greatest
         )
-        return objects.Numbers(
+        return objects.SerialNumbers(
             target=names.NO_SERIAL if self.target is None else self.target.content.serial,
             trust=self.trust.content.serial,
             admission=greatest,
@@ -202,7 +202,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         merged = Admissions({**self.admissions, **admissions}) if admissions else self.admissions
         return Content(trust, target, record, merged)
 
-    def with_running(self, pointer: objects.Pointer | None) -> "Content":
+    def with_running(self, pointer: objects.RevisionPointer | None) -> "Content":
         """Return a copy of these signed objects that tells a server's worker processes to run the revision
         `pointer`. If `pointer` is None, the workers run the active revision.
         """

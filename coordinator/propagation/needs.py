@@ -20,7 +20,7 @@ from coordinator.config import artifact_references, expansion, release_labels, s
 from coordinator.propagation.protocol import effective, messages, objects
 
 
-class Items(msgspec.Struct, frozen=True):
+class ArtifactsAndSecrets(msgspec.Struct, frozen=True):
     """The artifacts and secrets that one revision needs on one server."""
 
     artifacts: artifact_references.ByRole = {}
@@ -39,19 +39,19 @@ class Items(msgspec.Struct, frozen=True):
             yield f"Tiercast {release_labels.version(self.release)}"
 
 
-class Fallback(msgspec.Struct, frozen=True):
+class LastGoodParams(msgspec.Struct, frozen=True):
     """A role's last good parameters."""
 
     type: str
     params: artifact_references.Params
-    latest: "Fallback | None" = None
+    latest: "LastGoodParams | None" = None
     """Newer parameters with which the role starts while the server waits for a download."""
 
 
 class Needs(msgspec.Struct, frozen=True):
     """What one server must hold."""
 
-    revisions: Mapping[names.Digest, Items | None] = {}
+    revisions: Mapping[names.Digest, ArtifactsAndSecrets | None] = {}
     """The items of each revision, or None if the revision's document has not arrived yet."""
     artifacts: Mapping[str, artifact_references.Reference] = {}
     """The artifacts to fetch, by digest."""
@@ -77,8 +77,8 @@ def revisions(target: objects.Target, running: names.Digest) -> frozenset[names.
     )
 
 
-def items(document: expansion.Expanded, server: names.ServerName) -> Items:
-    return Items(
+def items(document: expansion.Expanded, server: names.ServerName) -> ArtifactsAndSecrets:
+    return ArtifactsAndSecrets(
         artifact_references.on_server(document, server),
         secret_references.of_server(document, server),
         release_labels.current(document.document),
@@ -88,8 +88,8 @@ def items(document: expansion.Expanded, server: names.ServerName) -> Items:
 def of_server(
     target: objects.Target,
     running: names.Digest,
-    documents: Mapping[names.Digest, Items],
-    fallbacks: Iterable[Fallback],
+    documents: Mapping[names.Digest, ArtifactsAndSecrets],
+    fallbacks: Iterable[LastGoodParams],
     acks: Iterable[messages.RoleAck],
     others: Iterable[names.Digest] = (),
 ) -> Needs:

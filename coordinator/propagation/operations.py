@@ -41,7 +41,7 @@ Response = TypeVar("Response")
 _Value = TypeVar("_Value")
 
 
-class Sender(enum.Enum):
+class SenderKind(enum.Enum):
     """The kind of connection on which a request arrives. The values are the terms that the manual uses."""
 
     PARENT = "parent"
@@ -55,7 +55,7 @@ class Sender(enum.Enum):
     DOMAIN_CENTRE = "the `dc` role"
 
 
-class Handler(enum.Enum):
+class HandlingComponent(enum.Enum):
     """The component that responds to a request. The other components forward the request."""
 
     AGENT = "Server agent"
@@ -79,10 +79,10 @@ class Operation(Generic[Request, Response]):
     name: str
     request: type[Request]
     response: type[Response]
-    senders: tuple[Sender, ...]
+    senders: tuple[SenderKind, ...]
     since: int
     """The first protocol version that has the operation. An older server responds with `not_allowed`."""
-    handler: Handler = Handler.AGENT
+    handler: HandlingComponent = HandlingComponent.AGENT
     signed: str = ""
     """The object kind under which the coordinator signs the request; see `orders`. Every request from a parent that
     changes a server must be signed, because a site relay could otherwise forge the request.
@@ -134,9 +134,9 @@ class Operation(Generic[Request, Response]):
 
 
 _Empty = type(None)
-_PARENT, _LOCAL = (Sender.PARENT,), (Sender.LOCAL,)
-_UPWARD = (Sender.LOCAL, Sender.RELAY_CHILD)
-_COORDINATOR = Handler.COORDINATOR
+_PARENT, _LOCAL = (SenderKind.PARENT,), (SenderKind.LOCAL,)
+_UPWARD = (SenderKind.LOCAL, SenderKind.RELAY_CHILD)
+_COORDINATOR = HandlingComponent.COORDINATOR
 
 # fmt: off
 # From the coordinator to a server
@@ -164,25 +164,25 @@ SERVICES = Operation("services", _Empty, service_messages.ServiceList, _PARENT, 
 
 # From the coordinator to a server, for `tiercast exec`, `cp` and `port-forward`
 EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT, 5, action="run commands or send files")
-EXEC_START = Operation("exec-start", exec_orders.Start, _Empty, _PARENT, 5, signed="exec-start")
-EXEC_OPEN = Operation("exec-open", exec_orders.Open, _Empty, _PARENT, 5, signed="exec-open")
-EXEC_READ = Operation("exec-read", exec_orders.Read, exec_messages.OutputChunk, _PARENT, 5, signed="exec-read", binary=True)
-EXEC_INPUT = Operation("exec-input", exec_orders.Input, int, _PARENT, 5, signed="exec-input")
-EXEC_RUN = Operation("exec-run", exec_orders.Start, _Empty, _PARENT, 6, signed="exec-run",
+EXEC_START = Operation("exec-start", exec_orders.RunCommand, _Empty, _PARENT, 5, signed="exec-start")
+EXEC_OPEN = Operation("exec-open", exec_orders.OpenFile, _Empty, _PARENT, 5, signed="exec-open")
+EXEC_READ = Operation("exec-read", exec_orders.ReadOutput, exec_messages.OutputChunk, _PARENT, 5, signed="exec-read", binary=True)
+EXEC_INPUT = Operation("exec-input", exec_orders.TerminalInput, int, _PARENT, 5, signed="exec-input")
+EXEC_RUN = Operation("exec-run", exec_orders.RunCommand, _Empty, _PARENT, 6, signed="exec-run",
                      action="run a command with -i, --raw or --as")
 EXEC_PUT = Operation("exec-put", exec_orders.Put, _Empty, _PARENT, 6, signed="exec-put", action="receive files")
 EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PARENT, 7, signed="exec-put-private",
                              action="hide an uploaded file from other users")
-EXEC_CONNECT = Operation("exec-connect", exec_orders.Connect, _Empty, _PARENT, 6, signed="exec-connect",
+EXEC_CONNECT = Operation("exec-connect", exec_orders.ConnectToLocalPort, _Empty, _PARENT, 6, signed="exec-connect",
                          action="forward ports")
 EXEC_WRITE = Operation("exec-write", exec_orders.Write, exec_messages.InputStatus, _PARENT, 6, signed="exec-write",
                        binary=True)
 
 # From the coordinator to a site relay
-HOLDINGS = Operation("holdings", _Empty, holdings.Holdings, _PARENT, 5, Handler.RELAY, binary=True)
-READ_ARTIFACT = Operation("read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, 5, Handler.RELAY,
+HOLDINGS = Operation("holdings", _Empty, holdings.RelayInventory, _PARENT, 5, HandlingComponent.RELAY, binary=True)
+READ_ARTIFACT = Operation("read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, 5, HandlingComponent.RELAY,
                           binary=True)
-INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, 7, Handler.RELAY, binary=True)
+INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, 7, HandlingComponent.RELAY, binary=True)
 
 # From a local command to the server agent
 STOP = Operation("stop", _Empty, _Empty, _LOCAL, 1)
@@ -196,21 +196,21 @@ PROMOTE = Operation("promote", bytes, bytes, _LOCAL, 4)
 OPEN_WINDOW = Operation("open-window", _Empty, int, _LOCAL, 5)
 
 # From the server agent to a worker process
-MAY_RESTART = Operation("may-restart", bytes, bytes, (Sender.AGENT,), 5, Handler.WORKER)
+MAY_RESTART = Operation("may-restart", bytes, bytes, (SenderKind.AGENT,), 5, HandlingComponent.WORKER)
 
 # Towards the coordinator, which authenticates a forwarded request by the request's content
-PERMIT = Operation("permit", restart_permits.Request, bytes, (Sender.RELAY_CHILD,), 4, Handler.RELAY, binary=True)
+PERMIT = Operation("permit", restart_permits.Request, bytes, (SenderKind.RELAY_CHILD,), 4, HandlingComponent.RELAY, binary=True)
 ENROLL = Operation("servers.enroll", bytes, bytes, _UPWARD, 1, _COORDINATOR)
 JOIN = Operation(join_messages.JOIN, bytes, bytes, _UPWARD, 3, _COORDINATOR)
-INSTALL = Operation(join_messages.INSTALL, bytes, bytes, (Sender.RELAY,), 5, _COORDINATOR)
-LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (Sender.PEER, *_UPWARD), 3, _COORDINATOR)
+INSTALL = Operation(join_messages.INSTALL, bytes, bytes, (SenderKind.RELAY,), 5, _COORDINATOR)
+LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (SenderKind.PEER, *_UPWARD), 3, _COORDINATOR)
 RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, 3, _COORDINATOR)
-SECRET = Operation(requests.SECRET, bytes, bytes, (Sender.PEER, *_UPWARD), 4, _COORDINATOR)
-SITE_REVISION = Operation("servers.revision", bytes, bytes, (Sender.PEER, *_UPWARD), 7, _COORDINATOR)
-KV_WRITE = Operation("kv.write", key_messages.Write, key_messages.Written, (Sender.RELAY,), 5, _COORDINATOR,
+SECRET = Operation(requests.SECRET, bytes, bytes, (SenderKind.PEER, *_UPWARD), 4, _COORDINATOR)
+SITE_REVISION = Operation("servers.revision", bytes, bytes, (SenderKind.PEER, *_UPWARD), 7, _COORDINATOR)
+KV_WRITE = Operation("kv.write", key_messages.Write, key_messages.Written, (SenderKind.RELAY,), 5, _COORDINATOR,
                      binary=True, timeout_s=limits.KV_FORWARDED_S)
-WS_CERTIFICATE = Operation("ws.certificate", bytes, bytes, (Sender.WEB_ROLE,), 1, _COORDINATOR)
-ROSTER = Operation("dc.roster", bytes, bytes, (Sender.DOMAIN_CENTRE,), 1, _COORDINATOR)
+WS_CERTIFICATE = Operation("ws.certificate", bytes, bytes, (SenderKind.WEB_ROLE,), 1, _COORDINATOR)
+ROSTER = Operation("dc.roster", bytes, bytes, (SenderKind.DOMAIN_CENTRE,), 1, _COORDINATOR)
 # fmt: on
 
 TABLE: Mapping[str, Operation[Any, Any]] = {
@@ -218,7 +218,7 @@ TABLE: Mapping[str, Operation[Any, Any]] = {
 }
 
 
-def find_permitted(name: str, sender: Sender | None) -> Operation[Any, Any] | None:
+def find_permitted(name: str, sender: SenderKind | None) -> Operation[Any, Any] | None:
     """Return the operation with this name, or None if it does not exist or `sender` may not request it."""
     operation = TABLE.get(name)
     return operation if operation is not None and sender in operation.senders else None

@@ -68,7 +68,7 @@ class Restart(msgspec.Struct, frozen=True):
 
     server: names.ServerName
     site: names.SiteName
-    conditions: objects.Conditions
+    conditions: objects.RestartConditions
     """The conditions, whose `period` is the text of the server's own window rather than `restarts.DOCUMENT`."""
     stops: tuple[tuple[names.RoleName, str], ...] = ()
     """The roles that the restart stops, each with its replica set, as `replica_sets.changing_roles` returns them."""
@@ -95,7 +95,7 @@ class Shortfall(msgspec.Struct, frozen=True):
         return f"leaves {left} of {scope} without {format_replicas(self.missing)}"
 
 
-class Go(msgspec.Struct, frozen=True):
+class RestartAllowed(msgspec.Struct, frozen=True):
     """The server may restart now."""
 
     shortfalls: tuple[Shortfall, ...] = ()
@@ -113,7 +113,7 @@ class Wait(msgspec.Struct, frozen=True):
     shortfall: Shortfall | None = None
 
 
-class Budget:
+class DisruptionBudget:
     """The disruption budget: which replicas are ready, at each site and in the whole system."""
 
     def __init__(self, replicas: Iterable[Replica] = ()) -> None:
@@ -133,7 +133,7 @@ class Budget:
                 missing = self._offline if replica.health is Health.OFFLINE else self._down
                 missing.setdefault(key, []).append(replica)
 
-    def _serving(self, restart: Restart) -> Iterator[Replica]:
+    def _replicas_stopped_by(self, restart: Restart) -> Iterator[Replica]:
         """Yield the replicas that serve until this restart stops them. A role that the budget does not know, because
         the change removes it, is assumed to serve.
         """
@@ -143,9 +143,9 @@ class Budget:
             if replica.health is not Health.DOWN:
                 yield replica
 
-    def spend(self, restart: Restart) -> None:
+    def record_allowed_restart(self, restart: Restart) -> None:
         """Record that a restart has been allowed, so that no other restart relies on the replicas that it stops."""
-        for replica in list(self._serving(restart)):
+        for replica in list(self._replicas_stopped_by(restart)):
             if replica.health is Health.READY:
                 self._ready.subtract(replica_sets.keys(replica.replica_set, replica.site, ""))
                 self._add(msgspec.structs.replace(replica, health=Health.RESTARTING))
@@ -153,7 +153,7 @@ class Budget:
     def shortfalls(self, restart: Restart) -> Iterator[Shortfall]:
         """Yield the sets in which a restart would leave too few replicas ready while other replicas are missing."""
         owed, stopped = restart.conditions, Counter[replica_sets.Key]()
-        for replica in self._serving(restart):
+        for replica in self._replicas_stopped_by(restart):
             for key in replica_sets.keys(replica.replica_set, restart.site, owed.keep_per):
                 stopped[key] += replica.health is Health.READY
         for key, count in stopped.items():
@@ -164,13 +164,13 @@ class Budget:
             if remaining < keep and (missing := self._missing(key, restart)):
                 yield Shortfall(*key, remaining, keep, missing)
 
-    def verdict(self, restart: Restart) -> Go | Wait:
+    def verdict(self, restart: Restart) -> RestartAllowed | Wait:
         """Return whether `keep` allows a restart. `may_restart` checks this last."""
         shortfalls = tuple(self.shortfalls(restart))
         for shortfall in shortfalls:
             if awaited := [replica for replica in shortfall.missing if _is_awaited(replica, restart)]:
                 return Wait(Reason.KEEP, format_replicas(awaited), shortfall=shortfall)
-        return Go(shortfalls)
+        return RestartAllowed(shortfalls)
 
     def _missing(self, key: replica_sets.Key, restart: Restart) -> tuple[Replica, ...]:
         kinds = (self._down.get(key), self._offline.get((key[0], restart.site)), self._offline.get(key))
@@ -198,7 +198,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """The servers whose turn comes first and has not ended."""
     busy: str = ""
     """The program that postpones the restart with `restart_when`."""
-    budget: Budget | None = None
+    budget: DisruptionBudget | None = None
     is_clock_doubtful: bool = False
     """Whether `wall` may be wrong, in which case no window opens."""
     partner: str = ""
@@ -211,7 +211,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
 
 def situation(
     restart_policy: objects.RestartPolicy | None,
-    owed: objects.Conditions,
+    owed: objects.RestartConditions,
     server: names.ServerId,
     sites: Sequence[names.SiteName],
     document: model.Document,
@@ -229,15 +229,15 @@ def situation(
     )
 
 
-def may_restart(restart: Restart, situation: Situation) -> Go | Wait:
+def may_restart(restart: Restart, situation: Situation) -> RestartAllowed | Wait:
     """Return whether a server may restart now or, if not, the first condition that is not met."""
     if situation.is_past_deadline:
-        return Go()
-    wait = next(waits(restart, situation), None)
-    return wait or (Go() if situation.budget is None else situation.budget.verdict(restart))
+        return RestartAllowed()
+    wait = next(unmet_conditions(restart, situation), None)
+    return wait or (RestartAllowed() if situation.budget is None else situation.budget.verdict(restart))
 
 
-def waits(restart: Restart, situation: Situation) -> Iterator[Wait]:
+def unmet_conditions(restart: Restart, situation: Situation) -> Iterator[Wait]:
     """Yield every condition that a restart does not meet, apart from those of the `budget`."""
     owed, is_free = restart.conditions, situation.is_following
     if not is_free and (wait := _wait_for_time(owed, situation)):
@@ -256,7 +256,7 @@ def waits(restart: Restart, situation: Situation) -> Iterator[Wait]:
         yield Wait(Reason.SECRET, situation.partner)
 
 
-def _wait_for_time(owed: objects.Conditions, situation: Situation) -> Wait | None:
+def _wait_for_time(owed: objects.RestartConditions, situation: Situation) -> Wait | None:
     if situation.frozen_until and (situation.wall is None or situation.wall < situation.frozen_until):
         return Wait(Reason.FREEZE, until=situation.frozen_until)
     if situation.wall is None or not owed.period or situation.is_overtime:
@@ -274,7 +274,7 @@ def _wait_for_time(owed: objects.Conditions, situation: Situation) -> Wait | Non
 def _is_awaited(replica: Replica, restart: Restart) -> bool:
     if replica.health is not Health.OFFLINE:
         return True
-    return replica.site == restart.site and restarts.awaits_offline(restart.conditions)
+    return replica.site == restart.site and restarts.awaits_offline_replicas(restart.conditions)
 
 
 def format_replicas(replicas: Sequence[Replica]) -> str:

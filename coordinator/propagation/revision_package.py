@@ -24,13 +24,13 @@ class Package(msgspec.Struct, frozen=True, array_like=True):
 
     signed: tuple[bytes, ...]
     """The signed revision record and target."""
-    runs: objects.Pointer | None
+    runs: objects.RevisionPointer | None
     """The revision, if it is not the active one of that target."""
     body: bytes
     """The document, compressed with zstd."""
 
 
-class Piece(msgspec.Struct, frozen=True):
+class PackageResponse(msgspec.Struct, frozen=True):
     """The coordinator's response to a request for a package."""
 
     revision: int = 0
@@ -41,7 +41,7 @@ class Piece(msgspec.Struct, frozen=True):
     """Whether the server is about to receive a target that makes it a canary, and must ask again."""
 
 
-class Unpacked(msgspec.Struct, frozen=True):
+class VerifiedPackage(msgspec.Struct, frozen=True):
     """A verified package."""
 
     content: mirror.Content
@@ -57,7 +57,7 @@ def pack(content: mirror.Content, body: bytes) -> bytes:
     )
 
 
-def unpack(data: bytes, accepted: mirror.Content, keyring: signing.Keyring) -> Unpacked | None:
+def unpack(data: bytes, accepted: mirror.Content, keyring: signing.Keyring) -> VerifiedPackage | None:
     """Verify a package, and combine it with the trusted keys and the membership records in `accepted`. Return None if
     the package is invalid, or if this version cannot read its document.
     """
@@ -70,11 +70,11 @@ def unpack(data: bytes, accepted: mirror.Content, keyring: signing.Keyring) -> U
     if not (isinstance(record, mirror.SignedRecord) and isinstance(target, mirror.SignedTarget)):
         return None
     content = accepted.with_objects((record, target)).with_running(package.runs)
-    is_signed = record.content.is_of(target.content) and package.runs in {
+    is_signed = record.content.describes_active_revision(target.content) and package.runs in {
         None,
         *effective.other_revisions(target.content),
     }
     is_valid = (
         is_signed and encoding.digest_of(body) == content.digest and site_reader.check_readable(body) is None
     )
-    return Unpacked(content, body) if is_valid else None
+    return VerifiedPackage(content, body) if is_valid else None

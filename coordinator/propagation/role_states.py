@@ -58,7 +58,7 @@ def health(ack: messages.RoleAck) -> str:
     return conditions.HEALTHY if state is State.HEALTHY or ack.serves else conditions.DEGRADED
 
 
-def has_arrived(ack: messages.RoleAck) -> bool:
+def has_finished_starting(ack: messages.RoleAck) -> bool:
     """Return whether a role runs with its configured parameters and has finished starting, successfully or not."""
     return bool(ack.health) and from_ack(ack) is not State.PROGRESSING
 

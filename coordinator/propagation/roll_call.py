@@ -21,7 +21,7 @@ Output = events.Send | events.Authenticated | events.Close
 
 
 def _admit_relay(
-    _situation: authorization.Situation, admission: objects.Admission, _hello: messages.Hello
+    _situation: authorization.AuthorizationContext, admission: objects.Admission, _hello: messages.Hello
 ) -> authorization.Verdict:
     """Admit a relay without checking the document, because the relay may be newer than every known document."""
     return publisher.Admit(publisher.Scope.EVERYTHING, admission.name)
@@ -33,13 +33,13 @@ _CHILDREN: authorization.Table = {
 }
 
 
-class RollCall:
+class SiteInventoryCollector:
     """Collects what the connecting sites hold."""
 
     def __init__(self, cluster: names.ClusterId, server_id: names.ServerId, known: mirror.Content) -> None:
         """`known` has the trust bundle and the membership records that the recovery has found so far."""
         content = mirror.Content(known.trust, admissions=known.admissions)
-        self._situation = authorization.Situation(
+        self._situation = authorization.AuthorizationContext(
             content, signing.Keyring(cluster, known.trust.content), None
         )
         self._publisher = publisher.Publisher(
@@ -59,7 +59,7 @@ class RollCall:
         return self._publisher.deadline
 
     @property
-    def is_busy(self) -> bool:
+    def is_transferring(self) -> bool:
         """Whether a document or a relay's membership records are still being transferred."""
         return self.offers.is_downloading or bool(self._pending_requests)
 
@@ -79,13 +79,16 @@ class RollCall:
             case _:
                 pass
         inner += self._publisher.handle(event, now)
-        return (*(output for one in inner for output in self._process(one, now)), *self.offers.pulls(now))
+        return (
+            *(output for one in inner for output in self._process(one, now)),
+            *self.offers.due_chunk_requests(now),
+        )
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
         return ()
 
     def _authorize(
-        self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof
+        self, peer: names.ServerId, hello: messages.Hello, proof: events.PeerAuthInfo
     ) -> authorization.Verdict:
         return authorization.authorize(_CHILDREN, self._situation, peer, hello, proof)
 
@@ -99,7 +102,7 @@ class RollCall:
             case publisher.ChildAck(link, ack):
                 self.acks[self._publisher.children[link].peer] = ack
             case publisher.ChildRollup(_, rollup):
-                rows = (*rollup.rows, *split_acks.rows(rollup.groups))
+                rows = (*rollup.rows, *split_acks.expand_groups_to_rows(rollup.groups))
                 self.acks |= {row.server: row.ack for row in rows if row.linked and row.ack is not None}
             case publisher.UpwardOffer(link, offer):
                 self.offers.record_offer(self._publisher.children[link], offer, keyring)
@@ -120,13 +123,15 @@ class RollCall:
     def _on_connected(self, child: publisher.Child, now: float) -> tuple[Output, ...]:
         self.refusals.pop(child.peer, None)
         self._keep(
-            holdings.Holdings(admissions=(child.hello.admission,)).verified_objects(self._situation.keyring)
+            holdings.RelayInventory(admissions=(child.hello.admission,)).verified_objects(
+                self._situation.keyring
+            )
         )
         if child.hello.kind is not messages.ChildKind.IC:
             self.acks |= {} if child.ack is None else {child.peer: child.ack}
             return ()
         self._pending_requests.add(child.link)
-        owner = requests.Owner(None, child.link)
+        owner = requests.Requester(None, child.link)
         sent = self._asks.ask(owner, child.link, operations.HOLDINGS.name, "", b"", now)
         return tuple(output for one in sent for output in self._process(one, now))
 

@@ -71,7 +71,7 @@ class Facts:
     The value is `NO_VERSION` if the version is unknown, or if the server has acked `released` and so runs no
     revision.
     """
-    sync: sync_states.Sync = sync_states.Sync.UNKNOWN
+    sync: sync_states.ServerSyncState = sync_states.ServerSyncState.UNKNOWN
     reachable: bool = False
     """Whether the server is currently included in the count of reachable servers."""
     remark: str = ""
@@ -97,7 +97,7 @@ class Facts:
             return ack
         return before if _is_idle(ack) else ack
 
-    def note_stop(self, ack: messages.AckState) -> None:
+    def keep_ack_before_shutdown(self, ack: messages.AckState) -> None:
         """Remember the current ack before `ack` replaces it, if `ack` may come from a shutdown."""
         known = self.ack
         if known is not None and known.version == ack.version and _is_idle(ack) and not _is_idle(known):

@@ -29,7 +29,7 @@ _recent: list[_Entry] = []
 """The cached documents, most recently used first."""
 
 
-def _entry(body: bytes) -> _Entry:
+def _cached_entry_for(body: bytes) -> _Entry:
     """Look the document up by its bytes, because comparing them is much faster than hashing them."""
     recent = list(_recent)
     entry = next((one for one in recent if one.body == body), None)
@@ -44,7 +44,7 @@ def read(body: bytes, server: names.ServerName, site: names.SiteName | None = No
     """Return the expanded excerpt for the site on which the document places `server`. If `site` is given, the excerpt
     covers that site too. Raises the same exceptions as `config.model.decode`.
     """
-    entry = _entry(body)
+    entry = _cached_entry_for(body)
     if server not in entry.sites:
         entry.sites[server] = excerpts.site_of_server(entry.index, server)
     sites = entry.sites[server] | {site} if site else entry.sites[server]
@@ -55,13 +55,13 @@ def read(body: bytes, server: names.ServerName, site: names.SiteName | None = No
 
 def server_names(body: bytes) -> list[names.ServerName]:
     """Return the names of all servers in the document."""
-    return list(_entry(body).index.servers.names())
+    return list(_cached_entry_for(body).index.servers.names())
 
 
 def check_readable(body: bytes) -> events.Refusal | None:
     """Return why this version of Tiercast cannot read the document, or None if it can."""
     try:
-        _entry(body)
+        _cached_entry_for(body)
     except (msgspec.MsgspecError, ValueError) as problem:
         return events.Refusal(UNREADABLE, redaction.reason(problem))
     return None

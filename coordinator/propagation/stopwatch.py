@@ -51,7 +51,7 @@ class Timings(msgspec.Struct, frozen=True):
     last_ms: float = 0.0
 
 
-class _Run(msgspec.Struct):
+class _RevisionTimestamps(msgspec.Struct):
     offered: float
     stored: float
     ready: dict[str, float]
@@ -65,7 +65,7 @@ class Stopwatch:
 
     def __init__(self) -> None:
         self._offered: float | None = None
-        self._runs: OrderedDict[names.Version, _Run] = OrderedDict()
+        self._runs: OrderedDict[names.Version, _RevisionTimestamps] = OrderedDict()
 
     def record_offer(self, now: float) -> None:
         """Record the arrival time of an offer. If the offer contains a new revision, that revision's durations are
@@ -74,7 +74,7 @@ class Stopwatch:
         self._offered = now
 
     def record_stored(self, version: names.Version, now: float) -> None:
-        self._runs[version] = _Run(now if self._offered is None else self._offered, now, {})
+        self._runs[version] = _RevisionTimestamps(now if self._offered is None else self._offered, now, {})
         self._offered = None
         if len(self._runs) > KEPT:
             self._runs.popitem(last=False)

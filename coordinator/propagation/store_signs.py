@@ -34,7 +34,7 @@ class TermHeartbeats:
         self._kept: dict[tuple[str, int], tuple[objects.StorePoint, bytes]] = {}
 
     @property
-    def raws(self) -> tuple[bytes, ...]:
+    def signed_heartbeats(self) -> tuple[bytes, ...]:
         return tuple(raw for _point, raw in self._kept.values())
 
     @property
@@ -59,10 +59,10 @@ class TermHeartbeats:
         invalid or does not show a later store position than is already known.
         """
         try:
-            claimed = objects.decode_fresh(signing.decode_envelope(raw).payload)
+            claimed = objects.decode_heartbeat(signing.decode_envelope(raw).payload)
             if claimed.store is None or not self._is_newer(claimed.store):
                 return False
-            return self.record(objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH)), raw)
+            return self.record(objects.decode_heartbeat(keyring.verify(raw, objects.Kind.FRESH)), raw)
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             return False
 

@@ -8,7 +8,7 @@ import msgspec
 from coordinator.support import states
 
 
-class Sync(enum.StrEnum):
+class ServerSyncState(enum.StrEnum):
     """The state of one server in a rollout. Unassigned (`parked`) servers are counted separately."""
 
     STRANDED = "stranded"
@@ -28,9 +28,11 @@ class Sync(enum.StrEnum):
     PARKED = "parked"
 
 
-WORST_FIRST = tuple(sorted(Sync, key=states.severity))
-BAD = frozenset({Sync.LOST, Sync.FAILED, Sync.REVERTED, Sync.STALE})
-MOVING = frozenset({Sync.APPLYING, Sync.LEAVING, Sync.HELD})
+WORST_FIRST = tuple(sorted(ServerSyncState, key=states.severity))
+BAD = frozenset(
+    {ServerSyncState.LOST, ServerSyncState.FAILED, ServerSyncState.REVERTED, ServerSyncState.STALE}
+)
+MOVING = frozenset({ServerSyncState.APPLYING, ServerSyncState.LEAVING, ServerSyncState.HELD})
 
 
 class RolloutState(enum.StrEnum):
@@ -53,15 +55,15 @@ class Summary(msgspec.Struct, frozen=True):
     asked: int
 
 
-def summary(counts: Mapping[Sync, int], reachable: int, asked: int) -> Summary:
+def summary(counts: Mapping[ServerSyncState, int], reachable: int, asked: int) -> Summary:
     """Summarise a rollout. `counts` is the number of targeted servers in each state."""
-    ready = counts[Sync.CONVERGED]
-    if counts[Sync.APPLYING] or counts[Sync.LEAVING]:
+    ready = counts[ServerSyncState.CONVERGED]
+    if counts[ServerSyncState.APPLYING] or counts[ServerSyncState.LEAVING]:
         state = RolloutState.RUNNING
     elif any(map(counts.__getitem__, BAD)):
         state = RolloutState.FAILED
     elif asked and ready == asked:
         state = RolloutState.CONVERGED
     else:
-        state = RolloutState.REACHED if ready and not counts[Sync.HELD] else RolloutState.RUNNING
+        state = RolloutState.REACHED if ready and not counts[ServerSyncState.HELD] else RolloutState.RUNNING
     return Summary(state, ready, reachable, asked)

@@ -71,7 +71,7 @@ async def refresh_pinned_keys(here: server_state.ServerState, store: port.Store)
                     ring = signing.Keyring.from_trusted_bundle(trust.value, here.identity.cluster)
                     admission = mirror.verify(item.value, ring)
                     assert isinstance(admission, mirror.SignedAdmission)
-                    here.own.pins[member_id.server] = admission.content.names_key
+                    here.own.pins[member_id.server] = admission.content.accepts_key
         await anyio.sleep(PIN_S)
 
 

@@ -70,7 +70,7 @@ class _Excerpt(msgspec.Struct, frozen=True):
     expanded: expansion.Expanded
 
 
-Output = hop.Dial | hop.Send | hop.Authenticated | hop.Close | hop.Note | Configure | Retry | Restart
+Output = hop.Dial | hop.Send | hop.Authenticated | hop.Close | hop.LogEntry | Configure | Retry | Restart
 
 
 class Follower:
@@ -175,12 +175,12 @@ class Follower:
         for output in inner:
             match output:
                 case hop.Store(ticket):
-                    outputs += self._translate(self.subscriber.handle(hop.Stored(ticket), now), now)
+                    outputs += self._translate(self.subscriber.handle(hop.StoreResult(ticket), now), now)
                 case hop.Accepted(version, digest, body):
                     outputs.append(self._configure(version, digest, body))
                 case subscriber.ResendRequired():
                     outputs += self._resend_ack(now)
-                case hop.Dial() | hop.Send() | hop.Authenticated() | hop.Close() | hop.Note():
+                case hop.Dial() | hop.Send() | hop.Authenticated() | hop.Close() | hop.LogEntry():
                     outputs.append(output)
                 case _:
                     pass

@@ -89,7 +89,7 @@ def _is_locked(layout: settings.ServerDirectoryLayout) -> bool:
 
 
 def _ask(connection: socket.socket, cluster: names.ClusterId, verb: str, data: bytes) -> tuple[str, bytes]:
-    numbers = objects.Numbers()
+    numbers = objects.SerialNumbers()
     local = messages.ChildKind.LOCAL
     hello = messages.Hello(messages.GREETING, cluster, local, "command", 0, numbers, "", b"", None)
     connection.sendall(wire.encode(hello))

@@ -261,7 +261,7 @@ def _verify_grant(
     comes from another system.
     """
     try:
-        sealed = msgspec.json.decode(data, type=join_messages.Sealed)
+        sealed = msgspec.json.decode(data, type=join_messages.AuthenticatedGrant)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.ProtocolError(
             f"cannot read the response to the join request: {redaction.reason(error)}"

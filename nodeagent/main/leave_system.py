@@ -69,7 +69,7 @@ class _Status(msgspec.Struct, frozen=True):
     turned_away: str = ""
 
 
-def dry_run(layout: settings.ServerDirectoryLayout) -> join_messages.Left:
+def dry_run(layout: settings.ServerDirectoryLayout) -> join_messages.LeaveResponse:
     """Ask the coordinator what would happen if this server left the system, without changing anything. Raises
     `NotFoundError`, `UnreachableError`, `NoCoordinatorError`, or the error with which the coordinator rejects the
     request.
@@ -77,7 +77,7 @@ def dry_run(layout: settings.ServerDirectoryLayout) -> join_messages.Left:
     return saved_response(layout) or _ask_coordinator(layout, rehearse=True)
 
 
-def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.Left | None:
+def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.LeaveResponse | None:
     """Return the coordinator's saved response if an earlier `tiercast server leave` was interrupted, and otherwise
     None. Raises `DamagedError` if the saved response cannot be read.
     """
@@ -85,7 +85,7 @@ def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.Left
     if data is None:
         return None
     try:
-        return msgspec.json.decode(data, type=join_messages.Left)
+        return msgspec.json.decode(data, type=join_messages.LeaveResponse)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         hint = f"the server has left the system; delete {layout.root} manually"
         raise errors.DamagedError(
@@ -130,7 +130,9 @@ def _deregister(layout: settings.ServerDirectoryLayout, report: Callable[[str], 
     disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(response))
 
 
-def _ask_coordinator(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> join_messages.Left:
+def _ask_coordinator(
+    layout: settings.ServerDirectoryLayout, *, rehearse: bool
+) -> join_messages.LeaveResponse:
     """Ask the coordinator to remove this server, and return the response. If `rehearse` is set, the request is a
     dry run.
 
@@ -144,7 +146,7 @@ def _ask_coordinator(layout: settings.ServerDirectoryLayout, *, rehearse: bool) 
         status = _wait_for_rejection(layout, OUT_S if lost else 0.0)
         if status is None:
             raise
-        return join_messages.Left(status.server, placed=False, version=names.NO_VERSION)
+        return join_messages.LeaveResponse(status.server, placed=False, version=names.NO_VERSION)
 
 
 def _wait_for_rejection(layout: settings.ServerDirectoryLayout, within_s: float) -> _Status | None:
@@ -198,17 +200,19 @@ def _identity(layout: settings.ServerDirectoryLayout) -> authority.Identity:
     return authority.Identity.load(disk.DirectoryDisk(layout.root))
 
 
-def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> join_messages.Left:
+def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> join_messages.LeaveResponse:
     identity = _identity(layout)
     public, signature = join_lines.sign_leave(identity.key_pem, identity.cluster, identity.server_id)
-    request = join_messages.encode(join_messages.Leave(identity.server_id, public, signature, rehearse))
+    request = join_messages.encode(
+        join_messages.LeaveRequest(identity.server_id, public, signature, rehearse)
+    )
     claim = claims.read(layout.root, identity.server_id)
     carried = join_messages.encode(join_messages.RelayedRequest(identity.server_id, request, claim))
     code, answer = control_client.ask(layout, identity.cluster, join_messages.LEAVE, carried)
     if code:
         raise _refusal(code, answer, identity)
     try:
-        return msgspec.json.decode(answer, type=join_messages.Left)
+        return msgspec.json.decode(answer, type=join_messages.LeaveResponse)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.ProtocolError(
             f"cannot read the coordinator's response to the leave request: {redaction.reason(error)}"

@@ -40,7 +40,7 @@ Output = (
     | hop.Close
     | hop.Store
     | hop.Validate
-    | hop.Note
+    | hop.LogEntry
     | requests.RequestReceived
     | requests.Answered
     | events.NodeOutput
@@ -54,7 +54,7 @@ _OUTWARD = (
     hop.Close,
     hop.Store,
     hop.Validate,
-    hop.Note,
+    hop.LogEntry,
     requests.Answered,
     events.Renew,
     events.DecisionsReceived,
@@ -65,7 +65,7 @@ _BOOT_DIGITS = 18  # of a counter that fits the 64 bits of the protocol
 ACK_DELAY_S = (
     0.25  # each application's response to a revision would otherwise be an ack that crosses the site's line
 )
-_OWN = requests.Owner(None, 0)
+_OWN = requests.Requester(None, 0)
 _NO_LINK = names.LinkId(0)
 
 
@@ -189,9 +189,9 @@ class Shell:
     # --- authorization of peers ------------------------------------------------------------------------------------
 
     def _authorize_peer(
-        self, peer: names.ServerId, hello: messages.Hello, proof: hop.Proof
+        self, peer: names.ServerId, hello: messages.Hello, proof: hop.PeerAuthInfo
     ) -> authorization.Verdict:
-        situation = authorization.Situation(self.content, self.verifier.keyring, None)
+        situation = authorization.AuthorizationContext(self.content, self.verifier.keyring, None)
         return authorization.authorize(authorization.SHELL, situation, peer, hello, proof)
 
     # --- inputs ----------------------------------------------------------------------------------------------------
@@ -268,7 +268,7 @@ class Shell:
         """Send a request to the coordinator on behalf of this server. The response arrives later as an `Answered`
         output with the same `number`, which must be positive.
         """
-        owner = requests.Owner(None, number)
+        owner = requests.Requester(None, number)
         return tuple(
             self._route_outputs(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now)
         )
@@ -282,11 +282,15 @@ class Shell:
     def prepared_body(self) -> bytes | None:
         """The document of the prepared revision, if it is stored here."""
         holding = self.verifier.holding
-        return self.verifier.bodies.get(holding.digest) if holding.stage is prepared_body.Stage.HELD else None
+        return (
+            self.verifier.bodies.get(holding.digest)
+            if holding.stage is prepared_body.DownloadStage.HELD
+            else None
+        )
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that all data written to this connection has been sent."""
-        side = self.below if self.below.owns(link) else self.peers
+        side = self.below if self.below.is_child_link(link) else self.peers
         return tuple(self._route_outputs(side.drained(link, now), now))
 
     def _hop_input(self, event: hop.Input, now: float) -> list[Output]:
@@ -300,7 +304,7 @@ class Shell:
                 for part in (self.subscriber, self.peers, self.below):
                     outputs += self._route_outputs(part.handle(event, now), now)
                 return [*outputs, *self.workers.check_responsive(now)]
-            case hop.Arrived(peer=peer):
+            case hop.ChildConnected(peer=peer):
                 side = self.below if peer.startswith(worker_links.UNIX_PEER) else self.peers
                 return self._route_outputs(side.handle(event, now), now)
             case hop.Disconnected(link):
@@ -328,9 +332,9 @@ class Shell:
         )
 
     def _link_owner(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
-        if self.below.owns(link):
+        if self.below.is_child_link(link):
             return self.below
-        return self.peers if self.peers.owns(link) else self.subscriber
+        return self.peers if self.peers.is_child_link(link) else self.subscriber
 
     def _route_outputs(self, inner: Iterable[_Inner], now: float) -> list[Output]:
         outputs: list[Output] = []
@@ -351,7 +355,7 @@ class Shell:
 
     def _handle_internal(self, child_ack: _Inner, now: float) -> list[Output]:
         match child_ack:
-            case object_verifier.Changed() | scheduler.Reconsider():
+            case object_verifier.ContentStored() | scheduler.Reconsider():
                 return self._on_content_changed(now)
             case object_verifier.Refused(version, digest, refusal):
                 self._refused = (version, digest, refusal)
@@ -360,7 +364,7 @@ class Shell:
                 self.below.set_heartbeat(raw)
             case subscriber.ResendRequired():
                 self._reported = None
-            case subscriber.RaiseBoot(known):
+            case subscriber.BootCounterTooLow(known):
                 return self._raise_boot(known)
             case publisher.UpwardOffer(link, offer):
                 return self._route_outputs(self.verifier.on_offer(link, offer, below=True), now)
@@ -391,7 +395,7 @@ class Shell:
         outputs += self._route_outputs(self.peers.set_referrals(placement.referrals(own, expanded)), now)
         if own is not None and expanded is not None:
             self.subscriber.freshness.interval_s = site_heartbeat.interval_s(expanded.document, own.site)
-        self.subscriber.use_streams_of(*placement.stream_parents(own, expanded))
+        self.subscriber.set_stream_parents(*placement.stream_parents(own, expanded))
         parents = placement.parents(own, expanded, self._joined)
         return outputs + self._route_outputs(
             self.subscriber.set_parents(parents, now, unplaced=not self.is_placed), now
@@ -527,7 +531,7 @@ class Shell:
         if claim is None or request.data != claim.boot.encode():
             return self._route_outputs(self.router.respond(request, errors.ConflictError.code), now)
         response = self._respond(request, b"", now)
-        return response + self._route_outputs(self.subscriber.yield_to_original(now), now)
+        return response + self._route_outputs(self.subscriber.disconnect_as_duplicate(now), now)
 
     def _handle_raise_boot(self, data: bytes) -> list[Output]:
         """Handle the coordinator's request to raise this server's boot counter above the value in `data`.
@@ -584,7 +588,7 @@ class Shell:
         server = server_ack.ServerFacts(
             is_placed=self.is_placed,
             refused=self._refused,
-            warning=acks.server_warning(self.verifier.last_rejection, self._papers, stale=is_stale),
+            warning=acks.server_warning(self.verifier.last_rejection_reason, self._papers, stale=is_stale),
             issuer=self._papers.issuer,
             downloads=self._downloads.roles,
             progress=self.upgrade,
@@ -616,7 +620,7 @@ class Shell:
             verdict.level,
             verdict.outcome,
         )
-        notes = [hop.Note(hop.Severity.INFO, "server acks", facts)] if has_changed else []
+        notes = [hop.LogEntry(hop.Severity.INFO, "server acks", facts)] if has_changed else []
         return (*notes, *(output for output in outputs if isinstance(output, _OUTWARD)))
 
 

@@ -138,7 +138,7 @@ class PartnersResponded(msgspec.Struct, frozen=True):
 class SiteLookedUp(msgspec.Struct, frozen=True):
     """The revision that the server's site still runs, or None if the server starts the wanted revision."""
 
-    revision: revision_package.Unpacked | None
+    revision: revision_package.VerifiedPackage | None
     has_timed_out: bool = False
     application: str = applications.DEFAULT
 

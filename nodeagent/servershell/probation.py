@@ -58,4 +58,4 @@ def _is_serving(parent: subscriber.Subscriber, now: float) -> bool:
     does not see a server whose parent is another server agent.
     """
     is_seen = parent.parent is not None and parent.parent.port != limits.PORT_SHELL
-    return is_seen and parent.freshness.is_live and not parent.freshness.is_quiet(now)
+    return is_seen and parent.freshness.is_live and not parent.freshness.is_coordinator_silent(now)

@@ -38,7 +38,7 @@ class Router:
     ) -> None:
         self.asks = requests.RequestTracker()
         self._parent, self._peers, self._local, self._workers = parent, peers, local, crew
-        self._orders = orders.Orders(parent.me.server_id)
+        self._orders = orders.OrderVerifier(parent.me.server_id)
 
     def is_established(self, link: names.LinkId) -> bool:
         """Return whether the protocol handshake on this connection is complete. Requests are accepted only after
@@ -48,8 +48,8 @@ class Router:
 
     def on_frame(self, link: names.LinkId, frame: messages.Ask, now: float) -> list[Output]:
         """Handle one part of a request, and route the request once it is complete."""
-        if link in self._peers.children and not self._peers.may_ask(link, frame.verb):
-            return [requests.refusal(link, frame)]
+        if link in self._peers.children and not self._peers.may_send_request(link, frame.verb):
+            return [requests.not_allowed_response(link, frame)]
         outputs: list[Output] = []
         for output in self.asks.on_request(link, frame):
             outputs += self._route(output, now) if isinstance(output, requests.RequestReceived) else [output]
@@ -76,7 +76,7 @@ class Router:
         operation = operations.find_permitted(request.verb, sender)
         if operation is None:
             return self.respond(request, errors.NotAllowedError.code)
-        if operation.handler is operations.Handler.COORDINATOR:
+        if operation.handler is operations.HandlingComponent.COORDINATOR:
             return self._forward(request, self._parent.link, request.data, now)
         if operation in _NODE_INPUTS:
             return [*self.respond(request), _NODE_INPUTS[operation]]
@@ -84,7 +84,7 @@ class Router:
             case operations.RENEW_NOW:
                 return [*self.respond(request), events.Renew(new_key=request.data == b"new key")]
             case operations.RESTART | operations.ACTIVITY:
-                return self._route_order(request, now, is_local=sender is operations.Sender.LOCAL)
+                return self._route_order(request, now, is_local=sender is operations.SenderKind.LOCAL)
             case _:
                 return [request]
 
@@ -123,14 +123,14 @@ class Router:
     def _forward(
         self, request: requests.RequestReceived, link: names.LinkId | None, data: bytes, now: float
     ) -> list[Output]:
-        owner = requests.Owner(request.link, request.id)
+        owner = requests.Requester(request.link, request.id)
         return list(self.asks.ask(owner, link, request.verb, "", data, now))
 
-    def _sender(self, link: names.LinkId) -> operations.Sender | None:
+    def _sender(self, link: names.LinkId) -> operations.SenderKind | None:
         if link == self._parent.link:
-            return operations.Sender.PARENT
+            return operations.SenderKind.PARENT
         if link in self._peers.children:
-            return operations.Sender.PEER
+            return operations.SenderKind.PEER
         child = self._local.children.get(link)
         is_local = child is not None and child.hello.kind is messages.ChildKind.LOCAL
-        return operations.Sender.LOCAL if is_local else None
+        return operations.SenderKind.LOCAL if is_local else None

@@ -310,7 +310,7 @@ class ServerShell:
     def _observe_time(self) -> None:
         freshness, now = self.machine.subscriber.freshness, self._clock.monotonic()
         coordinator_wall = freshness.coordinator_time(now)
-        is_current = coordinator_wall and freshness.is_live and not freshness.is_quiet(now)
+        is_current = coordinator_wall and freshness.is_live and not freshness.is_coordinator_silent(now)
         self._clock.observe(coordinator_wall, current_since=freshness.received if is_current else None)
 
     def _start_keys(self, tasks: anyio.abc.TaskGroup) -> None:

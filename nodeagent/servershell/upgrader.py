@@ -94,7 +94,7 @@ class Upgrader:
         has_heartbeat = fresh.is_live and fresh.received is not None and fresh.received > since
         return (
             upgrade.Reachability.COORDINATOR
-            if has_heartbeat and not fresh.is_quiet(now)
+            if has_heartbeat and not fresh.is_coordinator_silent(now)
             else upgrade.Reachability.PARENT
         )
 

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("patient_dials")]
 CLUSTER = names.ClusterId("c1")
 ADDRESS = "127.0.9.1"
 WALL = clock.SystemClock().wall()
-BEAT = messages.Heartbeat(b"", objects.Numbers(), 7)
+BEAT = messages.Heartbeat(b"", objects.SerialNumbers(), 7)
 Run = Callable[[Callable[[], Coroutine[None, None, None]]], None]
 
 

@@ -51,7 +51,7 @@ class Eager(master.Master):
         publish = self.publisher.publish
 
         def counted(content: mirror.Content) -> Any:
-            self._count_served(now)
+            self._sync_convergence_with_served(now)
             return publish(content)
 
         self.publisher.publish = counted
@@ -90,14 +90,14 @@ class History:
         self.seq += 1
         revision, digest = step["revision"], BODIES[step["revision"]]
         target = objects.Target(
-            1, self.seq, objects.Pointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
+            1, self.seq, objects.RevisionPointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
         )
         if step["early"] is not None:
             early = objects.EarlyServers(servers=tuple(sorted(map(cluster.sid, step["early"]))))
-            following = objects.Pointer(revision + 1, BODIES[revision % 4 + 1])
+            following = objects.RevisionPointer(revision + 1, BODIES[revision % 4 + 1])
             target = msgspec.structs.replace(target, prepared=following, early=early)
         if step["unconfirmed"]:
-            back = objects.Pointer(revision - 1, BODIES[(revision - 2) % 4 + 1])
+            back = objects.RevisionPointer(revision - 1, BODIES[(revision - 2) % 4 + 1])
             target = msgspec.structs.replace(target, unconfirmed=objects.Unconfirmed(back, 60.0))
         record = objects.Record(1, revision, "", digest, 2, "admin", "", 0.0)
         content = self.served.content.with_objects((
@@ -150,7 +150,9 @@ class History:
                 link = self.links.pop((who, step["ic"]), None)
                 return () if link is None else (events.Disconnected(link, "over"),)
             case "beat":
-                return self._frame_inputs(who, messages.Heartbeat(b"", objects.Numbers(), 0), ic=step["ic"])
+                return self._frame_inputs(
+                    who, messages.Heartbeat(b"", objects.SerialNumbers(), 0), ic=step["ic"]
+                )
             case _:
                 return (events.Tick(),)
 
@@ -164,7 +166,9 @@ class History:
     def _come(self, who: str, hello: messages.Hello, *, ic: bool) -> tuple[events.Input, ...]:
         self.link += 1
         link = self.links[who, ic] = names.LinkId(self.link)
-        return events.Arrived(link, cluster.sid(who), cluster.proof(who)), events.FrameReceived(link, hello)
+        return events.ChildConnected(link, cluster.sid(who), cluster.proof(who)), events.FrameReceived(
+            link, hello
+        )
 
     def _frame_inputs(self, who: str, frame: messages.AnyFrame, *, ic: bool) -> tuple[events.Input, ...]:
         link = self.links.get((who, ic))

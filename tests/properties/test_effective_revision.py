@@ -18,8 +18,8 @@ SITES = st.lists(SITE, max_size=2).map(tuple)
 def target(
     revision: int, early: objects.EarlyServers | None = None, unconfirmed: objects.Unconfirmed | None = None
 ) -> objects.Target:
-    active = objects.Pointer(revision - 1, names.Digest("a" * 64))
-    prepared = objects.Pointer(revision, names.Digest("b" * 64), 100)
+    active = objects.RevisionPointer(revision - 1, names.Digest("a" * 64))
+    prepared = objects.RevisionPointer(revision, names.Digest("b" * 64), 100)
     return objects.Target(1, 9, active, prepared, names.RolloutId("r"), 1, early, unconfirmed)
 
 
@@ -31,7 +31,7 @@ def early(target_: objects.Target, servers: list[names.ServerId], site: str = "n
 @given(REVISION, SERVERS, st.data())
 def test_a_share_is_exact(revision: int, servers: list[names.ServerId], data: st.DataObject) -> None:
     count = data.draw(st.integers(0, len(servers)))
-    below = effective.share_threshold(1, revision, servers, count)
+    below = effective.canary_hash_threshold(1, revision, servers, count)
     assert len(early(target(revision, objects.EarlyServers(below=below)), servers)) == count
 
 
@@ -64,7 +64,7 @@ def test_without_the_fields_the_active_revision_runs(
 def test_an_unconfirmed_revision_runs_until_its_time_has_expired(
     revision: int, server: names.ServerId, site: names.SiteName
 ) -> None:
-    previous = objects.Pointer(revision - 2, names.Digest("c" * 64), 10)
+    previous = objects.RevisionPointer(revision - 2, names.Digest("c" * 64), 10)
     unconfirmed = target(revision, None, objects.Unconfirmed(previous, 300.0))
     assert effective.running_revision(unconfirmed, server, site) == unconfirmed.active
     assert effective.running_revision(unconfirmed, server, site, expired=True) == previous
@@ -77,8 +77,8 @@ class Released(msgspec.Struct, frozen=True, array_like=True):
 
     generation: int
     seq: int
-    active: objects.Pointer
-    prepared: objects.Pointer | None
+    active: objects.RevisionPointer
+    prepared: objects.RevisionPointer | None
     rollout: names.RolloutId
     term: int
 
@@ -87,7 +87,7 @@ class Released(msgspec.Struct, frozen=True, array_like=True):
 def test_older_readers_pass_over_the_fields(
     revision: int, servers: list[names.ServerId], sites: tuple[names.SiteName, ...], below: int
 ) -> None:
-    previous = objects.Pointer(revision - 2, names.Digest("c" * 64), 10)
+    previous = objects.RevisionPointer(revision - 2, names.Digest("c" * 64), 10)
     made = target(
         revision, objects.EarlyServers(sites, tuple(servers), below), objects.Unconfirmed(previous, 1.5)
     )

@@ -263,7 +263,7 @@ def check_taken(
 
 
 def shared_of(row):
-    return split_acks.split(row.ack).shared if row.linked and split_acks.is_healthy(row.ack) else None
+    return split_acks.split(row.ack).shared if row.linked and split_acks.reports_no_problem(row.ack) else None
 
 
 @given(st.lists(ROLLUP_STEP, max_size=20), st.booleans())
@@ -394,7 +394,7 @@ class Asker:
                 self.request_count += 1
                 route = None if number == 5 else link
                 return self.machine.ask(
-                    requests.Owner(None, self.request_count), route, "status", "s1", b"", self.now
+                    requests.Requester(None, self.request_count), route, "status", "s1", b"", self.now
                 )
             case "answer" | "part":
                 return self.machine.on_response(there, messages.Answer(ask_id, "", word == "answer", b"x"))
@@ -432,7 +432,7 @@ def test_a_multipart_request_and_its_response_arrive_whole(data: bytes, number: 
     asking, answering = requests.RequestTracker(), requests.RequestTracker()
     link = names.LinkId(1)
     arrived: list[requests.Output] = []
-    for output in asking.ask(requests.Owner(None, number), link, "upload", "", data, 0.0):
+    for output in asking.ask(requests.Requester(None, number), link, "upload", "", data, 0.0):
         assert isinstance(output, events.Send)
         assert isinstance(output.frame, messages.Ask)
         arrived += answering.on_request(link, output.frame, most_bytes=limits.ASK_BYTES)

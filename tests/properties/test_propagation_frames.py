@@ -18,7 +18,7 @@ SIGNER = signing.Signer(CLUSTER, bytes([1]) * 32)
 NUMBER = st.integers(0, 2**62)
 WORD = st.text(max_size=20)
 SERIAL = st.builds(names.Serial, NUMBER, NUMBER)
-NUMBERS = st.builds(objects.Numbers, SERIAL, SERIAL, SERIAL)
+NUMBERS = st.builds(objects.SerialNumbers, SERIAL, SERIAL, SERIAL)
 ROLE_ACK = st.builds(
     messages.RoleAck, WORD, st.sampled_from(messages.Level), st.sampled_from(messages.Outcome), WORD, WORD
 )
@@ -190,7 +190,7 @@ def admission(number: int, seq: int) -> mirror.SignedAdmission:
 def issued(revision: int, seq: int) -> tuple[mirror.SignedRecord, mirror.SignedTarget]:
     digest = names.Digest(f"{revision:064x}")
     record = objects.Record(1, revision, "", digest, 10, "a", "m", 0.0)
-    target = objects.Target(1, seq, objects.Pointer(revision, digest), None, names.RolloutId("ro"), 1)
+    target = objects.Target(1, seq, objects.RevisionPointer(revision, digest), None, names.RolloutId("ro"), 1)
     return (
         mirror.SignedRecord(signed(objects.Kind.RECORD, record), record),
         mirror.SignedTarget(signed(objects.Kind.TARGET, target), target),

@@ -31,7 +31,7 @@ class Issue:
         self.body = b'{"revision": %d}' % revision
         self.digest = encoding.digest_of(self.body)
         record = objects.Record(1, revision, "", self.digest, len(self.body), "a", "m", 0.0)
-        pointer = objects.Pointer(revision, self.digest)
+        pointer = objects.RevisionPointer(revision, self.digest)
         target = objects.Target(1, revision, pointer, None, names.RolloutId("ro"), 1)
         self.record = mirror.SignedRecord(SIGNER.sign(objects.Kind.RECORD, objects.encode(record)), record)
         self.target = mirror.SignedTarget(SIGNER.sign(objects.Kind.TARGET, objects.encode(target)), target)
@@ -139,7 +139,7 @@ def test_a_child_is_offered_each_newer_target_once_and_nothing_older(
         outputs: list[publisher.Output] = []
         if link not in knows:
             knows[link] = hello(number, known).numbers.target
-            parent.handle(events.Arrived(link, names.ServerId(f"s{number}")), now)
+            parent.handle(events.ChildConnected(link, names.ServerId(f"s{number}")), now)
             outputs += parent.handle(events.FrameReceived(link, hello(number, known)), now)
         elif issue.target.content.seq > newest:
             newest = issue.target.content.seq

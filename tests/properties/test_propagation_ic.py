@@ -124,7 +124,7 @@ def test_the_fast_and_the_general_path_handle_a_heartbeat_alike(
             cluster.come(machine, link, f"id-{name}", made.hello(cluster.KINDS.SHELL, "", name))
         for link, serial, acked, later in reports:
             now += later
-            beat = messages.Heartbeat(b"", objects.Numbers(names.Serial(1, serial)), acked)
+            beat = messages.Heartbeat(b"", objects.SerialNumbers(names.Serial(1, serial)), acked)
             if shortest:
                 outputs += machine.take_beats([(names.LinkId(link), beat, now)]) or ()
             else:
@@ -144,7 +144,7 @@ def test_both_paths_handle_heartbeats_of_acknowledged_servers_alike(reports):
         for link, behind, lost_ack, other_body in reports:
             child = machine.publisher.children[link]
             child.holds = "other" if other_body else child.holds
-            beat = messages.Heartbeat(b"", objects.Numbers() if behind else child.sent, 1 + lost_ack)
+            beat = messages.Heartbeat(b"", objects.SerialNumbers() if behind else child.sent, 1 + lost_ack)
             if shortest:
                 outputs += machine.take_beats([(link, beat, 3.0)]) or ()
             else:
@@ -163,7 +163,7 @@ def test_assigned_servers_share_a_heartbeat_and_still_get_a_lost_membership_reco
         sent = [one for one in machine.handle(events.Tick(), now) if isinstance(one, events.Send)]
         return {one.links: one.frame.numbers for one in sent if isinstance(one.frame, messages.Heartbeat)}
 
-    without = objects.Numbers(made.content.numbers.target, made.content.numbers.trust)
+    without = objects.SerialNumbers(made.content.numbers.target, made.content.numbers.trust)
     assert beats(2.0)[1, 2] == without
     assert machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 3.0)]) is None
     assert beats(4.0)[2,].admission == admission.content.serial

@@ -37,26 +37,26 @@ def shared_with(changes):
 
 @given(CHANGES, st.builds(names.Epoch, EDGE, EDGE), st.builds(names.Serial, EDGE, EDGE))
 def test_an_ack_arrives_as_it_was_in_every_protocol(changes, epoch, admission):
-    holds = objects.Numbers(names.Serial(1, 7), names.Serial(1, 2), admission)
+    holds = objects.SerialNumbers(names.Serial(1, 7), names.Serial(1, 2), admission)
     ack = signed().ack(
         **{"epoch": epoch, "holds": holds, "issuer": "ca", "program": "9", "speaks": 2} | changes
     )
     frames = dict(versions.frames_by_protocol((1, 2, 3), messages.Ack(ack), {1: 1, 2: 2}))
     assert frames[1,] == frames[2,] == messages.Ack(ack)
-    assert wire.ack_of(wire.encode(frames[3,])) == ack
+    assert wire.decode_ack_frame(wire.encode(frames[3,])) == ack
 
 
 @given(st.lists(st.tuples(NUMBER, NUMBER, NUMBER), min_size=2, max_size=2))
 def test_the_frames_of_healthy_servers_differ_in_their_last_bytes_alone(numbers):
     starts, orders = set(), []
     for boot, seq, admission in numbers:
-        holds = objects.Numbers(admission=names.Serial(1, admission))
+        holds = objects.SerialNumbers(admission=names.Serial(1, admission))
         ack = signed().ack(epoch=names.Epoch(boot, seq), holds=holds)
         ((_, frame),) = versions.frames_by_protocol((1,), messages.Ack(ack), {})
         starts.add(wire.encode(frame)[: -messages.OWN_BYTES])
         orders.append((ack.epoch, frame.own[: split_acks.EPOCH_BYTES]))
         assert ack_bounds.truncate_ack(ack) is ack
-    assert [wire.shared_of(start) for start in starts] == [shared_with({})]
+    assert [wire.decode_shared_ack_part(start) for start in starts] == [shared_with({})]
     assert sorted(orders) == sorted(orders, key=lambda pair: pair[1])
 
 
@@ -82,7 +82,9 @@ def ic_states(steps, *, split):
             acks = [(to, split_acks.join(messages.SplitAck(shared, part)), at) for to, part, at in parts]
             outputs = machine.take_acks(acks, now)
         elif word == "again":
-            outputs = machine.handle(events.FrameReceived(parent, messages.Newest(objects.Numbers())), now)
+            outputs = machine.handle(
+                events.FrameReceived(parent, messages.Newest(objects.SerialNumbers())), now
+            )
         else:
             outputs = machine.handle(events.Disconnected(link, "lost"), now)
             if word != "gone" and (name := CHILDREN.get(link)):

@@ -153,7 +153,7 @@ def _framing() -> dict[str, Any]:
         "store command": commands.encode(commands.Txn(success=(commands.put(b"key", b"value"),))).hex(),
         "door preface": streams.JOIN.preface.decode(),
         "verb": sorted(
-            {operations.RAISE_BOOT.name, operations.RETRY.name, operations.CHECK.name, *(name for name, row in operations.TABLE.items() if row.handler is operations.Handler.COORDINATOR)}
+            {operations.RAISE_BOOT.name, operations.RETRY.name, operations.CHECK.name, *(name for name, row in operations.TABLE.items() if row.handler is operations.HandlingComponent.COORDINATOR)}
         ),
         "canonical document": model.canonical(model.decode(_DOCUMENT)).decode(),
     }  # fmt: skip

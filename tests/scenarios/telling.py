@@ -117,7 +117,7 @@ class Story:
         below = 0
         for part in (place for place in places if place.endswith("%")):
             count = len(everyone) * int(part[:-1]) // 100
-            below = effective.share_threshold(1, target.content.prepared.revision, everyone, count)
+            below = effective.canary_hash_threshold(1, target.content.prepared.revision, everyone, count)
         self.stage.change("stage", lambda: model.stage(objects.EarlyServers(sites, servers_, below)))
 
     def do_withdraw(self) -> None:

@@ -63,9 +63,9 @@ def key(name: str) -> str:
     return certificates.key_digest(public)
 
 
-def proof(peer: str, *, expired: bool = False) -> events.Proof:
+def proof(peer: str, *, expired: bool = False) -> events.PeerAuthInfo:
     """What a handshake shows of a server that is who it says it is."""
-    return events.Proof(key(peer.removeprefix("id-")), expired)
+    return events.PeerAuthInfo(key(peer.removeprefix("id-")), expired)
 
 
 def document() -> model.Document:
@@ -121,7 +121,7 @@ class Cluster:
         """Record and target of a revision, as MIC would sign them."""
         record = objects.Record(1, revision, "", digest, size, "admin", "", WALL)
         target = objects.Target(
-            1, revision, objects.Pointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
+            1, revision, objects.RevisionPointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
         )
         signed = mirror.SignedRecord(self.sign(objects.Kind.RECORD, record), record)
         return signed, signed_revision.sign_target(self.signer, target, signed)
@@ -175,7 +175,7 @@ class Cluster:
     def hello(self, kind: KINDS, name: str, server: str = "", **changes: object) -> messages.Hello:
         held = self.admissions.get(sid(server))
         plain = messages.Hello(
-            1, CLUSTER, kind, name, 1, objects.Numbers(), "", b"" if held is None else held.raw, None
+            1, CLUSTER, kind, name, 1, objects.SerialNumbers(), "", b"" if held is None else held.raw, None
         )
         return msgspec.structs.replace(plain, **changes)
 
@@ -200,11 +200,11 @@ def come(
     peer: str,
     hello: messages.AnyFrame,
     now: float = 1.0,
-    shown: events.Proof | None = None,
+    shown: events.PeerAuthInfo | None = None,
 ) -> tuple[object, ...]:
     """A child connects and says its first frame."""
     number = names.LinkId(link)
-    arrived = events.Arrived(number, names.ServerId(peer), shown or proof(peer))
+    arrived = events.ChildConnected(number, names.ServerId(peer), shown or proof(peer))
     before = machine.handle(arrived, now)
     return (*before, *machine.handle(events.FrameReceived(number, hello), now))
 

@@ -63,8 +63,8 @@ class Writer:
     def digest(self) -> names.Digest:
         return names.Digest(self._rng.choice([self._made.digest, "d" * 64, self.text()]))
 
-    def numbers(self) -> objects.Numbers:
-        return objects.Numbers(*(names.Serial(self.integer(), self.integer()) for _ in range(3)))
+    def numbers(self) -> objects.SerialNumbers:
+        return objects.SerialNumbers(*(names.Serial(self.integer(), self.integer()) for _ in range(3)))
 
     def ack(self) -> messages.AckState:
         rng = self._rng

@@ -71,7 +71,7 @@ async def test_nothing_that_it_signs_is_heeded_once_the_command_has_returned() -
 
 def _words(server: names.ServerId) -> list[tuple[str, bytes]]:
     public, signature = join_lines.sign_leave(KEY, mic_world.CLUSTER, server)
-    leave = join_messages.encode(join_messages.Leave(server, public, signature, rehearse=False))
+    leave = join_messages.encode(join_messages.LeaveRequest(server, public, signature, rehearse=False))
     same = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
     other = certificate_renewal.request(mic_world.CLUSTER, server, KEY, certificates.new_key(), uses=False)
     return [

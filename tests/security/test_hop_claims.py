@@ -314,7 +314,7 @@ def test_more_admissions_than_one_frame_holds_are_offered_in_several(made: clust
     for offer in offers:
         for store in cluster.hear(mirrored, up, offer):
             if isinstance(store, events.Store):
-                mirrored.handle(events.Stored(store.ticket), 2.0)
+                mirrored.handle(events.StoreResult(store.ticket), 2.0)
     assert mirrored.content.numbers == everything.numbers
     assert len(mirrored.content.admissions) == len(everything.admissions)
 
@@ -339,7 +339,7 @@ def test_a_bad_offer_of_a_parent_is_one_line_in_the_log(made: cluster.Cluster) -
     served = made.ic()
     up = cluster.linked_upwards(served, made)
     outputs = cluster.hear(served, up, messages.Offer((b"",) * 5_000, None))
-    assert len([one for one in outputs if isinstance(one, events.Note)]) == 1
+    assert len([one for one in outputs if isinstance(one, events.LogEntry)]) == 1
 
 
 def test_a_child_that_withholds_a_body_does_not_block_the_pull_from_the_parent(made: cluster.Cluster) -> None:
@@ -354,8 +354,8 @@ def test_a_child_that_withholds_a_body_does_not_block_the_pull_from_the_parent(m
         "it may be just about to come"
     )
     for now in (4.0, 7.0, 10.0):
-        cluster.hear(served, up, messages.Heartbeat(b"", objects.Numbers(), 0), now)
-        cluster.hear(served, 1, messages.Heartbeat(b"", objects.Numbers(), 0), now)
+        cluster.hear(served, up, messages.Heartbeat(b"", objects.SerialNumbers(), 0), now)
+        cluster.hear(served, 1, messages.Heartbeat(b"", objects.SerialNumbers(), 0), now)
         served.handle(events.Tick(), now)
     outputs = cluster.hear(served, up, offer, 10.0)
     assert cluster.sent_frames(outputs, messages.Pull) == [pull]
@@ -388,7 +388,9 @@ def test_an_altered_object_or_one_signed_for_another_number_is_rejected(made: cl
     up = cluster.linked_upwards(served, made)
     other = made.sign(
         objects.Kind.TARGET,
-        objects.Target(1, 1, objects.Pointer(1, names.Digest("f" * 64)), None, names.RolloutId("x"), 9),
+        objects.Target(
+            1, 1, objects.RevisionPointer(1, names.Digest("f" * 64)), None, names.RolloutId("x"), 9
+        ),
     )
     forged_by = cluster.Cluster()
     record, target = forged_by.pair(5, made.digest, len(made.body))

@@ -32,7 +32,7 @@ FLOOD_SIZE = 2_000
 LATENCY_S = 2.0  # with a thousand handshakes at once, and without the time spent waiting for a CPU
 WALL = clock.SystemClock().wall()
 KINDS = cluster.KINDS
-BEAT = messages.Heartbeat(b"", objects.Numbers(), 0)
+BEAT = messages.Heartbeat(b"", objects.SerialNumbers(), 0)
 
 Raw = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -396,7 +396,7 @@ async def flood_and_never_read(stage: Stage, name: str) -> None:
         messages.Chunk(stage.made.digest, "", 0, 9, 9, b"never pull"),
         messages.Offer((b"junk", b""), None),
         messages.Rollup(1, True, ()),
-        messages.Newest(objects.Numbers()),
+        messages.Newest(objects.SerialNumbers()),
         stage.made.hello(KINDS.SHELL, "", "n2"),
         BEAT,
     ]

@@ -43,7 +43,7 @@ class Attack:
                 case events.Send(_, frame):
                     self.largest = max(self.largest, len(wire.encode(frame)))
                 case events.Store(ticket):
-                    self.perform(self.machine.handle(events.Stored(ticket), self.now))
+                    self.perform(self.machine.handle(events.StoreResult(ticket), self.now))
                 case events.Dial(dial):
                     self.dials.append(dial)
                 case shell_events.RaiseBoot(known):
@@ -78,7 +78,7 @@ class Attack:
                 rng.choice([KINDS.NODE, KINDS.LOCAL]),
                 cluster.NODE,
             )
-        self.feed(events.Arrived(link, peer, cluster.proof(peer)))
+        self.feed(events.ChildConnected(link, peer, cluster.proof(peer)))
         honest = self.made.hello(kind, name, server, ack=rng.choice([None, self.writer.ack()]))
         self.feed(events.FrameReceived(link, rng.choice([honest, honest, self.writer.frame()])))
 
@@ -100,7 +100,7 @@ class Attack:
             )
             raw = self.made.admissions[cluster.sid("c1")].raw
             boot = rng.choice(frames.INTEGERS)
-            welcome = messages.Welcome(1, cluster.CLUSTER, boot, objects.Numbers(), raw)
+            welcome = messages.Welcome(1, cluster.CLUSTER, boot, objects.SerialNumbers(), raw)
             self.feed(events.FrameReceived(names.LinkId(self.links), welcome))
         else:
             link = names.LinkId(rng.randint(max(1, self.links - 12), self.links))

@@ -18,7 +18,7 @@ ADDRESS = "127.0.9.7"
 CLUSTER = names.ClusterId("c1")
 CLOCK = clock.SystemClock()
 KEYS = authority.create_authority(CLUSTER, CLOCK.wall())
-BEAT = messages.Heartbeat(b"", objects.Numbers(), 7)
+BEAT = messages.Heartbeat(b"", objects.SerialNumbers(), 7)
 WINDOW_S = 1.0
 
 

@@ -61,7 +61,7 @@ def learn(parent: cluster.Machine, made: cluster.Cluster, trust: mirror.SignedTr
     outputs = cluster.hear(parent, link, messages.Offer((trust.raw,), None), 5.0)
     tickets = [one.ticket for one in outputs if isinstance(one, events.Store)]
     for ticket in tickets:
-        outputs += parent.handle(events.Stored(ticket), 5.0)
+        outputs += parent.handle(events.StoreResult(ticket), 5.0)
     return outputs
 
 
@@ -75,7 +75,7 @@ def test_a_peer_whose_key_differs_from_its_membership_record_is_rejected(
 ) -> None:
     served = machine(made, parent)
     hello = made.hello(KINDS.SHELL, "", "n2")
-    outputs = cluster.come(served, 1, cluster.sid("n2"), hello, shown=events.Proof(key))
+    outputs = cluster.come(served, 1, cluster.sid("n2"), hello, shown=events.PeerAuthInfo(key))
     (bye,) = cluster.sent_frames(outputs, messages.Bye)
     assert isinstance(bye, messages.Bye)
     assert "does not match its membership record" in bye.reason
@@ -94,7 +94,7 @@ def test_the_previous_key_is_valid_until_the_membership_record_drops_it(
         for key in ("key-new", cluster.key("n2"), cluster.key("c2")):
             served = machine(made, parent)
             hello = made.hello(KINDS.SHELL, "", "n2", admission=raw)
-            cluster.come(served, 1, cluster.sid("n2"), hello, shown=events.Proof(key))
+            cluster.come(served, 1, cluster.sid("n2"), hello, shown=events.PeerAuthInfo(key))
             assert bool(below(served)) == (key in keys)
 
 
@@ -122,7 +122,7 @@ def test_a_parent_with_the_wrong_key_is_rejected(made: cluster.Cluster, child: s
         followed = one.subscriber.handle(events.DialFailed(1, "not there"), 1.0)
         found = [each.dial for each in followed if isinstance(each, events.Dial)]
     link = names.LinkId(9)
-    one.handle(events.Opened(found[0], link, cluster.sid("c1"), events.Proof(cluster.key("c2"))), 1.0)
+    one.handle(events.Opened(found[0], link, cluster.sid("c1"), events.PeerAuthInfo(cluster.key("c2"))), 1.0)
     welcome = messages.Welcome(
         1, cluster.CLUSTER, 0, made.content.numbers, made.admissions[cluster.sid("c1")].raw
     )
@@ -220,7 +220,7 @@ def test_a_revoked_identity_is_disconnected_immediately_and_receives_nothing(
     assert 1 in [one.link for one in outputs if isinstance(one, events.Close)]
     reported = [one.frame for one in outputs if isinstance(one, events.Send) and 1 in one.links]
     assert [type(one) for one in reported] == [messages.Bye]
-    assert cluster.hear(served, 1, messages.Newest(objects.Numbers()), 6.0) == ()
+    assert cluster.hear(served, 1, messages.Newest(objects.SerialNumbers()), 6.0) == ()
     outputs = cluster.come(served, 2, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"), 7.0)
     assert cluster.sent_frames(outputs, messages.Offer) == []
     assert names.LinkId(2) not in below(served)
@@ -262,15 +262,15 @@ def test_a_failed_verification_is_reported_once_and_shown_while_its_connection_l
         notes += [
             each
             for each in cluster.hear(one, link, messages.Offer((raw,), None))
-            if isinstance(each, events.Note)
+            if isinstance(each, events.LogEntry)
         ]
     refused = [
-        each for each in notes if isinstance(each, events.Note) and each.phrase == "rejected an object"
+        each for each in notes if isinstance(each, events.LogEntry) and each.phrase == "rejected an object"
     ]
     assert len(refused) == 1
-    assert "object is invalid" in one.verifier.last_rejection
+    assert "object is invalid" in one.verifier.last_rejection_reason
     one.handle(events.Disconnected(link, "closed"), 3.0)
-    assert one.verifier.last_rejection == ""
+    assert one.verifier.last_rejection_reason == ""
 
 
 @pytest.mark.parametrize("bad", ["foreign", "another generation's", "rolled back", "same number"])
@@ -290,14 +290,16 @@ def test_foreign_mixed_or_rolled_back_objects_are_rejected_and_the_last_good_sta
     else:
         changes: dict[str, dict[str, Any]] = {
             "another generation's": {"generation": 0, "seq": 99},
-            "rolled back": {"seq": 99, "active": objects.Pointer(0, target.active.digest)},
+            "rolled back": {"seq": 99, "active": objects.RevisionPointer(0, target.active.digest)},
             "same number": {"term": 7},
         }
         changed = changes[bad]
         raws = (record.raw, made.sign(objects.Kind.TARGET, msgspec.structs.replace(target, **changed)))
     outputs = cluster.hear(one, link, messages.Offer(raws, None))
     assert not [
-        each for each in outputs if isinstance(each, events.Store | events.Accepted | object_verifier.Changed)
+        each
+        for each in outputs
+        if isinstance(each, events.Store | events.Accepted | object_verifier.ContentStored)
     ]
     assert one.content.target is before
 

@@ -168,7 +168,7 @@ def test_an_expelled_server_is_disconnected_as_soon_as_the_change_is_stored(made
     parent = cluster.linked_upwards(served, made)
     outputs = cluster.hear(served, parent, messages.Offer((expelled.raw,), None))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
-    outputs = served.handle(events.Stored(store.ticket), 2.0)
+    outputs = served.handle(events.StoreResult(store.ticket), 2.0)
     assert scope_of(served, 1) == "refused"
     assert events.Close(names.LinkId(1), "this server is expelled") in outputs
 
@@ -210,7 +210,7 @@ def test_every_scope_has_a_row() -> None:
 def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: permissions.Scope) -> None:
     served = admitted(made, scope)
     link = names.LinkId(1)
-    served.handle(events.Arrived(link, cluster.sid("n1")), 0.0)
+    served.handle(events.ChildConnected(link, cluster.sid("n1")), 0.0)
     outputs = served.handle(events.FrameReceived(link, made.hello(KINDS.SHELL, "")), 0.0)
     raws = [raw for offer in cluster.sent_frames(outputs, messages.Offer) for raw in offer.objects]  # type: ignore[union-attr]
     content = made.content
@@ -235,7 +235,7 @@ def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: 
     assert bool(pulled) == offered
     found |= {"body"} if pulled else set()
     assert found == READS[scope]
-    again = served.handle(events.FrameReceived(link, messages.Newest(objects.Numbers())), 0.0)
+    again = served.handle(events.FrameReceived(link, messages.Newest(objects.SerialNumbers())), 0.0)
     assert [raw for offer in cluster.sent_frames(again, messages.Offer) for raw in offer.objects] == raws  # type: ignore[union-attr]
 
 
@@ -243,7 +243,7 @@ def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: 
 def test_a_scope_sends_only_what_the_table_allows(made: cluster.Cluster, scope: permissions.Scope) -> None:
     served = admitted(made, scope)
     link = names.LinkId(1)
-    served.handle(events.Arrived(link, cluster.sid("n1")), 0.0)
+    served.handle(events.ChildConnected(link, cluster.sid("n1")), 0.0)
     served.handle(events.FrameReceived(link, made.hello(KINDS.SHELL, "")), 0.0)
     frames: dict[str, messages.AnyFrame] = {
         "offer": messages.Offer((b"x",), None),
@@ -341,7 +341,7 @@ def test_an_agent_accepts_local_requests_and_leave_notices_of_other_servers(
 def test_a_server_and_a_relay_deny_exactly_what_the_table_of_operations_denies(
     made: cluster.Cluster, verb: str
 ) -> None:
-    sender, peer = operations.Sender, (cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
+    sender, peer = operations.SenderKind, (cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
     for who, start, child in (
         (sender.PARENT, made.shell, None),
         (sender.PEER, made.shell, peer),
@@ -395,12 +395,12 @@ def test_a_relay_forwards_coordinator_requests_only_to_its_own_servers(made: clu
         messages.Ask(1, "servers.enroll", "", True, b"x"),
         messages.Ask(1, "status", "", False, b"x"),
         messages.Answer(1, "", True, b"x"),
-        messages.Heartbeat(b"", objects.Numbers(), 0),
+        messages.Heartbeat(b"", objects.SerialNumbers(), 0),
         messages.Pull(names.Digest("d"), "", 0),
         messages.Rollup(1, True, ()),
-        messages.Newest(objects.Numbers()),
+        messages.Newest(objects.SerialNumbers()),
         messages.Offer((b"x",), None),
-        messages.Welcome(1, cluster.CLUSTER, 0, objects.Numbers(), b""),
+        messages.Welcome(1, cluster.CLUSTER, 0, objects.SerialNumbers(), b""),
         messages.Bye("", 0.0),
     ],
     ids=lambda frame: type(frame).__name__.lower(),

@@ -101,7 +101,7 @@ def test_only_the_coordinators_signature_activates_a_prepared_revision(
     before = one.content.target
     assert before is not None
     assert made.content.record is not None
-    other = objects.Pointer(2, names.Digest("d" * 64))
+    other = objects.RevisionPointer(2, names.Digest("d" * 64))
     prepared = msgspec.structs.replace(before.content, seq=2, prepared=other)
     raw = made.sign(objects.Kind.TARGET, prepared)
     flipped = msgspec.structs.replace(prepared, seq=3, active=other, prepared=None)
@@ -110,10 +110,12 @@ def test_only_the_coordinators_signature_activates_a_prepared_revision(
     forged = msgspec.msgpack.encode(envelope)
     outputs = cluster.hear(one, link, messages.Offer((made.content.record.raw, forged), None))
     assert not [
-        each for each in outputs if isinstance(each, events.Store | events.Accepted | object_verifier.Changed)
+        each
+        for each in outputs
+        if isinstance(each, events.Store | events.Accepted | object_verifier.ContentStored)
     ]
     assert one.content.target is before
-    assert "object is invalid" in one.verifier.last_rejection
+    assert "object is invalid" in one.verifier.last_rejection_reason
 
 
 def test_a_month_old_trust_bundle_does_not_restore_a_revoked_server(made: cluster.Cluster) -> None:
@@ -124,7 +126,7 @@ def test_a_month_old_trust_bundle_does_not_restore_a_revoked_server(made: cluste
     raw = made.sign(objects.Kind.TRUST, older)
     cluster.hear(shell, link, messages.Offer((raw,), None))
     assert shell.verifier.keyring.revoked == {cluster.sid("r1")}
-    assert "older than the current one" in shell.verifier.last_rejection
+    assert "older than the current one" in shell.verifier.last_rejection_reason
 
 
 @pytest.mark.anyio

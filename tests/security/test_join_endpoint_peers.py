@@ -181,7 +181,7 @@ def _trusting_all(identity: authority.Identity) -> ssl.SSLContext:
 
 
 def _hello() -> messages.Hello:
-    numbers = objects.Numbers()
+    numbers = objects.SerialNumbers()
     return messages.Hello(1, CLUSTER, messages.ChildKind.SHELL, "", 1, numbers, "", b"", None)
 
 
@@ -360,7 +360,7 @@ SEEDS = (
     join_messages.encode(join_messages.Greeting(1, (b"pem",), WALL)),
     join_messages.encode(join_messages.RelayedRequest("10.0.0.1", b"body")),
     join_messages.encode(join_messages.Answer("", b"{}")),
-    join_messages.encode(join_messages.Leave(names.ServerId("id"), b"key", b"signature", True)),
+    join_messages.encode(join_messages.LeaveRequest(names.ServerId("id"), b"key", b"signature", True)),
     msgspec.msgpack.encode([[[[]]] * 40]),
     b"\x91" * 3000,
 )

@@ -82,7 +82,9 @@ class Silent:
     def handle(self, event: object, _now: float) -> tuple[object, ...]:
         self.received.append(event)
         return (
-            (events.Authenticated(event.link),) if isinstance(event, events.Arrived | events.Opened) else ()
+            (events.Authenticated(event.link),)
+            if isinstance(event, events.ChildConnected | events.Opened)
+            else ()
         )
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[object, ...]:

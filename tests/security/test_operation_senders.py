@@ -27,7 +27,7 @@ def test_a_parent_can_change_a_server_only_with_the_coordinators_signature():
     unsigned = {
         name
         for name, row in operations.TABLE.items()
-        if operations.Sender.PARENT in row.senders and not row.signed
+        if operations.SenderKind.PARENT in row.senders and not row.signed
     }
     assert unsigned - READ_ONLY == {"boot", "reject-copy", "interim"}, (
         "the boot counter can only be raised, and only by a limited amount; `reject-copy` does no more than a `Bye` frame, "
@@ -35,15 +35,15 @@ def test_a_parent_can_change_a_server_only_with_the_coordinators_signature():
     )
 
 
-@pytest.mark.parametrize("sender", [operations.Sender.PEER, operations.Sender.RELAY_CHILD])
+@pytest.mark.parametrize("sender", [operations.SenderKind.PEER, operations.SenderKind.RELAY_CHILD])
 def test_no_server_agent_handles_a_request_from_another_server(sender):
     handlers = {
         row.handler for name, row in operations.TABLE.items() if operations.find_permitted(name, sender)
     }
     assert handlers
-    assert operations.Handler.AGENT not in handlers
+    assert operations.HandlingComponent.AGENT not in handlers
 
 
 def test_a_worker_process_and_an_unknown_operation_are_denied():
     assert not any(operations.find_permitted(name, None) for name in operations.TABLE)
-    assert not any(operations.find_permitted("exec", sender) for sender in operations.Sender)
+    assert not any(operations.find_permitted("exec", sender) for sender in operations.SenderKind)

@@ -30,7 +30,7 @@ TRUST = signing.TrustBody(
 BODY = b"{}"
 DIGEST = encoding.digest_of(BODY)
 RECORD = objects.Record(1, 2, "", DIGEST, len(BODY), "admin", "", 0.0)
-TARGET = objects.Target(1, 2, objects.Pointer(2, DIGEST), None, names.RolloutId("r2"), 1)
+TARGET = objects.Target(1, 2, objects.RevisionPointer(2, DIGEST), None, names.RolloutId("r2"), 1)
 LINK = names.LinkId(1)
 
 
@@ -70,7 +70,7 @@ STORED = {"honest", "of other words"}
 def targets(record: bytes) -> Mapping[str, bytes]:
     """Targets that are offered with this record. No MIC names a record whose signature does not hold."""
     named = msgspec.structs.replace(TARGET, record=hashlib.sha256(record).digest())
-    early = msgspec.structs.replace(named, active=objects.Pointer(3, DIGEST))
+    early = msgspec.structs.replace(named, active=objects.RevisionPointer(3, DIGEST))
     honest = {
         "plain": sign(MIC, TARGET, "target"),
         "naming another": signed_revision.sign_target(MIC, TARGET, mirror.SignedRecord(b"other", OTHER)).raw,
@@ -98,7 +98,7 @@ def taken(*raws: bytes) -> tuple[list[object], mirror.Content, str]:
     outputs: list[object] = list(child.on_offer(LINK, messages.Offer(raws, None)))
     for store in [one for one in outputs if isinstance(one, events.Store)]:
         outputs += child.on_stored(store.ticket)
-    return outputs, child.content, child.last_rejection
+    return outputs, child.content, child.last_rejection_reason
 
 
 @pytest.mark.parametrize("record", [*SIGNED, *FORGED])

@@ -71,7 +71,7 @@ class Checks:
         if not good:
             raise ViolationError(f"{invariant}: {what}")
 
-    def noted(self, host: str, note: events.Note) -> None:
+    def noted(self, host: str, note: events.LogEntry) -> None:
         """A tier logged something; honest tiers never refuse each other's objects."""
         self.notes[note.phrase] += 1
 
@@ -224,7 +224,7 @@ class Checks:
             numbers[0] += there
             numbers[1] += there if server in observed.in_maintenance else linked
             numbers[2] += 1
-        for ahead, summary in ((False, observed.summary), (True, observed.expected.ahead_summary)):
+        for ahead, summary in ((False, observed.summary), (True, observed.expected.reached_servers_summary)):
             found = [summary.ready, summary.reachable, summary.asked]
             self.expect(
                 found == recounted[ahead], "counts", f"{found}, recounted {recounted[ahead]}, ahead: {ahead}"

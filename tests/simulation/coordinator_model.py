@@ -42,7 +42,7 @@ class CoordinatorModel:
         body = signing.TrustBody(1, 1, self._keys, ())
         self.content = mirror.Content(mirror.SignedTrust(self._sign(objects.Kind.TRUST, body), body))
         self._expanded: expansion.Expanded | None = None
-        self._prepared: tuple[model.Document, objects.Pointer] | None = None
+        self._prepared: tuple[model.Document, objects.RevisionPointer] | None = None
         self._early: objects.EarlyServers | None = None
         self._unconfirmed: objects.Unconfirmed | None = None
 
@@ -111,7 +111,7 @@ class CoordinatorModel:
         self._expanded = expansion.expand(document)
         self._prepared = None
         self._place(document)
-        self._target(objects.Pointer(self._revision, digest), record)
+        self._target(objects.RevisionPointer(self._revision, digest), record)
         self._ask()
         return version
 
@@ -125,7 +125,7 @@ class CoordinatorModel:
         self._revision += 1
         self._checks.issue(names.Version(1, self._revision), body)
         self.bodies.add(digest, body)
-        self._prepared = (document, objects.Pointer(self._revision, digest, len(body)))
+        self._prepared = (document, objects.RevisionPointer(self._revision, digest, len(body)))
         self._target(target.content.active, active.content, target.content.rollout)
         return names.Version(1, self._revision)
 
@@ -169,12 +169,12 @@ class CoordinatorModel:
         )
         self._expanded = expansion.expand(document)
         self._place(document)
-        self._target(objects.Pointer(pointer.revision, pointer.digest), record, rollout)
+        self._target(objects.RevisionPointer(pointer.revision, pointer.digest), record, rollout)
         self._ask()
         return names.Version(1, pointer.revision)
 
     def _target(
-        self, active: objects.Pointer, record: objects.Record, rollout: names.RolloutId | None = None
+        self, active: objects.RevisionPointer, record: objects.Record, rollout: names.RolloutId | None = None
     ) -> None:
         self._target_seq += 1
         rollout = rollout or names.RolloutId(f"ro-{self._revision}")
@@ -231,7 +231,7 @@ class CoordinatorModel:
     def order(self, server: names.ServerId, boot: int, role: names.RoleName) -> bytes:
         """To restart that role."""
         self._orders += 1
-        number = orders.Number(1, self.term, self._orders)
+        number = orders.CommandSequenceNumber(1, self.term, self._orders)
         return operations.RESTART.encode_request(orders.Order(server, boot, number, role), self._signers[-1])
 
     def fresh(self) -> bytes:

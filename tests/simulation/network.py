@@ -106,7 +106,11 @@ class Network:
         there = self._delay(local=local)
         back = there + self._delay(local=local)
         ends[0].last = ends[1].last = self.engine.now + back
-        self._later(there, listener, events.Arrived(ends[1].link, process.peer, events.Proof(local=local)))
+        self._later(
+            there,
+            listener,
+            events.ChildConnected(ends[1].link, process.peer, events.PeerAuthInfo(local=local)),
+        )
         self._later(back, process, events.Opened(dial, ends[0].link, listener.peer))
 
     def _link(self) -> names.LinkId:

@@ -159,8 +159,10 @@ class Process:
             case events.Store():
                 self._store(output)
             case events.Validate(digest, body, check):
-                self.env.engine.after(VALIDATION_S, lambda: self.feed(events.Validated(digest, check(body))))
-            case events.Note():
+                self.env.engine.after(
+                    VALIDATION_S, lambda: self.feed(events.ValidationResult(digest, check(body)))
+                )
+            case events.LogEntry():
                 self.env.checks.noted(self.host, output)
                 facts = ", ".join(f"{name} {value}" for name, value in output.facts.items())
                 self.env.engine.tell(f"{self.host}: {output.phrase} ({facts})")
@@ -202,7 +204,7 @@ class Process:
                 return
             problem = str(full)
         self._stalls -= 1
-        self._inbox.append(events.Stored(store.ticket, problem))
+        self._inbox.append(events.StoreResult(store.ticket, problem))
         self._work()
 
     # --- faults ---------------------------------------------------------------------------------------------------

@@ -39,7 +39,7 @@ class ShellProcess(process.Process):
 
     def handle(self, event: hop.Input) -> tuple[object, ...]:
         outputs = self.machine.handle(event, self.now)
-        if isinstance(event, hop.Stored):
+        if isinstance(event, hop.StoreResult):
             self.env.checks.accepted(f"shell {self._server.name}", self._ledger.load().accepted)
             self.env.checks.accepted(f"shell {self._server.name}", self.machine.content.version)
         return outputs

@@ -173,7 +173,7 @@ def restore_image(world, rng):
     images = {one: one.image() for one in world.programs()}
     for server in world.servers.values():
         for program in server.programs.values():
-            program.marking = copies.Marking()
+            program.marking = copies.MarkerScheduler()
     _lose_disk(world, rng, lambda server: [one.restore(images.get(one)) for one in server.programs.values()])
 
 

@@ -111,7 +111,7 @@ class Program:
         self.modes = mode_tracker.ModeTracker(mode_tracker.STOPPED, self.server.boot_id, self.marker)
         self.stops_at, self.synced_at, self.connected_at = None, None, -math.inf
         self.stop_problem = "" if self.marker is None else active_state.INTERRUPTED
-        self.marking, self.must_stop = copies.Marking(), False
+        self.marking, self.must_stop = copies.MarkerScheduler(), False
 
     @property
     def is_active(self):
@@ -461,7 +461,7 @@ class World:
         return {
             instance: state
             for record, view in views
-            for instance, state in succession.states(record, view).items()
+            for instance, state in succession.displayed_states(record, view).items()
         }
 
     def _migrate(self):

@@ -20,7 +20,10 @@ def test_a_downgraded_holder_becomes_active_again_if_its_standby_could_not_take_
         program.grant = None
     world.power("n1", on=True)
     world.run(55)
-    assert (list(world.states().values()), world.record.is_site_run) == (["active", "standby"], False)
+    assert (list(world.states().values()), world.record.is_voted_by_site_servers) == (
+        ["active", "standby"],
+        False,
+    )
     world.replication_cuts.clear()
     world.run(15)
     assert list(world.states().values()) == ["active", "synced"]

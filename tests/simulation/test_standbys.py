@@ -227,7 +227,9 @@ def test_a_move_waits_until_the_link_to_its_standby_is_steady() -> None:
 def test_with_an_older_server_the_coordinator_decides_alone() -> None:
     world = site(3, released=("n2",))
     fleet = electorate.Fleet({}, {}, world.mic.can_vote)
-    assert electorate.limitation(world.groups["group:g"], world.record, fleet).endswith("runs on n2")
+    assert electorate.coordinator_dependency_reason(world.groups["group:g"], world.record, fleet).endswith(
+        "runs on n2"
+    )
     world.mic_up = False
     world.run(20)
     assert active(world) is None
@@ -240,7 +242,7 @@ def test_servers_that_cannot_reach_each_other_do_not_become_voters() -> None:
     world = standby_world.World(("n1", "n2", "n3"), (("n1",), ("n2",)))
     world.cuts = {frozenset(pair) for pair in (("n1", "n2"), ("n1", "n3"))}
     world.run(60)
-    assert (active(world), world.record.is_site_run) == ("n1", False)
+    assert (active(world), world.record.is_voted_by_site_servers) == ("n1", False)
 
 
 def edited(world: standby_world.World, edit) -> None:
@@ -274,7 +276,7 @@ def test_a_renamed_group_keeps_its_active_instance_without_any_pause() -> None:
     edited(world, lambda plain: [plain["roles"][name].update(group="h") for name in ("r1", "r2")])
     world.run(40)
     assert (active(world), world.writes) == ("n2", before + 40)
-    assert world.mic.participants["group:h"].record.is_site_run
+    assert world.mic.participants["group:h"].record.is_voted_by_site_servers
 
 
 def test_the_coordinator_takes_over_from_voters_that_were_revoked() -> None:
@@ -324,7 +326,7 @@ def test_a_new_group_at_an_offline_site_raises_no_alarm() -> None:
     world.run(60)
     record, fleet = world.mic.participants["group:g"].record, electorate.Fleet({}, {}, world.mic.can_vote)
     assert (active(world), state(world)) == ("n2", "unknown")
-    assert electorate.limitation(world.groups["group:g"], record, fleet) == ""
+    assert electorate.coordinator_dependency_reason(world.groups["group:g"], record, fleet) == ""
 
 
 def test_an_offline_site_does_not_guess_which_of_two_used_disks_is_current() -> None:
@@ -341,7 +343,7 @@ def lose(world: standby_world.World, how: str) -> None:
     """The site loses power, and n1 comes back alone and without its data."""
     program = world.servers["n1"].program("r1")
     image = program.image()
-    world.servers["n1"].program("r1").marking = copies.Marking()  # as after a restart of the agent
+    world.servers["n1"].program("r1").marking = copies.MarkerScheduler()  # as after a restart of the agent
     world.run(5)
     world.is_exempt = True
     for name in ("n1", "n2"):

@@ -200,7 +200,7 @@ class World:
         if observed is None or observed.version != self.model.content.version:
             return False
         summary = observed.summary
-        ahead = observed.expected.ahead_summary
+        ahead = observed.expected.reached_servers_summary
         if summary.state is not convergence.RolloutState.CONVERGED or ahead.ready != ahead.asked:
             return False
         for server in self.design.everyone():
@@ -265,7 +265,7 @@ class World:
 
     def _watched(self, process_: network.Peer, frame: messages.AnyFrame) -> None:
         self._frames[type(frame).__name__] += 1
-        if isinstance(frame, messages.Newest) and frame.numbers == objects.Numbers():
+        if isinstance(frame, messages.Newest) and frame.numbers == objects.SerialNumbers():
             lost = f"{process_.host} is asked for its acks again, and no connection has lost anything"
             self.checks.expect(self.network.lossy, "acks", lost)
         if isinstance(frame, messages.Rollup):

@@ -109,7 +109,7 @@ class Chain:
         self.world = mic_world.World()
         self.agents = {}
         self.documents = {}
-        self.permits = {site: restart_permits.Permits() for site in ZONES}
+        self.permits = {site: restart_permits.RestartPermitIssuer() for site in ZONES}
         self.start_s = (1.0, 5.0)
         """The range of the time that a shop needs to become ready."""
         self.role_outcome = messages.Outcome.FAILED
@@ -267,7 +267,9 @@ class Chain:
         if owed and runs:
             own = self.ctx.state.content.admissions[agent.id].content
             old, new = self.documents[agent.pointer.digest], self.documents[pointer.digest]
-            owed = msgspec.structs.replace(owed, period=restarts.period(owed, own.site, new.document, active))
+            owed = msgspec.structs.replace(
+                owed, period=restarts.maintenance_window_text(owed, own.site, new.document, active)
+            )
             switch = planning.Switch(own, pointer, old, new)
             schedule = planning.schedule(window, owed, switch, is_cut_off=not agent.line_is_up)
         agent.deferral.set_schedule(schedule, self.now)

@@ -149,7 +149,7 @@ class Tree:
                     self._answer(output.links[0], ask)
                 case events.Send():
                     self.sent.append(output)
-                case events.Close() | events.Authenticated() | events.Note():
+                case events.Close() | events.Authenticated() | events.LogEntry():
                     pass
                 case _:
                     self._mic.perform(output)
@@ -167,10 +167,10 @@ class Tree:
         link = names.LinkId(self._made)
         admission = self._mic.ctx.state.content.admissions[server]
         hello = messages.Hello(
-            1, CLUSTER, messages.ChildKind.SHELL, "", 1, objects.Numbers(), "", admission.raw, None
+            1, CLUSTER, messages.ChildKind.SHELL, "", 1, objects.SerialNumbers(), "", admission.raw, None
         )
         self.links[server] = link
-        self.feed(events.Arrived(link, server, events.Proof(admission.content.key_digest)))
+        self.feed(events.ChildConnected(link, server, events.PeerAuthInfo(admission.content.key_digest)))
         self.feed(events.FrameReceived(link, hello))
 
     def connect_relay(self, role: str, server: names.ServerId, *below: names.ServerId) -> None:
@@ -179,9 +179,9 @@ class Tree:
         link = names.LinkId(self._made)
         admission = self._mic.ctx.state.content.admissions[server]
         hello = messages.Hello(
-            1, CLUSTER, messages.ChildKind.IC, role, 1, objects.Numbers(), "", admission.raw, None
+            1, CLUSTER, messages.ChildKind.IC, role, 1, objects.SerialNumbers(), "", admission.raw, None
         )
-        self.feed(events.Arrived(link, server, events.Proof(admission.content.key_digest)))
+        self.feed(events.ChildConnected(link, server, events.PeerAuthInfo(admission.content.key_digest)))
         self.feed(events.FrameReceived(link, hello))
         rows = tuple(messages.Row(one, True, None) for one in below)
         self.feed(events.FrameReceived(link, messages.Rollup(1, True, rows)))

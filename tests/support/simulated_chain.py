@@ -123,7 +123,7 @@ class Chain:
             for one in (
                 (application,) if application else by_application.application_names(target) or ("default",)
             ):
-                own, role = by_application.target_of(target, one), self.crashing.get(name)
+                own, role = by_application.target_for_application(target, one), self.crashing.get(name)
                 is_own = role and applications.of_role(state.document, role) == one
                 parts[one] = _ack(
                     own, effective.running_revision(own, server, sites[name]), epoch, role if is_own else None

@@ -179,7 +179,10 @@ class Teams:
         self.ctx.master.convergence.tick(self.world.clock.now)
 
     def _step(self, server, application):
-        target, current = by_application.target_of(server.target, application), server.runs[application]
+        target, current = (
+            by_application.target_for_application(server.target, application),
+            server.runs[application],
+        )
         wanted = effective.running_revision(target, server.id, server.site)
         programs = [
             one for one in PROGRAMS if application == (one if one in server.runs else applications.DEFAULT)

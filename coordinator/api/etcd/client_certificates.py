@@ -84,7 +84,7 @@ class ClientCertificateChecker:
         is_member = admission is not None and admission.content.state is not objects.AdmissionState.EXPELLED
         if admission is None or not is_member or server in content.trust.content.revoked:
             raise errors.NotAllowedError(f"server {server} is not a member of this system")
-        if not admission.content.names_key(identity.key):
+        if not admission.content.accepts_key(identity.key):
             raise errors.NotAllowedError(
                 f"the client certificate's key does not match the membership record of server {server}"
             )

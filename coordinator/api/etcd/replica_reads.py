@@ -211,7 +211,7 @@ class WatchStream:
                 following = history.at_or_after(watch.revision)
                 if following is None:
                     continue
-                if key_history.hides_keys(watch.seen, following):
+                if key_history.may_hide_transient_keys(watch.seen, following):
                     await self._send_compacted(number, following.revision + 1)
                     continue
                 await self._advance(number, watch, following)

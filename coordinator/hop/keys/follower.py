@@ -43,7 +43,7 @@ class KeySources(msgspec.Struct, frozen=True):
 
     admission: mirror.SignedAdmission
     trust: Callable[[], signing.TrustBody]
-    parents: Callable[[], parent_search.ParentOrder]
+    parents: Callable[[], parent_search.StreamSources]
 
 
 class Follower:
@@ -151,7 +151,7 @@ class Follower:
             self._problem = reason
 
     async def _session(
-        self, address: Address, route: KeySources, order: parent_search.ParentOrder, *, is_fallback: bool
+        self, address: Address, route: KeySources, order: parent_search.StreamSources, *, is_fallback: bool
     ) -> None:
         """Receive updates of the published keys from one parent, and return when it is time to try another parent."""
         assert self._env.own is not None
@@ -251,7 +251,7 @@ class Follower:
 
 
 def _is_still_chosen(
-    address: Address, before: parent_search.ParentOrder, now: parent_search.ParentOrder
+    address: Address, before: parent_search.StreamSources, now: parent_search.StreamSources
 ) -> bool:
     """Return whether a connection to `address`, which was chosen from the parents `before`, should stay open."""
     return now == before or now.preferred[:1] == (address,)

@@ -107,7 +107,11 @@ class Service:
         frames: dict[messages.Position, tuple[bytes, bytes]] = {}
         for child in tuple(children.values()):
             start = child.sender.position
-            if child.window.awaits_ack or start not in cached_updates or not child.sender.skip_to(current):
+            if (
+                child.window.awaits_ack
+                or start not in cached_updates
+                or not child.sender.record_cached_update(current)
+            ):
                 self._send(child, current, now, must_ack=False)
                 continue
             if start not in frames:  # most children need the same update, so it is encoded only once

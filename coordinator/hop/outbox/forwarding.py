@@ -46,9 +46,9 @@ class Forwarder:
         except pipe.FAILURES as error:
             _LOG.debug("an outbox connection ended", reason=redaction.reason(error))
 
-    def _parents(self) -> parent_search.ParentOrder:
+    def _parents(self) -> parent_search.StreamSources:
         parent = self._coordinator()
-        return parent_search.ParentOrder(() if parent is None else ((parent.address, parent.port),))
+        return parent_search.StreamSources(() if parent is None else ((parent.address, parent.port),))
 
     async def _forward(self, below: pipe.Pipe, hello: bytes) -> None:
         content = self._content()

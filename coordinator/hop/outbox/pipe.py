@@ -49,7 +49,7 @@ class Pipe:
         self.pace: Callable[[int], Awaitable[None]] = _no_pacing
         """Waits until the bandwidth limit allows this many more bytes from the peer."""
         self._stream, self._line = stream, line
-        self._unacknowledged: collections.deque[window.Sent] = collections.deque()
+        self._unacknowledged: collections.deque[window.UnackedChunk] = collections.deque()
         self._received: asyncio.Queue[bytes] = asyncio.Queue()
         self._unread_bytes = 0
 
@@ -156,7 +156,7 @@ async def dial(
     own: link.LocalCredentials,
     local_address: str | None,
     line: SharedWindow,
-    parents: Callable[[], parent_search.ParentOrder],
+    parents: Callable[[], parent_search.StreamSources],
 ) -> AsyncIterator[Pipe]:
     """Connect to a parent. The block fails with `UnreachableError` when `parents` comes to prefer another one, because
     the configuration's connection notices a dead parent much sooner than this one.

@@ -34,7 +34,7 @@ def rank(ctx: context.RequestContext, site: names.SiteName, digest: str) -> admi
         if period and record.policy.from_document:
             period = maintenance_windows.of_site(ctx.state.document, site)
         return admission.Rank(
-            cache.stages[site], _earliest_restart(ctx, site, objects.Conditions(period), now)
+            cache.stages[site], _earliest_restart(ctx, site, objects.RestartConditions(period), now)
         )
     owed = filter(None, (pending.restart_of(ctx, server) for server in cache.servers.get(site, ())))
     return admission.Rank(
@@ -69,7 +69,7 @@ def _cache(ctx: context.RequestContext, record: rollout_record.Record | None) ->
 
 
 def _earliest_restart(
-    ctx: context.RequestContext, site: names.SiteName, owed: objects.Conditions, now: float
+    ctx: context.RequestContext, site: names.SiteName, owed: objects.RestartConditions, now: float
 ) -> float:
     """Return the Unix time from which a site may restart under these conditions, or 0 if it may do so now."""
     start = max(now, restart_status.frozen_until(ctx, owed, site))

@@ -99,7 +99,8 @@ async def role_usages(ctx: context.RequestContext, sites: Container[str] | None 
         for part in facts.ack.applications:
             wanted = part.applications or (applications.DEFAULT,)
             ack, before = (
-                one and by_application.ack_of(one, wanted) for one in (facts.ack, facts.before_stop)
+                one and by_application.ack_for_applications(one, wanted)
+                for one in (facts.ack, facts.before_stop)
             )
             found = await _of_server(
                 ctx, entry, dataclasses.replace(facts, ack=ack, before_stop=before), active

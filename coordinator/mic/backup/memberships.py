@@ -28,13 +28,13 @@ async def reconcile(ctx: context.RequestContext) -> float:
     return CHECK_S
 
 
-async def _merge(ctx: context.RequestContext, held: holdings.Holdings) -> bool:
+async def _merge(ctx: context.RequestContext, held: holdings.RelayInventory) -> bool:
     """Store the revocations and the newer membership records of one relay, and return whether there were any."""
     for raw in filter(None, (held.retirements, held.trust)):
         await rotate_keys.restore_retirements(ctx, raw)
     before = ctx.state.content
     stored = {signed.raw for signed in before.admissions.values()}
-    unknown = holdings.Holdings(held.trust, tuple(raw for raw in held.admissions if raw not in stored))
+    unknown = holdings.RelayInventory(held.trust, tuple(raw for raw in held.admissions if raw not in stored))
     verified = unknown.verified_objects(signing.Keyring(ctx.deps.cluster, before.trust.content))
     admissions = [signed.content for signed in verified if isinstance(signed, mirror.SignedAdmission)]
     revoked: set[names.ServerId] = {

@@ -145,5 +145,7 @@ def _canaries(ctx: context.RequestContext) -> set[names.ServerName]:
     view, target = ctx.convergence, ctx.state.content.target
     is_hashed = bool(target and target.content.early and target.content.early.below)
     return {
-        entry.name for server, entry in view.targets.items() if is_hashed or view.expected.is_ahead(server)
+        entry.name
+        for server, entry in view.targets.items()
+        if is_hashed or view.expected.is_reached_by_staged_rollout(server)
     }

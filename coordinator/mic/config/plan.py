@@ -111,7 +111,7 @@ def _servers_by_revision_range(
     unconfirmed = target.content.unconfirmed
     latest = (target.content.active if unconfirmed is None else unconfirmed.previous).revision
     waiting = (
-        (server for server in view.targets if view.is_deferring(server))
+        (server for server in view.targets if view.is_waiting_for_window(server))
         if target.content.restart_policy
         else ()
     )

@@ -112,7 +112,9 @@ def _has_active_revision(ctx: context.RequestContext, job: servers.Job) -> bool:
     queued run waits for this, because the job must run with the active revision's parameters.
     """
     ack = servers.last_server_ack(ctx, job)
-    ack = ack and by_application.ack_of(ack, (applications.of_role(ctx.state.document, job.role),))
+    ack = ack and by_application.ack_for_applications(
+        ack, (applications.of_role(ctx.state.document, job.role),)
+    )
     if ack is None or ack.version < ctx.state.version:
         return False
     return ack.level >= messages.Level.APPLIED or ack.outcome is not messages.Outcome.OK

@@ -88,7 +88,7 @@ class Senders:
         return {one.name: one for one in sorted(self.records.values(), key=lambda one: one.received)}
 
     def _cursors_of_expelled_server(
-        self, ctx: context.RequestContext, part: messages.Slice
+        self, ctx: context.RequestContext, part: messages.EntryRange
     ) -> messages.Cursors:
         """Return how far an expelled server has delivered the run of a slice. Another server has that run if the
         operator has copied the outbox of a dead machine to it.
@@ -143,7 +143,7 @@ class Senders:
                 outbox = msgspec.structs.replace(
                     outbox, cursors={**outbox.cursors, **self._cursors_of_expelled_server(ctx, part)}
                 )
-            accepted, cursors = receiving.accept(outbox, part)
+            accepted, cursors = receiving.select_new_entries(outbox, part)
             prefix = upward_keys.prefix(part.template, member.site, member.name)
             puts = [commands.put(prefix + position.id.encode(), value) for position, value in accepted]
             if accepted and accepted[0][0].number > outbox.cursors.get(part.run, 0) + 1:
@@ -229,7 +229,9 @@ def _add_arrivals(
     """Return a record's arrivals with further entries, and without those that were taken."""
     stored, wall = _writable_keyspace(ctx).server_keys.stored, ctx.clock.wall()
     left: dict[bytes, arrivals.Arrivals] = {
-        one: arrivals.remaining(record.arrived.get(one, ()), stored[one][0], record.received or wall)
+        one: arrivals.groups_of_newest_entries(
+            record.arrived.get(one, ()), stored[one][0], record.received or wall
+        )
         for one in (*record.arrived, prefix)
         if one in stored
     }

@@ -105,7 +105,7 @@ class _Session:
             raise errors.NotAllowedError("this server is not assigned to a site")
         if peer is None or peer.content.site != own.content.site:
             raise errors.NotAllowedError(f"the connection does not come from the site {own.content.site}")
-        if self._ctx.master.machines.is_copy(self._server, self._claim):
+        if self._ctx.master.machines.is_duplicate_machine(self._server, self._claim):
             raise errors.NotAllowedError(seniority.REJECTED)
         return own.content
 
@@ -127,7 +127,7 @@ class _Session:
 
     def _verify_batch(self, message: bytes) -> messages.Batch:
         statement = statements.verify(self._ctx.deps.cluster, messages.BATCH_KIND, message)
-        if statement.server_id != self._server or not self.member().names_key(statement.key_digest):
+        if statement.server_id != self._server or not self.member().accepts_key(statement.key_digest):
             raise errors.SignatureError("the batch is not signed by its server")
         batch = messages.unpack(statement.payload)
         if (batch.challenge, batch.index) != (self._last_receipt.challenge, self._last_receipt.index + 1):
@@ -171,7 +171,7 @@ class _Session:
                 last_receipt.reports.keys(),
             )
             if is_outdated or any(
-                receiving.has_grown(last_receipt.outboxes[key].room, one.room)
+                receiving.should_announce_free_space(last_receipt.outboxes[key].room, one.room)
                 for key, one in outboxes.items()
             ):
                 await self._respond(None)

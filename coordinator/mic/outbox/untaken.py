@@ -29,7 +29,9 @@ def _outboxes(ctx: context.RequestContext) -> Iterator[_Outbox]:
         if (owner := keys.outboxes.owner(prefix)) is None:
             continue
         record, failure = records.get(owner.server, senders.Record(owner.server)), failed.get(prefix)
-        since = arrivals.remaining(record.arrived.get(prefix, ()), entries, record.received or wall)[0][0]
+        since = arrivals.groups_of_newest_entries(
+            record.arrived.get(prefix, ()), entries, record.received or wall
+        )[0][0]
         waiting = backlog.Backlog(
             entries,
             max(0, size_bytes - entries * (len(prefix) + messages.ID_BYTES)),

@@ -177,8 +177,8 @@ class SiteObservation:
         if ack is None:
             self._unreported.add(name)
             return
-        code, self._reports[name] = messages.own_code(ack), (server, ack)
-        if not self._observed.is_good(server):
+        code, self._reports[name] = messages.underlying_state_code(ack), (server, ack)
+        if not self._observed.is_converged_without_warning(server):
             self._unready[name] = role_states.unready_roles(ack)
             found = list(roles.problems_of(name))
             yield from found

@@ -123,7 +123,9 @@ class ActiveRoles:
         messages = {}
         for server, sets in machine.sets_of.items():
             is_steady = all(name in machine.resting for name in sets)
-            is_urgent = any(name in changed or machine.participants[name].is_changing for name in sets)
+            is_urgent = any(
+                name in changed or machine.participants[name].is_decision_in_progress for name in sets
+            )
             is_due = is_urgent or is_poll_due(self._polled_at.get(server, 0.0), now, is_steady=is_steady)
             if is_due and server not in self._polling and (boot := self._boot(server, fleet)) is not None:
                 messages[server] = (boot, machine.message(server, boot, now))
@@ -186,11 +188,19 @@ class ActiveRoles:
             self._machine.resting.get(identity),
             record,
             view,
-            {(one.server, one.role): state for one, state in succession.states(record, view).items()},
+            {
+                (one.server, one.role): state
+                for one, state in succession.displayed_states(record, view).items()
+            },
             explanations.wait_reason(record, view, intent),
-            (site, "" if standby_group is None else electorate.limitation(standby_group, record, fleet)),
+            (
+                site,
+                ""
+                if standby_group is None
+                else electorate.coordinator_dependency_reason(standby_group, record, fleet),
+            ),
             protection.describe(
-                record, protection.with_unchecked(view, self._ctx.state.expanded), site or ""
+                record, protection.mark_missing_sync_commands(view, self._ctx.state.expanded), site or ""
             ),
         )
 
@@ -290,7 +300,9 @@ class ActiveRoles:
         ctx, server = self._ctx, contact.server
         decisions = tuple(decision for group_decisions in message.decisions for decision in group_decisions)
 
-        def request(server_id: names.ServerId, _boot: int, number: orders.Number) -> activity.Decisions:
+        def request(
+            server_id: names.ServerId, _boot: int, number: orders.CommandSequenceNumber
+        ) -> activity.Decisions:
             # `heard_s` is valid only for the run of the agent that `boot` identifies.
             return activity.Decisions(
                 server_id, boot, number, message.heard_s, decisions, reports=records.encode(message.reports)

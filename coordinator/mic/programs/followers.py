@@ -26,7 +26,7 @@ CHECK_INTERVAL_S = 0.5
 ANSWER_S = 3.0
 AGAIN_S = 5.0
 """The interval between attempts for servers that were offline or did not confirm the update."""
-Followed = tuple[activity.Active, ...]
+Followed = tuple[activity.ActiveInstanceNotice, ...]
 Subjects = Mapping[names.ServerName, frozenset[str]]
 
 
@@ -46,7 +46,7 @@ class Followers:
     """Tracks the servers that refer to standby groups, and which active instances each of those servers has saved."""
 
     def __init__(self, ctx: context.RequestContext, deciding: active_roles.ActiveRoles) -> None:
-        self.active: dict[str, activity.Active] = {}
+        self.active: dict[str, activity.ActiveInstanceNotice] = {}
         """The instance that programs should use, keyed by standby group."""
         self._ctx = ctx
         self._deciding = deciding
@@ -133,7 +133,7 @@ class Followers:
         """
         before, self.active = self.active, {}
         for name, record in self._deciding.stored_records.items():
-            if (current := record.announcement()) is not None:
+            if (current := record.announced_holder()) is not None:
                 self.active[name] = current if record.started else before.get(name, current)
             elif name in before:
                 self.active[name] = msgspec.structs.replace(before[name], address="", roles=())

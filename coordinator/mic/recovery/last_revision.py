@@ -29,7 +29,9 @@ class _Packages:
         self.by_revision: dict[tuple[int, names.Serial], bytes] = {}
 
 
-async def deliver(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> revision_package.Piece:
+async def deliver(
+    ctx: context.RequestContext, caller: context.Caller, body: bytes
+) -> revision_package.PackageResponse:
     """Respond to a server's request for the last revision of the application that it names in place of a pin. Raises
     `UnauthenticatedError` unless a current server has signed the request.
     """
@@ -44,13 +46,13 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
         for one in (view, tracks.context_for_track(ctx, tracks.JOINT))
     )
     if is_placed and any(server.server_id in servers for servers in replacing):
-        return revision_package.Piece(is_pending=True)
+        return revision_package.PackageResponse(is_pending=True)
     if not is_placed or pending.restart_of(view, server.server_id) is None:
-        return revision_package.Piece()
+        return revision_package.PackageResponse()
     revision, start = pending.running_revision(ctx, server.server_id, application), max(0, wanted.offset)
     if (package := await _package(ctx, revision)) is None:
-        return revision_package.Piece()
-    return revision_package.Piece(
+        return revision_package.PackageResponse()
+    return revision_package.PackageResponse(
         revision, len(package), package[start : start + revision_package.PIECE_BYTES]
     )
 
@@ -79,7 +81,7 @@ async def _sign_content(ctx: context.RequestContext, record: objects.Record) -> 
         content.target.content,
         generation=record.generation,
         seq=0,
-        active=objects.Pointer(record.revision, record.digest),
+        active=objects.RevisionPointer(record.revision, record.digest),
         prepared=None,
         early=None,
         unconfirmed=None,

@@ -42,7 +42,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
         await _restore_freezes(ctx, newest)
         if offers.adoptable[0] != newest.content.digest:
             await _document(ctx, newest)
-    if offers.adopted_as(ctx.state.content.digest) is not None:
+    if offers.offer_adopted_by_document(ctx.state.content.digest) is not None:
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
     return CHECK_S
@@ -75,7 +75,9 @@ async def adopt(
         )
     message = f"adopted {newest.content.version} from {newest.server}: {record.content.message}"
     observed = ctx.convergence
-    kept = tuple(entry.name for server, entry in observed.targets.items() if observed.keeps_newer(server))
+    kept = tuple(
+        entry.name for server, entry in observed.targets.items() if observed.keeps_newer_revision(server)
+    )
     owed = _conditions(newest)
     options = stages.Options(
         strand=kept,  # a migration cannot reach these servers before its last step
@@ -139,13 +141,13 @@ async def overwrite(
     return backups.Overwritten(ctx.state.version, sites)
 
 
-def _conditions(offered: offered_revisions.OfferedRevision) -> objects.Conditions:
+def _conditions(offered: offered_revisions.OfferedRevision) -> objects.RestartConditions:
     """Return the window and the turns with which the servers were still to start a site's revision."""
     target, revision = offered.content.target, offered.content.version.revision
     restart_policy = None if target is None else target.content.restart_policy
     listed = () if restart_policy is None else restart_policy.pending or ()
     changes = (one.conditions for one in listed if restarts.applies_to_switch(one, 0, revision))
-    return restarts.combine_conditions(changes) or objects.Conditions()
+    return restarts.combine_conditions(changes) or objects.RestartConditions()
 
 
 def _newest(ctx: context.RequestContext, arguments: backups.Decide) -> offered_revisions.OfferedRevision:

@@ -205,7 +205,7 @@ async def _read(
     **fields: Any,  # noqa: ANN401 of the order
 ) -> exec_messages.OutputChunk | server_requests.Failure:
     order = functools.partial(
-        exec_orders.Read, ticket=session.ticket, offset=session.received, max_bytes=max_bytes, **fields
+        exec_orders.ReadOutput, ticket=session.ticket, offset=session.received, max_bytes=max_bytes, **fields
     )
     piece = await send(ctx, session, operations.EXEC_READ, order)
     if isinstance(piece, _Failure):

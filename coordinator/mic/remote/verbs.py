@@ -131,7 +131,7 @@ async def start(
     if request.terminal and (request.stdin or request.separate_stderr):
         raise errors.UsageError("a command with a terminal has no separate standard input or standard error")
     order = functools.partial(
-        exec_orders.Start, command=request.command, timeout_s=request.timeout_s, terminal=request.terminal,
+        exec_orders.RunCommand, command=request.command, timeout_s=request.timeout_s, terminal=request.terminal,
         is_unlimited=request.unlimited, has_input=request.stdin, separates_errors=request.separate_stderr, role=request.role,
     )  # fmt: skip
     notes = {
@@ -158,7 +158,7 @@ async def open_file(
 ) -> remote.Sessions:
     """Start reading a file. Raises `NotFoundError` for an unknown role, and `RefusedError` for one of Tiercast's own."""
     place = _locate_program_role(ctx, caller, request.role, request.on, request.path)
-    order = functools.partial(exec_orders.Open, role=place.role, path=request.path)
+    order = functools.partial(exec_orders.OpenFile, role=place.role, path=request.path)
     summary = f"copy {place.role}:{request.path}" + (f" from byte {request.offset}" if request.offset else "")
     return await _audit_and_start_sessions(
         ctx, caller, request, (place.server,), _Task(summary, (operations.EXEC_OPEN, order))
@@ -189,7 +189,9 @@ async def connect(
     ctx: context.RequestContext, caller: context.Caller, request: remote.Connect
 ) -> remote.Sessions:
     """Open a connection to a port of a server."""
-    order = functools.partial(exec_orders.Connect, port=request.port, half_close=request.half_close)
+    order = functools.partial(
+        exec_orders.ConnectToLocalPort, port=request.port, half_close=request.half_close
+    )
     task = _Task(
         f"forward port {request.port}",
         (operations.EXEC_CONNECT, order),
@@ -332,7 +334,7 @@ async def send_keystrokes(
     if not session.ticket or not session.is_connected:
         return remote.Typed(request.offset)
     order = functools.partial(
-        exec_orders.Input,
+        exec_orders.TerminalInput,
         ticket=session.ticket,
         offset=request.offset,
         data=request.data,

@@ -9,6 +9,6 @@ from coordinator.propagation.parent import seniority
 
 def reject_cloned_server(ctx: context.RequestContext, caller: context.Caller, server: names.ServerId) -> None:
     """Raise `RefusedError` if the caller is a copy of `server`, and the original is connected."""
-    if ctx.master.machines.is_copy(server, caller.claim):
+    if ctx.master.machines.is_duplicate_machine(server, caller.claim):
         hint = "remove the copy from this machine with `tiercast server uninstall --purge`"
         raise errors.RefusedError(seniority.REJECTED, hint=hint)

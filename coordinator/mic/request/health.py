@@ -60,7 +60,9 @@ def _staged_rollouts(ctx: context.RequestContext) -> list[rollout_record.Record]
 def _awaiting_stages(ctx: context.RequestContext) -> Iterator[names.ServerId]:
     for record in _staged_rollouts(ctx):
         view = tracks.context_for_track(ctx, tracks.JOINT, record.applications).convergence
-        yield from (server for server in record.servers if not view.expected.is_ahead(server))
+        yield from (
+            server for server in record.servers if not view.expected.is_reached_by_staged_rollout(server)
+        )
 
 
 def server_condition(ctx: context.RequestContext, server: names.ServerId) -> conditions.Condition:
@@ -84,7 +86,9 @@ def has_ever_connected(ctx: context.RequestContext, server: names.ServerId | Non
 
 
 def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    return server in _server_set_cache(ctx).staged and not ctx.convergence.expected.is_ahead(server)
+    return server in _server_set_cache(
+        ctx
+    ).staged and not ctx.convergence.expected.is_reached_by_staged_rollout(server)
 
 
 def is_ack_current(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
@@ -97,14 +101,14 @@ def is_ack_current(ctx: context.RequestContext, server: names.ServerId, ack: mes
 def _progress(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> str:
     observed = ctx.convergence
     facts = observed.facts[server]
-    if observed.is_deferring(server):
+    if observed.is_waiting_for_window(server):
         return conditions.SCHEDULED
     if not is_ack_current(ctx, server, ack):
         return conditions.CHANGING if facts.links else conditions.SCHEDULED
     has_arrived = (
         facts.done
         or ack.level >= messages.Level.READY
-        or (bool(ack.roles) and all(map(role_states.has_arrived, ack.roles)))
+        or (bool(ack.roles) and all(map(role_states.has_finished_starting, ack.roles)))
     )
     if not has_arrived:
         return conditions.CHANGING
@@ -151,7 +155,7 @@ def roles_changed_by_awaited(
     known = {**ctx.component(_Revisions).expanded, ctx.state.version.revision: ctx.state.expanded}
     awaited, result = known.get(_next_revision(ctx)), dict[names.RoleName, bool]()
     for application in tracks.application_names(ctx.state) or (applications.DEFAULT,):
-        running = known.get(by_application.ack_of(ack, (application,)).version.revision)
+        running = known.get(by_application.ack_for_applications(ack, (application,)).version.revision)
         if running is None or awaited is None:
             return None
         before, after = (

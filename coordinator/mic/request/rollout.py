@@ -119,7 +119,7 @@ def with_final_outcome(
     view = ctx.convergence
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
-        and not (view.expected.is_ahead(server) or view.is_deferring(server))
+        and not (view.expected.is_reached_by_staged_rollout(server) or view.is_waiting_for_window(server))
         for server in view.targets
     )
     was_failing = not ctx.settled and rollout.state == _FAILED  # the servers have not reported yet

@@ -28,7 +28,7 @@ DETAIL_CHARACTERS = 200
 
 Peer = names.ServerId | names.LinkId
 """A server agent by its server's id, or a site relay by its connection."""
-Signed = Callable[[names.ServerId, int, orders.Number], Request]
+Signed = Callable[[names.ServerId, int, orders.CommandSequenceNumber], Request]
 """Builds a signed request from its first three fields, as in `functools.partial(orders.Order, role=role)`."""
 Authority = Callable[[], tuple[signing.Signer, int, int] | None]
 """Returns the signer, the generation and the leadership term, or None if this coordinator is not the leader."""
@@ -97,7 +97,7 @@ class SharedRequest(Generic[Request]):
         self._build = build
         self.encoded: bytes | None = None
 
-    def __call__(self, server: names.ServerId, boot: int, number: orders.Number) -> Request:
+    def __call__(self, server: names.ServerId, boot: int, number: orders.CommandSequenceNumber) -> Request:
         return self._build(server, boot, number)
 
 
@@ -274,7 +274,7 @@ class ServerRequests:
         if isinstance(request, SharedRequest) and request.encoded is not None:
             return request.encoded
         signer, generation, term = authority
-        number = orders.Number(generation, term, next(self._numbers))
+        number = orders.CommandSequenceNumber(generation, term, next(self._numbers))
         data = operation.encode_request(request(peer, ack.epoch.boot, number), signer)
         if isinstance(request, SharedRequest):
             request.encoded = data

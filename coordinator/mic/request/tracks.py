@@ -192,7 +192,7 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
     if signed is None or not signed.content.applications:
         return state
     target, latest = signed.content, state.tracks.get(track, rollout_store.Latest())
-    pending = by_application.pending_of(target, applications)
+    pending = by_application.pending_changes_for(target, applications)
     if len(applications) == 1:
         pending = tuple(msgspec.structs.replace(change, application="") for change in pending)
     parts = [one for one in target.applications if one.name in applications]

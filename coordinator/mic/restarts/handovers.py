@@ -40,7 +40,9 @@ def follower_restarts(
             if current is None or "standby" not in (placed := current.roles[role]).params:
                 continue
             after = staying.get((name, placed.identity))
-            address = None if after is None or departures.leaves_data(placed, after) else after.address
+            address = (
+                None if after is None or departures.changes_data_directory(placed, after) else after.address
+            )
             if address == placed.address or (name, role) in standbys or (name, role) in seen:
                 continue
             seen.add((name, role))

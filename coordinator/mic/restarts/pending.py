@@ -25,7 +25,7 @@ _FIX = 0  # the first of the parts into which `compact_changes` divides a server
 class PendingChange(msgspec.Struct, frozen=True):
     """A pending change, with the servers that may not have started it."""
 
-    change: objects.Pending
+    change: objects.PendingChange
     servers: frozenset[names.ServerName]
 
 
@@ -34,7 +34,7 @@ class Restart(msgspec.Struct, frozen=True):
 
     revision: int
     """The revision that the server will start."""
-    conditions: objects.Conditions
+    conditions: objects.RestartConditions
     """The combined conditions, with the text of the server's own maintenance window."""
     changes: tuple[int, ...]
     """The revisions of the changes that the server owes."""
@@ -48,7 +48,7 @@ class _DecodeCache:
     def __init__(self) -> None:
         self.key: object = None
         self.changes: tuple[PendingChange, ...] = ()
-        self.by_server: Mapping[names.ServerName, Sequence[objects.Pending]] = {}
+        self.by_server: Mapping[names.ServerName, Sequence[objects.PendingChange]] = {}
         self.restarts: dict[names.ServerId, tuple[object, Restart | None]] = {}
         """The restart of each server, with the running revisions for which it was computed."""
         self.site_windows: dict[names.SiteName, str] = {}
@@ -70,7 +70,7 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[PendingCh
         conditions = restart_policy.conditions_of_0_3
         pointers = filter(None, (target.active, target.prepared))
         return tuple(
-            PendingChange(objects.Pending(one.revision, conditions), frozenset(document.servers))
+            PendingChange(objects.PendingChange(one.revision, conditions), frozenset(document.servers))
             for one in pointers
         )
     ordered = sorted(document.servers)
@@ -82,8 +82,8 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[PendingCh
     )
 
 
-def _by_server(changes: Iterable[PendingChange]) -> dict[names.ServerName, list[objects.Pending]]:
-    result: dict[names.ServerName, list[objects.Pending]] = {}
+def _by_server(changes: Iterable[PendingChange]) -> dict[names.ServerName, list[objects.PendingChange]]:
+    result: dict[names.ServerName, list[objects.PendingChange]] = {}
     for owed in changes:
         for server in owed.servers:
             result.setdefault(server, []).append(owed.change)
@@ -92,7 +92,7 @@ def _by_server(changes: Iterable[PendingChange]) -> dict[names.ServerName, list[
 
 def by_server(
     target: objects.Target, active: model.Document
-) -> Mapping[names.ServerName, Sequence[objects.Pending]]:
+) -> Mapping[names.ServerName, Sequence[objects.PendingChange]]:
     """Return the pending changes of each server under a target whose active revision has this document."""
     return _by_server(_decode(target, active))
 
@@ -102,7 +102,9 @@ def changes_of(ctx: context.RequestContext, state: mic_state.State) -> tuple[Pen
     return _decode_cache(ctx, state).changes
 
 
-def encode_changes(changes: Iterable[PendingChange], document: model.Document) -> tuple[objects.Pending, ...]:
+def encode_changes(
+    changes: Iterable[PendingChange], document: model.Document
+) -> tuple[objects.PendingChange, ...]:
     """Return the pending changes in the form for a target whose active revision has this document."""
     listed = [owed for owed in changes if owed.servers]
     ordered = sorted(document.servers) if listed else []
@@ -110,14 +112,14 @@ def encode_changes(changes: Iterable[PendingChange], document: model.Document) -
 
 
 def group_by_conditions(
-    revision: int, conditions: Mapping[names.ServerName, objects.Conditions], application: str = ""
+    revision: int, conditions: Mapping[names.ServerName, objects.RestartConditions], application: str = ""
 ) -> tuple[PendingChange, ...]:
     """Return the entries for one change, with one entry for all servers that have the same conditions."""
-    groups: dict[objects.Conditions, set[names.ServerName]] = {}
+    groups: dict[objects.RestartConditions, set[names.ServerName]] = {}
     for server, own in sorted(conditions.items()):
         groups.setdefault(own, set()).add(server)
     return tuple(
-        PendingChange(objects.Pending(revision, own, application=application), frozenset(servers))
+        PendingChange(objects.PendingChange(revision, own, application=application), frozenset(servers))
         for own, servers in groups.items()
     )
 
@@ -144,7 +146,7 @@ def running_revision(ctx: context.RequestContext, server: names.ServerId, applic
     facts = ctx.convergence.facts[server]
     oldest = (facts.ack is None and _predecessor_version(ctx, server, application)) or facts.oldest
     if application and facts.ack is not None and facts.ack.applications and facts.ack.version == oldest:
-        own = by_application.ack_of(facts.ack, (application,))
+        own = by_application.ack_for_applications(facts.ack, (application,))
         oldest = oldest if own.outcome is messages.Outcome.REFUSED else own.version
     return oldest.revision if oldest.generation == ctx.state.version.generation else 0
 
@@ -225,7 +227,11 @@ def _restart_of(
         return known[1]
     found = []
     for application, running in since.items():
-        own = by_application.target_of(target.content, application) if application else target.content
+        own = (
+            by_application.target_for_application(target.content, application)
+            if application
+            else target.content
+        )
         wanted = effective.running_revision(own, server, entry.site).revision
         changes = [
             one
@@ -236,7 +242,9 @@ def _restart_of(
             continue
         if conditions.period == restarts.DOCUMENT:
             if entry.site not in cache.site_windows:
-                cache.site_windows[entry.site] = restarts.period(conditions, entry.site, state.document)
+                cache.site_windows[entry.site] = restarts.maintenance_window_text(
+                    conditions, entry.site, state.document
+                )
             conditions = msgspec.structs.replace(conditions, period=cache.site_windows[entry.site])
         found.append(Restart(wanted, conditions, tuple(sorted({change.revision for change in changes}))))
     restart = max(found, key=lambda one: bool(one.conditions.period), default=None)
@@ -265,7 +273,7 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[PendingChange]) 
     view = ctx.convergence
     known = {entry.name: server for server, entry in view.targets.items()}
 
-    def owes(server: names.ServerName, change: objects.Pending) -> bool:
+    def owes(server: names.ServerName, change: objects.PendingChange) -> bool:
         revision, links = (
             running_revision(ctx, known[server], change.application),
             view.facts[known[server]].links,
@@ -304,7 +312,7 @@ def _compact_application(changes: Sequence[PendingChange], application: str) -> 
     ordered = sorted(
         (owed for owed in changes if not owed.change.withdrawn), key=lambda owed: owed.change.revision
     )
-    groups: dict[tuple[_ORDER, objects.Conditions], set[names.ServerName]] = {}
+    groups: dict[tuple[_ORDER, objects.RestartConditions], set[names.ServerName]] = {}
     for server, own in _by_server(ordered).items():
         for part, revision, conditions in _split_at_window_decision(own):
             groups.setdefault(((part, revision), conditions), set()).add(server)
@@ -315,20 +323,22 @@ def _compact_application(changes: Sequence[PendingChange], application: str) -> 
             merged = revision if part == _FIX else newest[part, conditions]
             groups.setdefault(((part, merged), conditions), set()).update(servers)
     combined = (
-        PendingChange(objects.Pending(key[0][1], key[1], application=application), frozenset(groups[key]))
+        PendingChange(
+            objects.PendingChange(key[0][1], key[1], application=application), frozenset(groups[key])
+        )
         for key in sorted(groups, key=_order)
     )
     withdrawn = [owed for owed in changes if owed.change.withdrawn]
     return (*withdrawn[-limits.PENDING_CHANGES :], *combined)
 
 
-def _order(key: tuple[_ORDER, objects.Conditions]) -> tuple[_ORDER, tuple[object, ...]]:
+def _order(key: tuple[_ORDER, objects.RestartConditions]) -> tuple[_ORDER, tuple[object, ...]]:
     return key[0], msgspec.structs.astuple(key[1])
 
 
 def _split_at_window_decision(
-    changes: Sequence[objects.Pending],
-) -> Iterator[tuple[int, int, objects.Conditions]]:
+    changes: Sequence[objects.PendingChange],
+) -> Iterator[tuple[int, int, objects.RestartConditions]]:
     deciding = (
         number for number, change in enumerate(changes, 1) if restarts.decides_window(change.conditions)
     )
@@ -341,7 +351,7 @@ def _split_at_window_decision(
             yield part, members[-1].revision, conditions
 
 
-def urgent_prefix_length(changes: Sequence[objects.Pending]) -> int:
+def urgent_prefix_length(changes: Sequence[objects.PendingChange]) -> int:
     """Return the largest number of a server's first changes that would together start as an urgent change, or 0."""
     combined = (
         restarts.combine_conditions(one.conditions for one in changes[:count])

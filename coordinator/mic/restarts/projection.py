@@ -88,9 +88,9 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
     programs: Programs
     timing: Timing
     cause: str
-    owed: objects.Conditions | None
+    owed: objects.RestartConditions | None
     """The conditions that the server observes."""
-    ignored: objects.Conditions | None
+    ignored: objects.RestartConditions | None
     """The conditions that the server would observe if its agent were not too old for them."""
     is_changed: bool
     """Whether the change itself alters a role of the server."""
@@ -108,10 +108,10 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
         ]
 
     @property
-    def conditions(self) -> objects.Conditions:
+    def conditions(self) -> objects.RestartConditions:
         """The conditions without the window, and with the `keep` that the coordinator enforces in a stage."""
         if self.owed is None:
-            return objects.Conditions(keep=self.timing.keep, ignores_offline=True)
+            return objects.RestartConditions(keep=self.timing.keep, ignores_offline=True)
         return msgspec.structs.replace(self.owed, period="", keep=self.timing.keep)
 
     @property
@@ -237,20 +237,20 @@ class TargetInterpreter:
         self.target, self._active, self._former, self._wall = target, active, former, wall
         self._changes = pending.by_server(target, active)
         self._hold = objects.HeldServers() if target.restart_policy is None else target.restart_policy.hold
-        self._timings: dict[tuple[names.SiteName, objects.Conditions, int, bool], Timing] = {}
+        self._timings: dict[tuple[names.SiteName, objects.RestartConditions, int, bool], Timing] = {}
 
     def revision(self, server: Server) -> int:
         """Return the revision that the server must run."""
         return effective.running_revision(self.target, server.id, server.site).revision
 
-    def changes(self, server: Server, wanted: int) -> Sequence[objects.Pending]:
+    def changes(self, server: Server, wanted: int) -> Sequence[objects.PendingChange]:
         """Return the pending changes whose conditions apply to the server's switch to the revision `wanted`."""
         changes = self._changes.get(server.name, ())
         return [change for change in changes if restarts.applies_to_switch(change, server.since, wanted)]
 
     def conditions(
         self, server: Server, wanted: int
-    ) -> tuple[objects.Conditions | None, objects.Conditions | None]:
+    ) -> tuple[objects.RestartConditions | None, objects.RestartConditions | None]:
         """Return the conditions that the server's agent observes, and those that it is too old to read."""
         restart_policy = self.target.restart_policy
         if restart_policy is None:
@@ -272,10 +272,14 @@ class TargetInterpreter:
             self._timings[key] = self.simulate_timing(server, owed, document)
         return self._timings[key]
 
-    def simulate_timing(self, server: Server, owed: objects.Conditions, document: model.Document) -> Timing:
+    def simulate_timing(
+        self, server: Server, owed: objects.RestartConditions, document: model.Document
+    ) -> Timing:
         """Follow the gate's answers from one wait to the next, as the server will."""
         site = server.site
-        owed = msgspec.structs.replace(owed, period=restarts.period(owed, site, document, self._active))
+        owed = msgspec.structs.replace(
+            owed, period=restarts.maintenance_window_text(owed, site, document, self._active)
+        )
         known = next((one for one in (document, self._active) if site in one.sites), self._former)
         situation = restart_gate.situation(
             self.target.restart_policy, owed, server.id, (site,), known, self._wall
@@ -358,7 +362,7 @@ class RestartPredictor:
         if later is not None:
             yield self._in_stage(later, staged)
 
-    def after_joining(self, server: Server, owed: objects.Conditions) -> Iterator[Restart]:
+    def after_joining(self, server: Server, owed: objects.RestartConditions) -> Iterator[Restart]:
         """Yield the restart that a server owes if it enrolls before the staged revision becomes active."""
         staged = self._staged
         if staged and (programs := self._revisions.programs(server, server.runs, staged.revision)):

@@ -103,10 +103,10 @@ def _delay_reasons(
     """Return why the gate delays a restart, apart from the window and the other replicas."""
     entry = ctx.convergence.targets[server]
     gated = restart_gate.Restart(entry.name, entry.site, restart.conditions)
-    return {wait.reason for wait in restart_gate.waits(gated, _situation(ctx, restart, server))}
+    return {wait.reason for wait in restart_gate.unmet_conditions(gated, _situation(ctx, restart, server))}
 
 
-def frozen_until(ctx: context.RequestContext, owed: objects.Conditions, site: names.SiteName) -> float:
+def frozen_until(ctx: context.RequestContext, owed: objects.RestartConditions, site: names.SiteName) -> float:
     """Return the Unix time until which a freeze delays a pending restart at a site, or 0."""
     restart_policy = _restart_policy(ctx)
     return 0.0 if restart_policy is None else restarts.frozen_until(restart_policy, owed, site)
@@ -131,7 +131,11 @@ def count_scheduled(ctx: context.RequestContext) -> int:
     view, count = ctx.convergence, 0
     for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
-        is_counted = facts.links and server not in view.in_maintenance and not view.expected.is_ahead(server)
+        is_counted = (
+            facts.links
+            and server not in view.in_maintenance
+            and not view.expected.is_reached_by_staged_rollout(server)
+        )
         if is_counted and facts.ack is not None and restarts.awaited_revision(facts.ack) == restart.revision:
             is_closed = owed.period and facts.ack.code == messages.WINDOW_CLOSED
             count += bool(is_closed) or restarts.Reason.FREEZE in _delay_reasons(ctx, restart, server)
@@ -150,7 +154,11 @@ def count_waiting_on_others(ctx: context.RequestContext) -> int:
     """
     view, count = ctx.convergence, 0
     for server, restart in pending.restarts_by_server(ctx).items():
-        if view.facts[server].links and view.is_deferring(server) and not view.expected.is_ahead(server):
+        if (
+            view.facts[server].links
+            and view.is_waiting_for_window(server)
+            and not view.expected.is_reached_by_staged_rollout(server)
+        ):
             is_earlier = ctx.state.last_change.revision not in restart.changes
             reasons = _delay_reasons(ctx, restart, server)
             count += (
@@ -166,9 +174,9 @@ def interrupted_servers(ctx: context.RequestContext) -> list[names.ServerName]:
     view, result = ctx.convergence, []
     for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
-        if facts.links or facts.ack is None or not view.is_deferring(server):
+        if facts.links or facts.ack is None or not view.is_waiting_for_window(server):
             continue
-        if server in view.in_maintenance or view.expected.is_ahead(server):
+        if server in view.in_maintenance or view.expected.is_reached_by_staged_rollout(server):
             continue
         has_revision = restarts.awaited_revision(facts.ack) == restart.revision
         # A new coordinator knows only from the ack that the server was connected after the activation.

@@ -100,9 +100,9 @@ def servers_pulled_into_rotation(
 
 def extend_to_rotation_peers(
     ctx: context.RequestContext,
-    conditions: Mapping[names.ServerName, objects.Conditions],
+    conditions: Mapping[names.ServerName, objects.RestartConditions],
     earlier: Iterable[pending.PendingChange],
-) -> dict[names.ServerName, objects.Conditions]:
+) -> dict[names.ServerName, objects.RestartConditions]:
     """Extend the conditions of a change to the servers that owe the same rotation as a server whose window the change
     sets or overrides.
     """

@@ -50,7 +50,7 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
     return result
 
 
-def _newest_startable_revision(changes: Sequence[objects.Pending], *, is_halted: bool) -> int:
+def _newest_startable_revision(changes: Sequence[objects.PendingChange], *, is_halted: bool) -> int:
     """Return the newest of a server's pending changes that would start immediately if the later ones did not exist."""
     owed = restarts.combine_conditions(change.conditions for change in changes)
     if owed is None or restarts.overrides_halt(owed) or not (owed.period or is_halted):
@@ -89,8 +89,8 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
         for server, revision in postponed_servers(ctx, state).items()
         if revision in state.records
         and view.facts[server].links
-        and not view.keeps_newer(server)
-        and not restart_status.frozen_until(ctx, objects.Conditions(), view.targets[server].site)
+        and not view.keeps_newer_revision(server)
+        and not restart_status.frozen_until(ctx, objects.RestartConditions(), view.targets[server].site)
     }
     current, _ = offered_fix(state.content.target.content)
     revision = current if current in due.values() else max(due.values(), default=0)

@@ -116,7 +116,7 @@ def authenticate(ctx: context.RequestContext, server_id: names.ServerId, signer:
         signed is None
         or server_id in content.trust.content.revoked
         or not signed.content.key_digest
-        or not signed.content.names_key(signer)
+        or not signed.content.accepts_key(signer)
     ):
         raise errors.UnauthenticatedError("the request is not signed by a server of this cluster")
     return signed.content

@@ -201,7 +201,7 @@ def _verify_receipt(
         or signed.content.state is not objects.AdmissionState.PLACED
         or statement.server_id in content.trust.content.revoked
         or not signed.content.key_digest
-        or not signed.content.names_key(statement.key_digest)
+        or not signed.content.accepts_key(statement.key_digest)
     ):
         raise errors.RefusedError("the receipt is not signed by a current server of this system")
     return statement, signed.content

@@ -135,7 +135,9 @@ async def revoke(
 # --- a machine joins ------------------------------------------------------------------------------------------------
 
 
-async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> join_messages.Sealed:
+async def join(
+    ctx: context.RequestContext, caller: context.Caller, body: bytes
+) -> join_messages.AuthenticatedGrant:
     """Issue a certificate and a membership record to a machine that presents a join token.
 
     Raises `UnauthenticatedError` if the machine does not prove that it knows the token's secret, `ClockSkewError`
@@ -162,7 +164,9 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
             else await _commit_first_token_use(ctx, caller, token, key_digest)
         )
         grant = _build_join_grant(ctx, server_id, public)
-    return join_messages.Sealed(grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant))
+    return join_messages.AuthenticatedGrant(
+        grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant)
+    )
 
 
 def _parse_signing_request(csr: bytes) -> tuple[bytes, bytes]:

@@ -46,7 +46,7 @@ def _authenticate(
         admission is None
         or wanted.server_id in content.trust.content.revoked
         or admission.content.state is objects.AdmissionState.EXPELLED
-        or not admission.content.names_key(wanted.signer)
+        or not admission.content.accepts_key(wanted.signer)
     ):
         raise errors.UnauthenticatedError("the request is not signed by a server of this cluster")
     return admission.content

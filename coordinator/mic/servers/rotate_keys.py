@@ -96,7 +96,7 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
         raise errors.IdentityError(
             f"{name} does not report its public key", hint="upgrade Tiercast on that server first"
         ) from error
-    if admission is None or not admission.content.key_digest or not admission.content.names_key(digest):
+    if admission is None or not admission.content.key_digest or not admission.content.accepts_key(digest):
         raise errors.IdentityError(f"{name} reports a key that differs from the key in its membership record")
     return public
 
@@ -252,7 +252,7 @@ def progress(ctx: context.RequestContext) -> RotationProgress:
 def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> LaggingServer:
     parked = admission.state is objects.AdmissionState.PARKED
     view, server = ctx.convergence, admission.server_id
-    is_held = _has_old_signing_key(ctx) and server in view.facts and view.is_deferring(server)
+    is_held = _has_old_signing_key(ctx) and server in view.facts and view.is_waiting_for_window(server)
     return LaggingServer(admission.name, server, parked, unplaced.describe_connection(ctx, server), is_held)
 
 

@@ -66,7 +66,7 @@ def create_signed_seed(
     signer, body = authority.signer(), model.canonical(document)
     digest = model.digest(body)
     rollout = names.RolloutId(f"r{GENERATION}-init")
-    target = objects.Target(GENERATION, 1, objects.Pointer(1, digest), None, rollout, 0)
+    target = objects.Target(GENERATION, 1, objects.RevisionPointer(1, digest), None, rollout, 0)
     record = objects.Record(GENERATION, 1, "", digest, len(body), AUTHOR, "the basic document", wall)
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     admission = objects.Admission(

@@ -195,7 +195,9 @@ async def _send_interim_revision(
     if progress.attempts >= ATTEMPTS:
         progress.state, progress.detail = upgrades.FAILED, f"it has not accepted the release; {BY_HAND}"
     own = content.admissions[server].content
-    delivery = interim.delivery(ctx.signer, content.target.content, own, document, ctx.state.records.keys())
+    delivery = interim.sign_delivery(
+        ctx.signer, content.target.content, own, document, ctx.state.records.keys()
+    )
     if frames := ctx.master.publisher.deliver(delivery):
         ctx.dispatch_outputs(frames)
     else:

@@ -209,7 +209,7 @@ def _server_release(
 ) -> upgrades.ServerRelease:
     view = ctx.convergence
     entry, facts = view.targets[server], view.facts[server]
-    ack, detail = facts.ack and by_application.ack_of(facts.ack, (applications.DEFAULT,)), ""
+    ack, detail = facts.ack and by_application.ack_for_applications(facts.ack, (applications.DEFAULT,)), ""
     if ack is None:
         state = upgrades.OFFLINE if membership.is_enrolled(server) else upgrades.NOT_ENROLLED
         return upgrades.ServerRelease(entry.name, entry.site, state)
@@ -224,7 +224,7 @@ def _server_release(
     elif version in {"", ack.program} and ack.code != messages.UPGRADE_PENDING:
         state, detail = upgrades.CURRENT, "" if facts.links else "not connected"
     elif facts.links:
-        state, detail = upgrades.WAITING, ack.detail if view.is_deferring(server) else ""
+        state, detail = upgrades.WAITING, ack.detail if view.is_waiting_for_window(server) else ""
     else:
         state = upgrades.OFFLINE
     workers: dict[str, str] = {one.node: one.program or features.release(one.speaks) for one in ack.workers}

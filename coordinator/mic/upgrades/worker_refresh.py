@@ -55,7 +55,8 @@ def roles_in_outdated_workers(
         if (
             roles
             and not servers[entry.name].labels.get(model.REFRESH_LABEL, "").startswith(f"{refresh.id} ")
-            and by_application.ack_of(ack, (applications.DEFAULT,)).code != messages.UPGRADE_PENDING
+            and by_application.ack_for_applications(ack, (applications.DEFAULT,)).code
+            != messages.UPGRADE_PENDING
             and pending.restart_of(ctx, server) is None
         ):
             due[entry.name] = roles

@@ -53,7 +53,7 @@ def take_snapshot(
         current.records.get(current.version.revision),
     )
     now = None if rollout_entry is None else rollout.with_current_state(ctx, rollout_entry)
-    facts, good, targets = observed.facts, observed.is_good, observed.targets
+    facts, good, targets = observed.facts, observed.is_converged_without_warning, observed.targets
     if unwell is not None:
         converged = convergence.Sync.CONVERGED
         targets = {

@@ -193,7 +193,7 @@ def _condition(
     is_known = server.health == conditions.HEALTHY or _lists_all_problems(place)
     if scheduled is not None:
         progress = conditions.SCHEDULED if scheduled[role] else conditions.CURRENT
-    elif place.speaks and is_known and (problem is None or role_states.has_arrived(problem)):
+    elif place.speaks and is_known and (problem is None or role_states.has_finished_starting(problem)):
         progress = conditions.CURRENT
     if problem is not None:
         return server._replace(health=role_states.health(problem), progress=progress)
@@ -305,7 +305,7 @@ def _role_rows(ctx: context.RequestContext, place: _ServerEntry, wanted: str) ->
         if name_lists.matches(wanted, kind) and (place.only is None or role in place.only):
             state, reason = _role_state_and_reason(place, problems.get(role))
             template = documented[role].like or ""
-            own = ack and by_application.ack_of(
+            own = ack and by_application.ack_for_applications(
                 ack, (applications.of_template(ctx.state.document, template),)
             )
             yield views.RoleRow(

@@ -65,7 +65,11 @@ async def rollout(
 def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
     observed = ctx.convergence
     for site, servers in sorted(by_site(ctx).items()):
-        facts = [observed.facts[server] for server in servers if not observed.expected.is_ahead(server)]
+        facts = [
+            observed.facts[server]
+            for server in servers
+            if not observed.expected.is_reached_by_staged_rollout(server)
+        ]
         worst = min((item.sync for item in facts), key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
         ready = sum(item.sync is convergence.Sync.CONVERGED for item in facts)
         yield base.SiteProgress(
@@ -123,7 +127,8 @@ def _is_planned(ctx: context.RequestContext, server: names.ServerId) -> bool:
 def _count_planned(ctx: context.RequestContext) -> int:
     observed = ctx.convergence
     return sum(
-        _is_planned(ctx, server) and not observed.expected.is_ahead(server) for server in observed.targets
+        _is_planned(ctx, server) and not observed.expected.is_reached_by_staged_rollout(server)
+        for server in observed.targets
     )
 
 
@@ -135,7 +140,7 @@ def _count_waiting_for_window(ctx: context.RequestContext) -> int:
         and facts.ack.code == messages.WINDOW_CLOSED
         for server, restart in pending.restarts_by_server(ctx).items()
         if restart.conditions.period  # an operator may have ended the wait since the server last reported
-        and not ctx.convergence.expected.is_ahead(server)
+        and not ctx.convergence.expected.is_reached_by_staged_rollout(server)
     )
 
 
@@ -154,7 +159,10 @@ def _blocking_and_offline_servers(
     unjoined: dict[convergence.Sync, list[names.ServerId]] = {}
     for server in observed.targets:
         facts = observed.facts[server]
-        if facts.sync is not convergence.Sync.CONVERGED and observed.expected.is_ahead(server) is ahead:
+        if (
+            facts.sync is not convergence.Sync.CONVERGED
+            and observed.expected.is_reached_by_staged_rollout(server) is ahead
+        ):
             absent = unjoined if _is_planned(ctx, server) else offline
             (reachable if facts.reachable else absent).setdefault(facts.sync, []).append(server)
     return _worst_servers(ctx, reachable), (_worst_servers(ctx, offline) + _worst_servers(ctx, unjoined))[
@@ -205,7 +213,11 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
             tracks.timers_of(ctx, name)
             for name in ctx.applications or tracks.application_names(ctx.state) or (tracks.JOINT,)
         )
-        notes = (one.replica_notes.get(server, "") for one in timers) if observed.is_deferring(server) else ()
+        notes = (
+            (one.replica_notes.get(server, "") for one in timers)
+            if observed.is_waiting_for_window(server)
+            else ()
+        )
         owes = "; ".join(filter(None, notes))
     else:
         owes = restart_status.describe_for_server(ctx, server)
@@ -250,7 +262,8 @@ def _without_canaries(ctx: context.RequestContext, active: base.RolloutView) -> 
     canaries = {
         entry.name: own.facts[server]
         for server, entry in own.targets.items()
-        if ahead.is_ahead(server) and not own.expected.is_ahead(server)
+        if ahead.is_reached_by_staged_rollout(server)
+        and not own.expected.is_reached_by_staged_rollout(server)
     }
     return msgspec.structs.replace(
         active,
@@ -268,7 +281,7 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
         return None
     ctx, record = staged
     counts, (blocking, absent) = (
-        ctx.convergence.expected.ahead_summary,
+        ctx.convergence.expected.reached_servers_summary,
         _blocking_and_offline_servers(ctx, ahead=True),
     )
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
@@ -358,7 +371,9 @@ def _sites_with_newer_revision(ctx: context.RequestContext) -> dict[str, int]:
     """Return the sites that keep a newer revision after a recovery, unless a rollout is already adopting it."""
     record = ctx.state.latest_rollout.in_progress
     signed = None if record is None else ctx.state.records.get(record.version.revision)
-    is_adopting = signed is not None and ctx.master.offers.adopted_as(signed.digest) is not None
+    is_adopting = (
+        signed is not None and ctx.master.offers.offer_adopted_by_document(signed.digest) is not None
+    )
     return {} if is_adopting else ctx.master.newer_sites
 
 
@@ -484,7 +499,7 @@ def _describe_interrupted_servers(ctx: context.RequestContext, servers: Iterable
 
 def is_converged_without_warning(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether the server has converged and has no warning about its identity."""
-    return ctx.convergence.is_good(server)
+    return ctx.convergence.is_converged_without_warning(server)
 
 
 def _expelled(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:

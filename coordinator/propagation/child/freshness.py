@@ -18,7 +18,7 @@ from coordinator.trust import signing
 QUIET_S = 2 * limits.FRESH_S
 
 
-class Freshness(msgspec.Struct):
+class StalenessTracker(msgspec.Struct):
     """Tracks the coordinator heartbeats that a child receives, so that the child can tell whether its configuration
     is stale.
     """
@@ -38,7 +38,7 @@ class Freshness(msgspec.Struct):
     late by this many seconds.
     """
     order: tuple[int, int, int] = (0, 0, 0)
-    spoken: objects.Numbers = objects.Numbers()
+    spoken: objects.SerialNumbers = objects.SerialNumbers()
     recovered: tuple[names.Serial, ...] = ()
     wall: float = 0.0
     """The coordinator's wall-clock time in its newest heartbeat, or 0 if the heartbeat contains no time."""
@@ -57,7 +57,7 @@ class Freshness(msgspec.Struct):
         """
         if raw == self.raw:
             return False  # most heartbeats repeat the last one, which needs no verification
-        fresh = objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH))
+        fresh = objects.decode_heartbeat(keyring.verify(raw, objects.Kind.FRESH))
         self.seen.record(fresh, raw)
         if fresh.order <= self.order:
             return False
@@ -65,7 +65,7 @@ class Freshness(msgspec.Struct):
             self.received is not None and abs(fresh.wall - self.wall - (now - self.received)) < QUIET_S
         )
         self.order, self.raw, self.received = fresh.order, raw, now
-        self.spoken, self.wall = objects.Numbers(fresh.target, fresh.trust), fresh.wall
+        self.spoken, self.wall = objects.SerialNumbers(fresh.target, fresh.trust), fresh.wall
         self.recovered = fresh.recovered
         return True
 
@@ -74,7 +74,7 @@ class Freshness(msgspec.Struct):
         -1 if the parent lags behind, and otherwise 0. A missing or invalid heartbeat counts as lagging.
         """
         try:
-            fresh = objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH))
+            fresh = objects.decode_heartbeat(keyring.verify(raw, objects.Kind.FRESH))
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             return -1 if self.raw else 0
         if fresh.order >= self.order:
@@ -99,7 +99,7 @@ class Freshness(msgspec.Struct):
             ahead_s if self.is_live else min(ahead_s, 0.0)
         )  # an old heartbeat makes a correct clock seem ahead
 
-    def compare(self, mine: objects.Numbers, *, unserved: bool, now: float) -> None:
+    def compare(self, mine: objects.SerialNumbers, *, unserved: bool, now: float) -> None:
         """Record whether the coordinator's heartbeat announces newer signed objects than this child has received.
         `mine` has the serial numbers of the child's objects.
 
@@ -114,7 +114,7 @@ class Freshness(msgspec.Struct):
         elif self.withheld is None:
             self.withheld = now
 
-    def is_quiet(self, now: float) -> bool:
+    def is_coordinator_silent(self, now: float) -> bool:
         """Return whether the coordinator has been silent for longer than a leader failover takes."""
         last = self.received if self.received is not None else self.since
         return last is not None and now - last > QUIET_S + self.interval_s

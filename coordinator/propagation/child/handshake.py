@@ -35,7 +35,7 @@ class DialledPeer(msgspec.Struct, frozen=True):
 
     parent: events.Parent
     peer: names.ServerId
-    proof: events.Proof
+    proof: events.PeerAuthInfo
 
 
 def hello(
@@ -81,7 +81,7 @@ def rejection_reason(
     """
     if frame.cluster != me.cluster:
         return f"the parent belongs to another cluster: {frame.cluster[:32]} (expected {me.cluster})"
-    if too_far := versions.refusal(frame):
+    if too_far := versions.incompatibility_reason(frame):
         return too_far
     if me.kind is messages.ChildKind.NODE:
         return ""
@@ -98,7 +98,7 @@ def rejection_reason(
 def _membership_problem(admission: objects.Admission, keyring: signing.Keyring, dialled: DialledPeer) -> str:
     if admission.server_id != dialled.peer or admission.server_id in keyring.revoked:
         return f"the parent's membership record ({admission.name}) is revoked or belongs to another server"
-    if not admission.names_key(dialled.proof.key):
+    if not admission.accepts_key(dialled.proof.key):
         return f"the key of the parent {admission.name} does not match its membership record"
     if admission.state is not objects.AdmissionState.PLACED:
         return f"the parent {admission.name} is {admission.state} and cannot serve the configuration"

@@ -37,9 +37,9 @@ class PendingTarget(msgspec.Struct):
     """Offset of the last requested chunk."""
     nudged: int | None = None
     """The offset of the chunk that had been requested but not received at the last heartbeat."""
-    runs: objects.Pointer | None = None
+    runs: objects.RevisionPointer | None = None
     """In a worker process: the revision that its server runs, if that is not the target's active revision."""
-    previous: objects.Pointer | None = None
+    previous: objects.RevisionPointer | None = None
     """The revision to revert to if the new revision is not confirmed. It is set only while that revision's document
     is missing, and that document is fetched first.
     """
@@ -88,7 +88,7 @@ class PendingTarget(msgspec.Struct):
             self.requested = None
         self.nudged = self.assembly.offset
 
-    def is_stuck(self, link: names.LinkId, raw: bytes) -> bool:
+    def should_switch_link(self, link: names.LinkId, raw: bytes) -> bool:
         """Return whether the download of this target's document should move to the connection `link`. That is the
         case if the download has stalled on another connection, and `link` offers the same signed target (`raw`).
         """
@@ -108,7 +108,7 @@ class PendingTarget(msgspec.Struct):
         return True
 
 
-def revert_digests(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
+def digests_needed_for_revert(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
     """Return the digests of the documents that a server needs for an automatic revert. Each target with an
     unconfirmed revision contributes the digest of its previous revision.
     """
@@ -121,7 +121,7 @@ def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) ->
     contain it.
     """
     for record in records:
-        if record.content.is_of(target):
+        if record.content.describes_active_revision(target):
             return record
     return None
 
@@ -134,12 +134,12 @@ def is_plain_successor(new: objects.Target, record: objects.Record, held: object
         new.prepared is None
         and new.unconfirmed is None
         and record.digest == new.active.digest
-        and record.is_of(new)
+        and record.describes_active_revision(new)
         and new.follows(held)
     )
 
 
-def out_of_order(new: mirror.SignedTarget, held: mirror.SignedTarget) -> tuple[str, str] | None:
+def check_target_is_newer(new: mirror.SignedTarget, held: mirror.SignedTarget) -> tuple[str, str] | None:
     """Check that a received target is newer than the current target, `held`.
 
     Return None if the received target is newer. Otherwise return a (log message, detail) pair that explains the

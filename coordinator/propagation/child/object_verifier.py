@@ -47,15 +47,17 @@ class Refused(msgspec.Struct, frozen=True):
     refusal: Refusal
 
 
-class Changed(msgspec.Struct, frozen=True):
+class ContentStored(msgspec.Struct, frozen=True):
     """Tells the caller that newer signed objects or documents have been stored durably. The objects are now in
     `Verifier.content`, and the documents are in the document cache.
     """
 
 
-_CHANGED = Changed()
+_CHANGED = ContentStored()
 
-Output = events.Send | events.Store | events.Validate | events.Accepted | events.Note | Refused | Changed
+Output = (
+    events.Send | events.Store | events.Validate | events.Accepted | events.LogEntry | Refused | ContentStored
+)
 
 Check = Callable[[bytes], Refusal | None]
 """A callback that validates a received document. It applies the same limits as the validation of an uploaded
@@ -135,7 +137,7 @@ class Verifier:
         """
         self.excerpted: set[names.Digest] = set()
         """In a worker process, the digests of the documents for which the cache holds only an excerpt."""
-        self._runs: objects.Pointer | None = None
+        self._runs: objects.RevisionPointer | None = None
         self.in_use = frozenset[names.Digest]()
         """The digests of the documents that this process is running. They are kept even if no signed target refers to
         them any more.
@@ -146,7 +148,7 @@ class Verifier:
         while the callback `entitled` returns False.
         """
         self._holds, self._entitled = True, entitled
-        self._prepare(self.content)
+        self._start_prefetch(self.content)
 
     def take_excerpt(self, digest: names.Digest, excerpt: bytes) -> None:
         """Let an excerpt from the server agent stand for the document with this digest, so that the document is not
@@ -157,7 +159,7 @@ class Verifier:
             self.excerpted.add(digest)
 
     @property
-    def last_rejection(self) -> str:
+    def last_rejection_reason(self) -> str:
         """Return the latest reason for rejecting a signed object from a connection that is still open, or an empty
         string if there is none.
         """
@@ -169,7 +171,7 @@ class Verifier:
         return self._storing is not None or bool(self._staged) or self._pending_target is not None
 
     @property
-    def storing_target(self) -> objects.Target | None:
+    def target_being_stored(self) -> objects.Target | None:
         """Return the signed target that is currently being written to disk, or None if no target is being written."""
         for signed in self._storing or ():
             if isinstance(signed, mirror.SignedTarget):
@@ -202,7 +204,7 @@ class Verifier:
         if self.led:
             self._choose(link, offer)
         if self._pending_target is not None and self._pending_target.link == link:
-            outputs += self._match(self._pending_target, records)
+            outputs += self._find_record_for_target(self._pending_target, records)
             if offer.body is not None:
                 outputs += self._add_chunk(link, offer.body)
         return (*outputs, *self._next_outputs())
@@ -252,7 +254,7 @@ class Verifier:
                 outputs.append(events.Send((self._pending_target.link,), pull))
         if self._storing is None and (self._staged or self._staged_held is not None):
             outputs.append(self._flush())
-        if self.holding.stage is prepared_body.Stage.COMING:
+        if self.holding.stage is prepared_body.DownloadStage.COMING:
             outputs += self._pull_prepared()
         return outputs
 
@@ -274,7 +276,7 @@ class Verifier:
             self.keyring = signing.Keyring(self.keyring.cluster, signed.content)
             if signed.content != signing.decode_unverified(signed.raw):
                 signed = msgspec.structs.replace(signed, retirements=current.retirements or current.raw)
-            self._stage(signed)
+            self._queue_for_storing(signed)
         return ()
 
     def _consider_admission(self, link: names.LinkId, signed: mirror.SignedAdmission) -> Sequence[Output]:
@@ -290,13 +292,13 @@ class Verifier:
                 "two different membership records have the same serial number", link, signed.content.server_id
             )
         if current is None or signed.content.serial > current.content.serial:
-            self._stage(signed)
+            self._queue_for_storing(signed)
         return ()
 
     def _consider_target(self, link: names.LinkId, signed: mirror.SignedTarget) -> Sequence[Output]:
         if self.keeps_target:
             return ()
-        if self._pending_target is not None and self._pending_target.is_stuck(link, signed.raw):
+        if self._pending_target is not None and self._pending_target.should_switch_link(link, signed.raw):
             self._pending_target = None
         new, current = signed.content, self._newest_target()
         if self._floor is not names.NO_VERSION and new.version < self._floor:
@@ -309,7 +311,7 @@ class Verifier:
         if current is not None and not is_moved and not new.follows(current.content):
             if not self.led and objects.is_unrecovered(current.content.serial, new.recovered):
                 return ()  # a parent of an earlier release does not withhold such a target
-            complaint = next_target.out_of_order(signed, current)
+            complaint = next_target.check_target_is_newer(signed, current)
             if complaint is not None:
                 phrase, detail = complaint
                 return self._complaints.add(phrase, link, detail) if phrase else ()
@@ -405,7 +407,7 @@ class Verifier:
 
     # --- the target's body -----------------------------------------------------------------------------------------
 
-    def _match(
+    def _find_record_for_target(
         self, wanted: next_target.PendingTarget, records: Sequence[mirror.SignedRecord]
     ) -> Sequence[Output]:
         """Find the revision record for a newly received target, and prepare to download that revision's document."""
@@ -421,7 +423,7 @@ class Verifier:
                 "the target arrived without its revision record", wanted.link, str(target.version)
             )
         if record.content.size_bytes > limits.DOCUMENT_BYTES:
-            return self._refuse(
+            return self._reject_target(
                 wanted,
                 Refusal(
                     "too_large",
@@ -433,9 +435,11 @@ class Verifier:
         if unconfirmed is not None and self._holds and unconfirmed.previous.digest not in self.bodies:
             wanted.previous = unconfirmed.previous
         wanted.set_record(record)
-        return self._complete(wanted, record)
+        return self._accept_if_documents_cached(wanted, record)
 
-    def _complete(self, wanted: next_target.PendingTarget, record: mirror.SignedRecord) -> Sequence[Output]:
+    def _accept_if_documents_cached(
+        self, wanted: next_target.PendingTarget, record: mirror.SignedRecord
+    ) -> Sequence[Output]:
         """Accept the pending target if every document that it needs is already in the document cache."""
         body = self.bodies.get(wanted.digest)
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
@@ -443,7 +447,9 @@ class Verifier:
     def on_chunk(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
         """Handle a chunk of a document. A chunk that was not requested is dropped."""
         prefetch_outputs = (
-            self._add_prepared_chunk(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
+            self._add_prepared_chunk(chunk)
+            if self.holding.stage is prepared_body.DownloadStage.COMING
+            else ()
         )
         return (*prefetch_outputs, *self._add_chunk(link, chunk), *self._next_outputs())
 
@@ -463,14 +469,14 @@ class Verifier:
         if body is None:
             return ()
         if wanted.previous is not None:
-            return self._keep_previous(wanted, body)
+            return self._stage_previous_document(wanted, body)
         if self.relays and not wanted.full:
             self.bodies.cache_encoding(assembly, self.content.digest)
         self._frame = assembly.received_form
         assert wanted.record is not None
         return self._take(wanted, wanted.record, body)
 
-    def _keep_previous(self, wanted: next_target.PendingTarget, body: bytes) -> Sequence[Output]:
+    def _stage_previous_document(self, wanted: next_target.PendingTarget, body: bytes) -> Sequence[Output]:
         """Validate the previous revision's document, and queue it for writing to disk.
 
         If the new revision is not confirmed, the server reverts to this document. The new revision's document is
@@ -479,7 +485,7 @@ class Verifier:
         assert wanted.previous is not None
         refusal = self._check(body)
         if refusal is not None:
-            return self._refuse(wanted, refusal)
+            return self._reject_target(wanted, refusal)
         wanted.assembly = None
         self._staged_held = (wanted.previous.digest, body)
         return ()
@@ -491,13 +497,13 @@ class Verifier:
         if self.content.digest != digest:
             refusal = self._check(body)
             if refusal is not None:
-                return self._refuse(wanted, refusal)
+                return self._reject_target(wanted, refusal)
         self._pending_target = None
         self._staged_body = None if digest in self.bodies else (digest, body)
         self._staged[mirror.TARGET_KEY] = (wanted.target, record)
         return ()
 
-    def _refuse(self, wanted: next_target.PendingTarget, refusal: Refusal) -> Sequence[Output]:
+    def _reject_target(self, wanted: next_target.PendingTarget, refusal: Refusal) -> Sequence[Output]:
         self._pending_target, target = None, wanted.target.content
         self._refused = target.serial
         return (Refused(target.version, target.active.digest, refusal),)
@@ -554,20 +560,20 @@ class Verifier:
         pull = self.holding.next_pull(self.content.digest)
         return () if pull is None else (events.Send((self._parent,), pull),)
 
-    def _prepare(self, content: mirror.Content) -> None:
+    def _start_prefetch(self, content: mirror.Content) -> None:
         """If the signed target announces a prepared revision, start prefetching the document of that revision."""
         if content.target is None:
             return
         pointer = content.target.content.prepared
         self.holding.set_revision(pointer, held=pointer is not None and pointer.digest in self.bodies)
         if self._staged_held is not None:
-            needed = (self.holding.digest, *next_target.revert_digests(self._newest_target()))
+            needed = (self.holding.digest, *next_target.digests_needed_for_revert(self._newest_target()))
             if self._staged_held[0] not in needed:
                 self._staged_held = None  # of the revision that was prepared before
 
     # --- storing ---------------------------------------------------------------------------------------------------
 
-    def _stage(self, signed: mirror.AnySigned) -> None:
+    def _queue_for_storing(self, signed: mirror.AnySigned) -> None:
         self._staged[mirror.ledger_key(signed)] = (signed,)
 
     def _flush(self) -> events.Store:
@@ -619,8 +625,8 @@ class Verifier:
         version, digest = after.version, after.digest
         moved = version != before.version or digest != before.digest
         if self._holds and new is not old:
-            self._prepare(after)
-        if moved or self.holding.stage is not prepared_body.Stage.NOTHING:
+            self._start_prefetch(after)
+        if moved or self.holding.stage is not prepared_body.DownloadStage.NOTHING:
             self._evict_unused(before.digest, digest)
         if not moved:
             return (_CHANGED, *outputs, *self._next_outputs())
@@ -655,8 +661,8 @@ class Verifier:
         if wanted is not None and wanted.previous is not None and wanted.previous.digest == digest:
             if refusal is not None:
                 self._beats_without_room = 0
-                return self._refuse(wanted, refusal)
-            return self._complete(wanted, wanted.begin_active_download())
+                return self._reject_target(wanted, refusal)
+            return self._accept_if_documents_cached(wanted, wanted.begin_active_download())
         if digest == self.holding.digest:
             if refusal is not None:
                 self.holding.mark_refused(Refusal(prepared_body.NO_ROOM, problem))
@@ -668,7 +674,7 @@ class Verifier:
         """Evict the documents that are no longer needed. The previous document stays in memory as the base for
         deltas.
         """
-        previous = next_target.revert_digests(self.content.target, self._newest_target())
+        previous = next_target.digests_needed_for_revert(self.content.target, self._newest_target())
         self.bodies.retain(frozenset((before, after, self.holding.digest, *self.in_use, *previous)))
         self.excerpted.intersection_update(self.bodies.digests)
 

@@ -1,5 +1,5 @@
 """Chooses which parent a child connects to next, either for its first connection or to replace its current parent
-with a preferable parent. The streams for artifacts and published keys follow that choice (`for_streams`).
+with a preferable parent. The streams for artifacts and published keys follow that choice (`order_stream_parents`).
 
 There are at most two connection attempts at a time. The *main* attempt becomes the connection in use, and a
 *candidate* attempt may replace that connection.
@@ -35,19 +35,19 @@ _LAGS_WHEN_CUT_OFF = 3  # a parent that has just restarted has a heartbeat befor
 Address = tuple[str, int]
 
 
-class ParentOrder(NamedTuple):
+class StreamSources(NamedTuple):
     """The addresses from which a process gets its artifacts or published keys, best first."""
 
     preferred: tuple[Address, ...]
     fallback: tuple[Address, ...] = ()
 
 
-def for_streams(
+def order_stream_parents(
     usual: Sequence[events.Parent],
     others: Sequence[events.Parent],
     current: events.Parent | None,
     cut_off: Container[events.Parent] = (),
-) -> ParentOrder:
+) -> StreamSources:
     """Return the order in which a process tries its parents for a stream.
 
     For a server, the `usual` parents are the relays of its site, and the `others` are the coordinators. For a site
@@ -64,10 +64,10 @@ def for_streams(
         addresses(parent for parent in usual if parent in cut_off),
     )
     preferred, *rest = [group for group in groups if group] or [()]
-    return ParentOrder(preferred, tuple(itertools.chain(*rest)))
+    return StreamSources(preferred, tuple(itertools.chain(*rest)))
 
 
-class Phase(enum.Enum):
+class AttemptPhase(enum.Enum):
     """How far an attempt to connect to a parent has progressed."""
 
     DIALLING = "dialling"
@@ -79,7 +79,7 @@ class Attempt(msgspec.Struct):
     """An attempt to connect to one parent. A successful attempt becomes the connection in use."""
 
     parent: events.Parent
-    phase: Phase
+    phase: AttemptPhase
     dial: int
     since: float
     link: names.LinkId = names.LinkId(0)
@@ -104,7 +104,7 @@ class Attempt(msgspec.Struct):
     """If true, the attempt only asks for the addresses of other parents (referrals), and never becomes the
     connection in use.
     """
-    proof: events.Proof = events.NO_PROOF
+    proof: events.PeerAuthInfo = events.NO_PROOF
 
 
 class Search:
@@ -158,7 +158,7 @@ class Search:
         connected.
         """
         main = self.main
-        return main if main is not None and main.phase is Phase.LINKED else None
+        return main if main is not None and main.phase is AttemptPhase.LINKED else None
 
     @property
     def cut_off_parents(self) -> frozenset[events.Parent]:
@@ -211,11 +211,15 @@ class Search:
         if self.main is None:
             if now < self._not_before:
                 return ()
-            self.main = self._referrer(now) or self._attempt(
+            self.main = self._next_referrer_attempt(now) or self._attempt(
                 self.parents[self._next % len(self.parents)], now
             )
             return (self._dial(self.main),)
-        if self.candidate is not None or self.main.phase is not Phase.LINKED or now < self._candidate_at:
+        if (
+            self.candidate is not None
+            or self.main.phase is not AttemptPhase.LINKED
+            or now < self._candidate_at
+        ):
             return ()
         return self._seek_candidate(self.main, now, stale=stale, quiet=quiet, relays_only=relays_only)
 
@@ -239,7 +243,7 @@ class Search:
         self._tried += 1
         return (self._dial(self.candidate),)
 
-    def _referrer(self, now: float) -> Attempt | None:
+    def _next_referrer_attempt(self, now: float) -> Attempt | None:
         if not self._referrers or self._round < _ROUNDS_BEFORE_REFERRERS or now < self._referrer_at:
             return None
         attempt = self._attempt(self._referrers[self._referrer_attempts % len(self._referrers)], now)
@@ -255,13 +259,13 @@ class Search:
         above the current parent. If the current parent has had stale data for too long, the result is one other
         parent of any rank.
         """
-        if stale and now - main.since > self._patience_s:
+        if stale and now - main.since > self._stale_tolerance_s:
             return self._next_alternative(main)
         rank = self.parents.index(main.parent) if main.parent in self.parents else len(self.parents)
         return self.parents[:rank]
 
     @property
-    def _patience_s(self) -> float:
+    def _stale_tolerance_s(self) -> float:
         """Return how long the child tolerates stale data from a parent before it tries another parent.
 
         With the first parent, the child waits `limits.STALE_S`. If the data stays stale, the child alternates
@@ -285,7 +289,7 @@ class Search:
 
     def _attempt(self, parent: events.Parent, now: float) -> Attempt:
         self._dials += 1
-        return Attempt(parent, Phase.DIALLING, self._dials, now)
+        return Attempt(parent, AttemptPhase.DIALLING, self._dials, now)
 
     def _dial(self, attempt: Attempt) -> events.Dial:
         delay = backoff.delay_s(self._round, limits.BACKOFF_MIN_S, self._longest_s)
@@ -298,11 +302,11 @@ class Search:
     def by_dial(self, dial: int) -> Attempt | None:
         """Return the connection attempt in progress that has the number `dial`, or None."""
         for attempt in self.attempts:
-            if attempt.dial == dial and attempt.phase is Phase.DIALLING:
+            if attempt.dial == dial and attempt.phase is AttemptPhase.DIALLING:
                 return attempt
         return None
 
-    def by_link(self, link: names.LinkId) -> Attempt | None:
+    def attempt_by_link(self, link: names.LinkId) -> Attempt | None:
         """Return the connection attempt to which this connection belongs, or None. This method runs for every
         frame, so it must be fast.
         """
@@ -316,7 +320,7 @@ class Search:
         rejections = self._rejections.pop(attempt.parent, 0)
         if busy:
             self._rejections[attempt.parent] = rejections + 1
-        self.forget(attempt, now)
+        self.remove_attempt(attempt, now)
 
     def on_denied(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
         """Record that a parent denied the connection. The child waits for the delay that the parent requested
@@ -341,7 +345,7 @@ class Search:
         old = self.main if attempt is self.candidate else None
         if old is not None:
             self.main, self.candidate = attempt, None
-        attempt.phase, attempt.since, self.latest = Phase.LINKED, now, attempt.parent
+        attempt.phase, attempt.since, self.latest = AttemptPhase.LINKED, now, attempt.parent
         self._lags.pop(attempt.parent, None)
         self._stale_links += 1
         self._rejections.clear()
@@ -349,7 +353,7 @@ class Search:
         self._candidate_at = now + limits.PREFERRED_PARENT_RETRY_S
         return old
 
-    def forget(self, attempt: Attempt, now: float) -> bool:
+    def remove_attempt(self, attempt: Attempt, now: float) -> bool:
         """Remove a connection attempt that failed or was disconnected, and return whether its connection was in
         use.
         """

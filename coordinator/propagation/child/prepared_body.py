@@ -56,13 +56,13 @@ class PrepareStatus(msgspec.Struct, frozen=True):
     revision: int = 0
     digest: str = ""
     stage: str = ""
-    """How far the download of the prepared document has come, as a value of `Stage`."""
+    """How far the download of the prepared document has come, as a value of `DownloadStage`."""
     troubles: tuple[Problem, ...] = ()
     progress: str = ""
     """How far the download of the revision's artifacts has come."""
 
 
-class Stage(enum.Enum):
+class DownloadStage(enum.Enum):
     """The progress of a server or relay in downloading the document of the prepared revision."""
 
     NOTHING = "nothing"
@@ -79,8 +79,8 @@ class Prefetch:
     """
 
     def __init__(self) -> None:
-        self.pointer: objects.Pointer | None = None
-        self.stage = Stage.NOTHING
+        self.pointer: objects.RevisionPointer | None = None
+        self.stage = DownloadStage.NOTHING
         self.refusal: Refusal | None = None
         self._assembly: encoding.Assembly | None = None
         self._full = False
@@ -98,15 +98,15 @@ class Prefetch:
         """Return the digest of the prepared document, or an empty digest if no revision is prepared."""
         return names.Digest("") if self.pointer is None else self.pointer.digest
 
-    def set_revision(self, pointer: objects.Pointer | None, *, held: bool) -> None:
+    def set_revision(self, pointer: objects.RevisionPointer | None, *, held: bool) -> None:
         """Start prefetching the document of the prepared revision `pointer`. If `pointer` is None, stop
         prefetching.
 
         Set `held` if the document is already stored durably and needs no download.
         """
-        if pointer == self.pointer and (self.stage is not Stage.NOTHING or pointer is None):
+        if pointer == self.pointer and (self.stage is not DownloadStage.NOTHING or pointer is None):
             return
-        self.pointer, self.stage, self.refusal = pointer, Stage.NOTHING, None
+        self.pointer, self.stage, self.refusal = pointer, DownloadStage.NOTHING, None
         self._assembly, self._full = None, False
         self._requested = self._nudged = None
         if pointer is None:
@@ -119,7 +119,7 @@ class Prefetch:
                 )
             )
             return
-        self.stage = Stage.HELD if held else Stage.COMING
+        self.stage = DownloadStage.HELD if held else DownloadStage.COMING
         if not held:
             self._assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
@@ -138,7 +138,7 @@ class Prefetch:
         If no chunk has arrived since the previous heartbeat, the missing chunk may be requested again. A document
         that did not fit on the disk is retried periodically.
         """
-        if self.stage is Stage.REFUSED and self.refusal is not None and self.refusal.code == NO_ROOM:
+        if self.stage is DownloadStage.REFUSED and self.refusal is not None and self.refusal.code == NO_ROOM:
             self._beats += 1
             if self._beats >= AGAIN_BEATS:
                 self.allow_refetch()
@@ -150,10 +150,10 @@ class Prefetch:
 
     def allow_refetch(self) -> None:
         """Retry a rejected document. The earlier rejection is still reported until the document is stored."""
-        if self.stage is Stage.REFUSED and self.pointer is not None:
+        if self.stage is DownloadStage.REFUSED and self.pointer is not None:
             if self.pointer.size_bytes > limits.DOCUMENT_BYTES:
                 return
-            self.stage, self._full = Stage.COMING, False
+            self.stage, self._full = DownloadStage.COMING, False
             self._assembly = encoding.Assembly(self.pointer.digest, self.pointer.size_bytes)
             self._requested = self._nudged = None
 
@@ -195,11 +195,11 @@ class Prefetch:
 
     def mark_refused(self, refusal: Refusal) -> None:
         """Record that the document of the prepared revision was rejected."""
-        self.stage, self.refusal, self._beats = Stage.REFUSED, refusal, 0
+        self.stage, self.refusal, self._beats = DownloadStage.REFUSED, refusal, 0
 
     def mark_stored(self) -> None:
         """Record that the document of the prepared revision has been stored durably."""
-        self.stage, self.refusal = Stage.HELD, None
+        self.stage, self.refusal = DownloadStage.HELD, None
 
     def status(self) -> PrepareStatus:
         """Return the download status of the prepared revision. The caller may add problems that it finds on the

@@ -22,7 +22,7 @@ from coordinator.support import endpoints
 _PORTS = range(1, 2**16)  # port 0 would name a Unix socket
 
 
-class Referrals:
+class ParentList:
     """A server's list of parents. The list contains the configured parents, and the latest further addresses
     (referrals) from each configured parent.
     """

@@ -9,9 +9,9 @@ from coordinator.propagation.protocol import events
 KEPT = 8  # reasons remembered per link
 
 
-def warning(phrase: str, link: names.LinkId, detail: str) -> events.Note:
+def warning(phrase: str, link: names.LinkId, detail: str) -> events.LogEntry:
     """Build a warning for the log."""
-    return events.Note(events.Severity.WARNING, phrase, {"link": link, "detail": detail})
+    return events.LogEntry(events.Severity.WARNING, phrase, {"link": link, "detail": detail})
 
 
 class RejectionLog:
@@ -22,7 +22,7 @@ class RejectionLog:
     def __init__(self) -> None:
         self._reported: dict[names.LinkId, dict[str, None]] = {}
 
-    def add(self, phrase: str, link: names.LinkId, detail: str) -> list[events.Note]:
+    def add(self, phrase: str, link: names.LinkId, detail: str) -> list[events.LogEntry]:
         """Record that a signed object was rejected. Return a list with the warning to log, or an empty list if the
         same rejection was already logged for this connection.
         """

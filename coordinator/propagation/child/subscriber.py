@@ -45,12 +45,12 @@ timer, and carries the TCP acknowledgement. If the parent's heartbeat is this la
 REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not been verified yet
 
 Me = handshake.ChildIdentity
-_Phase = parent_search.Phase
+_Phase = parent_search.AttemptPhase
 _GREETING, _LINKED = _Phase.GREETING, _Phase.LINKED  # looking up a member of an enum is slow in Python 3.11
 _Attempt = parent_search.Attempt
 
 
-class Up(msgspec.Struct, frozen=True):
+class ParentConnected(msgspec.Struct, frozen=True):
     """Tells the caller that the child is connected to a parent. The parent has received the child's serial numbers
     and last ack.
     """
@@ -59,13 +59,13 @@ class Up(msgspec.Struct, frozen=True):
     parent: events.Parent
 
 
-class Down(msgspec.Struct, frozen=True):
+class ParentDisconnected(msgspec.Struct, frozen=True):
     """Tells the caller that the connection to the parent has closed."""
 
     reason: str
 
 
-class RaiseBoot(msgspec.Struct, frozen=True):
+class BootCounterTooLow(msgspec.Struct, frozen=True):
     """Tells the caller that this server's boot counter is too low, because the parent knows the higher value
     `known`. The caller must store a boot counter above `known` and resend the ack.
     """
@@ -90,9 +90,9 @@ Output = (
     | events.Dial
     | events.Authenticated
     | events.Close
-    | Up
-    | Down
-    | RaiseBoot
+    | ParentConnected
+    | ParentDisconnected
+    | BootCounterTooLow
     | ResendRequired
     | HeartbeatReceived
 )
@@ -115,7 +115,7 @@ class Subscriber:
         """Why the last parent denied the connection. It is cleared when the child connects."""
         self.rejections_as_copy = 0
         """How often this child was notified that another machine holds its identity."""
-        self.freshness = freshness.Freshness()
+        self.freshness = freshness.StalenessTracker()
         self._freshness_error = ""
         self._unreported_freshness: list[bytes] = []
         """The coordinator heartbeats that still have to be reported to the parent (see `store_signs`)."""
@@ -123,7 +123,7 @@ class Subscriber:
         self._search = parent_search.Search(
             limits.BACKOFF_PEOPLE_S if forwards_user_requests else limits.BACKOFF_CLAMP_MIN_S
         )
-        self._referrals = referrals.Referrals(())
+        self._referrals = referrals.ParentList(())
         self._coordinators: tuple[events.Parent, ...] = ()
         self._unplaced = False
         self._check_at = 0.0
@@ -160,20 +160,20 @@ class Subscriber:
         if parents == self._referrals.given and unplaced == self._unplaced:
             return ()
         self.freshness.since = now if self.freshness.since is None else self.freshness.since
-        self._referrals, self._unplaced = referrals.Referrals(parents), unplaced
+        self._referrals, self._unplaced = referrals.ParentList(parents), unplaced
         self._search.set_parents(parents, now, self._referrals.referrers if unplaced else ())
-        return self._seek(now)
+        return self._seek_parent(now)
 
-    def use_streams_of(
+    def set_stream_parents(
         self, relays: tuple[events.Parent, ...], coordinators: tuple[events.Parent, ...]
     ) -> None:
         """Tell a server which of its parents are the relays of its site, and which are coordinators."""
         self._search.relays, self._coordinators = relays, coordinators
 
-    def stream_parents(self) -> parent_search.ParentOrder:
+    def stream_parents(self) -> parent_search.StreamSources:
         """Return the parents from which a server gets its artifacts and published keys."""
         search = self._search
-        return parent_search.for_streams(
+        return parent_search.order_stream_parents(
             search.relays, self._coordinators, search.latest, search.cut_off_parents
         )
 
@@ -188,23 +188,23 @@ class Subscriber:
         outputs: list[Output] = []
         for attempt in self._search.attempts:
             if attempt.phase is _Phase.DIALLING:
-                self._search.forget(attempt, now)
+                self._search.remove_attempt(attempt, now)
             else:
                 outputs += [
                     events.Send((attempt.link,), bye),
                     *self._drop(attempt, "another certificate", now),
                 ]
         self._search.reset_backoff(now)
-        return (*outputs, *self._seek(now))
+        return (*outputs, *self._seek_parent(now))
 
-    def yield_to_original(self, now: float) -> tuple[Output, ...]:
+    def disconnect_as_duplicate(self, now: float) -> tuple[Output, ...]:
         """Disconnect and wait, because this machine is a copy. Trying any other parent would be pointless."""
         self.rejections_as_copy += 1
         self.turned_away = seniority.REJECTED
-        outputs: list[Output] = [events.Note(events.Severity.WARNING, seniority.REJECTED, {})]
+        outputs: list[Output] = [events.LogEntry(events.Severity.WARNING, seniority.REJECTED, {})]
         for attempt in self._search.attempts:
             if attempt.phase is _Phase.DIALLING:
-                self._search.forget(attempt, now)
+                self._search.remove_attempt(attempt, now)
             else:
                 outputs += self._drop(attempt, "this machine is a copy", now)
         self._search.pause(now + seniority.RETRY_S)
@@ -238,11 +238,11 @@ class Subscriber:
         # faster than `match`, for the two inputs of every revision
         if isinstance(event, events.FrameReceived):
             return self._on_frame(event, now)
-        if isinstance(event, events.Stored):
+        if isinstance(event, events.StoreResult):
             outputs = self.verifier.on_stored(event.ticket, event.problem, event.lacks)
             return (*outputs, *self._drop_revoked(now)) if self.verifier.keyring.revoked else outputs
         match event:
-            case events.Validated():
+            case events.ValidationResult():
                 return self.verifier.on_validated(event.digest, event.refusal)
             case events.Tick():
                 return self._tick(now)
@@ -252,9 +252,9 @@ class Subscriber:
                 return self._on_dial_failed(event, now)
             case events.Disconnected():
                 return self._on_closed(event.link, event.reason, now)
-            case events.Receiving():
+            case events.SlowFrameArriving():
                 return self._on_receiving(event.link, now)
-            case events.Arrived():
+            case events.ChildConnected():
                 return ()
 
     @property
@@ -275,7 +275,7 @@ class Subscriber:
             elif attempt.phase is _Phase.GREETING and now - attempt.since > limits.HELLO_S:
                 outputs += self._drop(attempt, "no welcome", now)
             elif attempt.phase is _Phase.DIALLING and now - attempt.since > parent_search.DIALLING_S:
-                self._search.forget(attempt, now)
+                self._search.remove_attempt(attempt, now)
         own_numbers, announced = self.verifier.content.numbers, self.freshness.spoken
         own = self.verifier.content.admissions.get(self.me.server_id)
         parked = own is not None and own.content.state is objects.AdmissionState.PARKED
@@ -284,7 +284,7 @@ class Subscriber:
         )
         if (main := self._search.current_attempt) is not None:
             outputs += self._send_heartbeat(main, now, limits.HEARTBEAT_S - PHASE_S if is_reply else 0.0)
-        outputs += self._seek(now)
+        outputs += self._seek_parent(now)
         if is_reply and self._search.current_attempt is not None and self._search.candidate is None:
             self._check_at = max(self._check_at, self._last_beat_at + limits.HEARTBEAT_S + PHASE_S)
         return tuple(outputs)
@@ -316,18 +316,18 @@ class Subscriber:
         for attempt in self._search.attempts:
             if attempt.phase is not _Phase.DIALLING and attempt.peer in revoked:
                 outputs += self._drop(attempt, "the parent's identity is revoked", now)
-        return (*outputs, *self._seek(now)) if outputs else ()
+        return (*outputs, *self._seek_parent(now)) if outputs else ()
 
     # --- dialling --------------------------------------------------------------------------------------------------
 
-    def _seek(self, now: float) -> tuple[Output, ...]:
+    def _seek_parent(self, now: float) -> tuple[Output, ...]:
         stale, main = self.stale_since(now) is not None, self._search.current_attempt
         if main is None:
             return self._search.seek(now, stale=stale)
         catching_up = self.verifier.is_busy and (stale or main.newer_only)
         if catching_up and now - main.since <= limits.STALE_S:
             return ()  # finish receiving first: the preferred parents may not have these objects
-        quiet, hosts_parent = self.freshness.is_quiet(now), main.peer == self.me.server_id
+        quiet, hosts_parent = self.freshness.is_coordinator_silent(now), main.peer == self.me.server_id
         return self._search.seek(now, stale=stale, quiet=quiet, relays_only=not hosts_parent)
 
     def _on_opened(self, event: events.Opened, now: float) -> tuple[Output, ...]:
@@ -347,14 +347,14 @@ class Subscriber:
         if attempt is None:
             return ()
         self._search.on_failure(attempt, now, busy=event.busy)
-        return self._seek(now)
+        return self._seek_parent(now)
 
     def _drop(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:
         close = events.Close(attempt.link, reason)
         return (close, *self._on_connection_lost(attempt, reason, now))
 
     def _on_closed(self, link: names.LinkId, reason: str, now: float) -> tuple[Output, ...]:
-        attempt = self._search.by_link(link)
+        attempt = self._search.attempt_by_link(link)
         if attempt is None:
             self.verifier.on_disconnect(link)
             return ()
@@ -364,23 +364,23 @@ class Subscriber:
             and not (self.turned_away or attempt.referrals_only)
         ):
             self.turned_away = f"{attempt.parent.address}:{attempt.parent.port}: {UNGREETED}"
-        return (*self._on_connection_lost(attempt, reason, now), *self._seek(now))
+        return (*self._on_connection_lost(attempt, reason, now), *self._seek_parent(now))
 
     def _on_connection_lost(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:
         self._check_at = min(self._check_at, now + limits.HEARTBEAT_S / 2)
         self.verifier.on_disconnect(attempt.link)
-        return (Down(reason),) if self._search.forget(attempt, now) else ()
+        return (ParentDisconnected(reason),) if self._search.remove_attempt(attempt, now) else ()
 
     # --- frames ----------------------------------------------------------------------------------------------------
 
     def _on_receiving(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
-        attempt = self._search.by_link(link)
+        attempt = self._search.attempt_by_link(link)
         if attempt is not None:
             attempt.heard = attempt.receiving_at = now
         return ()
 
     def _on_frame(self, event: events.FrameReceived, now: float) -> tuple[Output, ...]:
-        attempt = self._search.by_link(event.link)
+        attempt = self._search.attempt_by_link(event.link)
         if attempt is None:
             return ()
         attempt.heard = now
@@ -418,15 +418,15 @@ class Subscriber:
 
     def _on_bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
         if frame.reason == seniority.REJECTED and attempt.peer not in self.verifier.keyring.revoked:
-            return self.yield_to_original(now)
-        self._refer(attempt, frame.referrals)
+            return self.disconnect_as_duplicate(now)
+        self._accept_referrals(attempt, frame.referrals)
         self._search.on_denied(attempt, frame.retry_after_s, now)
         if attempt.phase is _Phase.GREETING and not attempt.referrals_only:
             place = f"{attempt.parent.address}:{attempt.parent.port}"
             self.turned_away = f"{place}: {frame.reason[:REASON_CHARACTERS]}"
-        return (*self._drop(attempt, f"bye: {frame.reason}", now), *self._seek(now))
+        return (*self._drop(attempt, f"bye: {frame.reason}", now), *self._seek_parent(now))
 
-    def _refer(self, attempt: _Attempt, addresses: tuple[objects.ParentAddress, ...]) -> None:
+    def _accept_referrals(self, attempt: _Attempt, addresses: tuple[objects.ParentAddress, ...]) -> None:
         trusted = (
             self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.verifier.keyring.revoked
         )
@@ -437,25 +437,25 @@ class Subscriber:
         dialled = handshake.DialledPeer(attempt.parent, attempt.peer, attempt.proof)
         problem = handshake.rejection_reason(self.me, self.verifier.keyring, dialled, frame)
         if problem:
-            note = events.Note(events.Severity.WARNING, "rejected a parent", {"detail": problem})
-            return (note, *self._drop(attempt, problem, now), *self._seek(now))
+            note = events.LogEntry(events.Severity.WARNING, "rejected a parent", {"detail": problem})
+            return (note, *self._drop(attempt, problem, now), *self._seek_parent(now))
         if (
             self._unplaced
         ):  # an assigned server needs no referrals, because it gets the document from this parent
-            self._refer(attempt, frame.referrals)
+            self._accept_referrals(attempt, frame.referrals)
         if attempt.referrals_only:
             return (
                 *self._drop(attempt, "the connection was only needed for referrals", now),
-                *self._seek(now),
+                *self._seek_parent(now),
             )
         if attempt is not self._search.candidate:
             return self._on_connected(attempt, frame, now)
-        if objection := self._objection(attempt, frame, now):
+        if objection := self._reason_not_to_switch(attempt, frame, now):
             return self._drop(attempt, objection, now)
         freshened = self._on_coordinator_heartbeat(frame.fresh, now) if frame.fresh else ()
         return (*self._on_connected(attempt, frame, now), *freshened)
 
-    def _objection(self, candidate: _Attempt, frame: messages.Welcome, now: float) -> str:
+    def _reason_not_to_switch(self, candidate: _Attempt, frame: messages.Welcome, now: float) -> str:
         """Return why the child must not switch to the parent that has sent this welcome, or an empty string."""
         if self._is_parent_behind(frame.numbers):
             return "the parent has an older target"
@@ -464,7 +464,7 @@ class Subscriber:
         lead = 0 if frame.fresh is None else self.freshness.lead_of(frame.fresh, self.verifier.keyring)
         if candidate.newer_only and lead <= 0:
             return "the parent has no newer target"
-        if lead < 0 and not self.freshness.is_quiet(now) and self.stale_since(now) is None:
+        if lead < 0 and not self.freshness.is_coordinator_silent(now) and self.stale_since(now) is None:
             self._search.mark_lagging(candidate)
             return "the parent has an older coordinator heartbeat"
         return ""
@@ -472,22 +472,22 @@ class Subscriber:
     def _on_connected(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         outputs = self._close_previous(self._search.on_welcome(attempt, now))
         self.turned_away, self.protocol = "", versions.negotiate(frame.speaks)
-        self._unreported_freshness = list(self.freshness.seen.raws)
+        self._unreported_freshness = list(self.freshness.seen.signed_heartbeats)
         documents = self.me.kind in messages.PEOPLE
         authenticated = events.Authenticated(attempt.link, documents, self.protocol)
-        outputs += [authenticated, Up(attempt.link, attempt.parent)]
+        outputs += [authenticated, ParentConnected(attempt.link, attempt.parent)]
         if frame.trust:
             outputs += self.verifier.on_offer(attempt.link, messages.Offer((frame.trust,), None))
         if frame.boot > self.boot:
-            outputs.append(RaiseBoot(frame.boot))
+            outputs.append(BootCounterTooLow(frame.boot))
         if self.ack != attempt.shown:
             # the ack changed during the handshake, or was too long for the hello
             outputs.append(ResendRequired())
         if frame.numbers.target < self.verifier.content.numbers.target:
-            outputs += self._offer_upward(attempt.link)
+            outputs += self._offer_objects_to_parent(attempt.link)
         return tuple(outputs)
 
-    def _is_parent_behind(self, parent_numbers: objects.Numbers) -> bool:
+    def _is_parent_behind(self, parent_numbers: objects.SerialNumbers) -> bool:
         """Return whether the parent has an older signed target than this child. If the parent announces no target,
         as it does to an unassigned server, the result is False.
         """
@@ -501,7 +501,7 @@ class Subscriber:
         bye = messages.Bye("switched to a preferred parent", 0.0)
         return [events.Send((old.link,), bye), events.Close(old.link, "moved")]
 
-    def _offer_upward(self, link: names.LinkId) -> tuple[Output, ...]:
+    def _offer_objects_to_parent(self, link: names.LinkId) -> tuple[Output, ...]:
         content = self.verifier.content
         if content.target is None or content.record is None:
             return ()
@@ -533,7 +533,7 @@ class Subscriber:
         attempt.ahead = attempt.ahead + 1 if self._is_parent_behind(parent_numbers) else 0
         if attempt.ahead >= 2:  # the offer was lost, or the parent has lost its objects
             attempt.ahead = 0
-            outputs += self._offer_upward(attempt.link)
+            outputs += self._offer_objects_to_parent(attempt.link)
         return tuple(outputs) if self.verifier.is_busy else (*outputs, *self._check(now, is_reply=True))
 
     def _on_coordinator_heartbeat(self, raw: bytes, now: float) -> tuple[Output, ...]:
@@ -544,5 +544,7 @@ class Subscriber:
             if previous_error == self._freshness_error:
                 return ()  # log it only once, because every heartbeat repeats the same object
             note = {"detail": self._freshness_error}
-            return (events.Note(events.Severity.WARNING, "rejected an invalid coordinator heartbeat", note),)
+            return (
+                events.LogEntry(events.Severity.WARNING, "rejected an invalid coordinator heartbeat", note),
+            )
         return (HeartbeatReceived(raw),) if newer else ()

@@ -31,7 +31,7 @@ class Verdict(enum.Enum):
     OUTDATED = enum.auto()
 
 
-def checked_standby(
+def with_verified_sync_state(
     own: activity.InstanceReport, holder: activity.InstanceReport | None, *, is_listed: bool
 ) -> activity.InstanceReport:
     """Return the state of a standby, which is not synced if it lacks a `synced` command and has shown no data.
@@ -57,7 +57,7 @@ def size_warning(own: activity.InstanceReport, holder: activity.InstanceReport) 
     return "" if has_files else "its files are much smaller than those of the active instance"
 
 
-def evaluate_holder(
+def evaluate_regressed_holder(
     record: records.Record,
     own: activity.InstanceReport,
     others: Mapping[standby.Instance, activity.InstanceReport],
@@ -83,7 +83,7 @@ def evaluate_holder(
     return next((one for one in (Verdict.OUTDATED, Verdict.PENDING) if one in verdicts), Verdict.CURRENT)
 
 
-def expects_files(
+def other_instance_has_files(
     record: records.Record,
     instance: standby.Instance,
     states: Mapping[standby.Instance, activity.InstanceReport],

@@ -33,7 +33,7 @@ class Message(msgspec.Struct, frozen=True):
     """
 
     reports: tuple[records.Report, ...]
-    decisions: tuple[tuple[activity.Decision, ...], ...]
+    decisions: tuple[tuple[activity.ModeDecision, ...], ...]
     """For each report in this message, the same information as plain decisions, which servers of release 0.2.0
     understand.
     """
@@ -89,7 +89,7 @@ class Coordinator:
             is_requested = name in requests or name in retries
             if rest is None or is_requested or now >= rest.until or standby_group != rest.contest:
                 intent = succession.Intent(request=requests.get(name), retry=name in retries)
-                _step(participant, standby_group, intent, fleet, owners, now)
+                _advance_vote(participant, standby_group, intent, fleet, owners, now)
                 rest = _idle_period(
                     participant, standby_group, self._servers(participant.record, standby_group, fleet), now
                 )
@@ -104,7 +104,7 @@ class Coordinator:
         last_stamp, states = self._older.get(server, (None, {}))
         if last_stamp is not None and last_stamp[0] != boot:
             last_stamp, states = None, {}  # its clock may have restarted
-        decisions = tuple(older.decisions(report, server, states, last_stamp) for report in reports)
+        decisions = tuple(older.to_legacy_decisions(report, server, states, last_stamp) for report in reports)
         return Message(reports, decisions, 0.0 if last_stamp is None else last_stamp[1])
 
     def receive(
@@ -145,11 +145,13 @@ class Coordinator:
             return {
                 server for server in contacts if (server, record.name, record.version) not in self._informed
             }
-        candidates = () if standby_group is None else electorate.candidates(standby_group, record, fleet)
+        candidates = (
+            () if standby_group is None else electorate.voter_candidates(standby_group, record, fleet)
+        )
         return {*contacts, *candidates, *(instance.server for instance in record.instances)}
 
 
-def _step(
+def _advance_vote(
     participant: voting.Participant,
     standby_group: standby.StandbyGroup | None,
     requested: succession.Intent,

@@ -34,7 +34,7 @@ def has_data(
     """Return whether an instance still has the data that the record attributes to it. `server_id` identifies the
     machine that reports the instance, and is empty if that is unknown.
     """
-    copy = record.copy_of(instance)
+    copy = record.recorded_data_of(instance)
     if copy is None:
         is_chosen_freely = not record.started and record.cause in {records.FIRST, records.FORCED}
         return told.has_run is not False or (instance == record.holder and is_chosen_freely)
@@ -45,11 +45,11 @@ def has_data(
 
 def is_replaced(record: records.Record, instance: standby.Instance, server_id: names.ServerId) -> bool:
     """Return whether the instance's data was recorded on another machine than the one with the id `server_id`."""
-    copy = record.copy_of(instance)
+    copy = record.recorded_data_of(instance)
     return copy is not None and "" not in {server_id, copy.server_id} and copy.server_id != server_id
 
 
-def update_copies(record: records.Record, proven: Iterable[records.Copy]) -> tuple[records.Copy, ...]:
+def update_copies(record: records.Record, proven: Iterable[records.DataCopy]) -> tuple[records.DataCopy, ...]:
     """Return the record's copies, updated with those that are known to be current. Only the copies of the lease
     holder and of the synced standbys are kept.
     """
@@ -84,7 +84,7 @@ def restore_markers(new: records.Record, vote: records.Vote) -> records.Record:
     return without_marker(kept, new.holder) if is_chosen_freely else kept
 
 
-class Marking:
+class MarkerScheduler:
     """Decides when a server writes the marker of one of its instances."""
 
     def __init__(self) -> None:
@@ -100,7 +100,7 @@ class Marking:
         if not (told.mode == activity.ACTIVE if is_holder else told.is_synced):
             self._written = None
             return None
-        copy, own = record.copy_of(instance), told.marker or standby.Marker()
+        copy, own = record.recorded_data_of(instance), told.marker or standby.Marker()
         recorded = None if copy is None else copy.marker
         if not own.id or (recorded is not None and own.id == recorded.id and not own.continues(recorded)):
             return None if is_holder and recorded is not None else standby.Marker()

@@ -17,7 +17,7 @@ from coordinator.config import expansion, standby
 from coordinator.propagation.failover import records
 
 
-class Departure(msgspec.Struct, frozen=True):
+class RevisionPrerequisite(msgspec.Struct, frozen=True):
     """What a server needs from the voters of a set before it starts a revision."""
 
     heirs: tuple[standby.Instance, ...]
@@ -27,7 +27,7 @@ class Departure(msgspec.Struct, frozen=True):
 
 def pending(
     record: records.Record, server: names.ServerName, current: expansion.Expanded, wanted: expansion.Expanded
-) -> Departure | None:
+) -> RevisionPrerequisite | None:
     """Return what must happen in a set before the server may go from the revision `current` to `wanted`, or None if
     the server may do so now.
     """
@@ -39,24 +39,28 @@ def pending(
     for instance in (one for one in record.instances if one.server == server):
         before, after = standby.role_of(current, instance), standby.role_of(wanted, instance)
         is_member = standby_group is not None and instance in standby_group.instances
-        if is_member and instance in {holder, record.successor} and leaves_data(before, after):
-            return Departure(tuple(one for one in successors if one != holder))
-        if is_member or _part(before) == _part(after):
+        if is_member and instance in {holder, record.successor} and changes_data_directory(before, after):
+            return RevisionPrerequisite(tuple(one for one in successors if one != holder))
+        if is_member or _standby_membership_kind(before) == _standby_membership_kind(after):
             continue
         if after is None and instance not in {holder, record.successor}:
             if (
                 record.started or instance not in record.synced
             ):  # otherwise, it is the new holder's only fallback
                 continue
-            return Departure(successors)
+            return RevisionPrerequisite(successors)
         if holder not in successors or record.successor is not None:
-            return Departure(successors)
-        if instance == holder and _part(after) == "plain" and not _is_irreplaceable(record):
-            return Departure(successors, is_last=True)
+            return RevisionPrerequisite(successors)
+        if (
+            instance == holder
+            and _standby_membership_kind(after) == "plain"
+            and not _is_irreplaceable(record)
+        ):
+            return RevisionPrerequisite(successors, is_last=True)
     return None
 
 
-def leaves_data(before: expansion.PlacedRole | None, after: expansion.PlacedRole | None) -> bool:
+def changes_data_directory(before: expansion.PlacedRole | None, after: expansion.PlacedRole | None) -> bool:
     """Return whether an instance of a set restarts with another `data_directory`, in which it may have no data. If
     nothing else changes, the program keeps running with its data.
     """
@@ -67,7 +71,7 @@ def leaves_data(before: expansion.PlacedRole | None, after: expansion.PlacedRole
     return len(folders) > 1 and None not in folders and old != new
 
 
-def _part(placed: expansion.PlacedRole | None) -> str:
+def _standby_membership_kind(placed: expansion.PlacedRole | None) -> str:
     if placed is None:
         return "absent"
     return (

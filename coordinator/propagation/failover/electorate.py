@@ -44,7 +44,7 @@ class Fleet(msgspec.Struct, frozen=True):
     """The servers that are in maintenance."""
 
 
-def candidates(
+def voter_candidates(
     contest: standby.StandbyGroup, record: records.Record, fleet: Fleet
 ) -> tuple[names.ServerName, ...]:
     """Return the possible voters of a failover set: first the servers that run its instances, and then other
@@ -75,25 +75,31 @@ def settings(
     # own instance is a member.
     released = (
         contest.independent
-        if contest and not record.is_site_run and record.holder in contest.instances
+        if contest and not record.is_voted_by_site_servers and record.holder in contest.instances
         else ()
     )
-    lingering = (one for one in _lingering(listed, coordinator, fleet, now) if one.instance not in released)
+    lingering = (
+        one
+        for one in _removed_but_running_members(listed, coordinator, fleet, now)
+        if one.instance not in released
+    )
     wanted = (*listed, *lingering)
     if len(wanted) < 2:
         remaining = old.members if contest is None else listed
         servers = tuple(member.instance.server for member in remaining)
         alone = records.Settings(remaining, _contacts(servers, record, fleet))
-        return records.Settings((), old.contacts) if _is_over(contest, coordinator, fleet, now) else alone
+        return (
+            records.Settings((), old.contacts) if _can_remove_set(contest, coordinator, fleet, now) else alone
+        )
     if contest is None or len(listed) < 2:
         sites = (site for site, servers in fleet.by_site.items() if wanted[0].instance.server in servers)
-        site = next(sites, None) if record.is_site_run else None
+        site = next(sites, None) if record.is_voted_by_site_servers else None
         voters = tuple(voter for voter in old.voters if voter != records.COORDINATOR)
         contest = standby.StandbyGroup(record.name, (), {}, old.lease_s, site=site, only_voters=voters)
-    return settings_of(contest, wanted, coordinator, fleet, now)
+    return settings_for_members(contest, wanted, coordinator, fleet, now)
 
 
-def settings_of(
+def settings_for_members(
     contest: standby.StandbyGroup,
     wanted: tuple[records.Member, ...],
     participant: voting.Participant,
@@ -108,7 +114,7 @@ def settings_of(
     wanted = tuple(_at_running_address(member, record, seen.get(member.instance)) for member in wanted)
     instances = tuple(member.instance for member in wanted)
     contest = msgspec.structs.replace(contest, instances=instances, lease_s=lease_s)
-    servers = candidates(contest, record, fleet)
+    servers = voter_candidates(contest, record, fleet)
     voters = _voters(contest, servers, participant, fleet, now)
     return records.Settings(wanted, _contacts(servers, record, fleet), voters, lease_s or records.INDEFINITE)
 
@@ -118,17 +124,17 @@ def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Flee
     a majority, the coordinator makes itself the only voter.
     """
     if _is_majority_gone(coordinator, fleet, now):
-        coordinator.override(coordinator.record, records.COORDINATOR, now)
+        coordinator.force_record(coordinator.record, records.COORDINATOR, now)
     coordinator.tick(now, intent)
 
 
-def limitation(contest: standby.StandbyGroup, record: records.Record, fleet: Fleet) -> str:
+def coordinator_dependency_reason(contest: standby.StandbyGroup, record: records.Record, fleet: Fleet) -> str:
     """Return why a failover set depends on the coordinator, or an empty string if it does not.
 
     In a dependent set, the active instance stops if the coordinator becomes unreachable. A set is independent if
     the site's servers vote, or if its lease never expires.
     """
-    if record.is_site_run or not contest.lease_s:
+    if record.is_voted_by_site_servers or not contest.lease_s:
         return ""
     older = sorted(
         {instance.server for instance in contest.instances if not fleet.can_vote.get(instance.server, True)}
@@ -162,7 +168,7 @@ def _at_running_address(
     return msgspec.structs.replace(member, address=address or member.address)
 
 
-def _lingering(
+def _removed_but_running_members(
     listed: tuple[records.Member, ...], coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> Iterator[records.Member]:
     """Yield the members that the document no longer lists, but whose servers may still run them as members."""
@@ -256,14 +262,14 @@ def _voters(
         and coordinator.absent_s(server, now) < ABSENT_S
         and (server in instance_servers or server not in fleet.maintenance)
     ]
-    if not record.is_site_run and not instance_servers <= set(usable):
+    if not record.is_voted_by_site_servers and not instance_servers <= set(usable):
         return old
     chosen = sorted(usable[:SERVERS])
     voters = tuple(chosen) if len(chosen) % 2 else (records.COORDINATOR, *chosen)
     return voters if 2 * sum(voter in holder_report.hears for voter in voters) > len(voters) else old
 
 
-def _is_over(
+def _can_remove_set(
     standby_group: standby.StandbyGroup | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> bool:
     """Return whether the coordinator can now remove a failover set that is no longer in the document.
@@ -300,7 +306,7 @@ def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float)
         or (
             voter in fleet.contacts
             and fleet.can_vote.get(voter, True)
-            and not coordinator.is_successor(voter)
+            and not coordinator.is_replaced_machine(voter)
         )
     ]
     return 2 * len(left) <= len(voters) and set(left) <= set(coordinator.reachable(now))

@@ -62,7 +62,7 @@ class View(msgspec.Struct, frozen=True):
     unwritable: frozenset[names.ServerName] = frozenset()
     """The servers that respond, but take no part because they cannot write to their disk."""
 
-    def absence(self, server: names.ServerName) -> str:
+    def absence_reason(self, server: names.ServerName) -> str:
         """Return why a server does not report, as the end of a sentence."""
         return "cannot write to its disk" if server in self.unwritable else "is offline"
 

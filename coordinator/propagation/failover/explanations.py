@@ -17,13 +17,13 @@ def wait_reason(record: records.Record, view: evidence.View, intent: evidence.In
         unknown = [one.instance for one in record.settings.members if view.mode(one.instance) == "unknown"]
         if unknown:
             return f"{unknown[0]} has not reported whether it is active"
-        rivals = holders.first_choice(record, view, is_cautious=True)
+        rivals = holders.first_holder_candidates(record, view, is_cautious=True)
         listed = wording.listing(map(str, rivals))
         return f"{listed} have run before, and it is not known whose data is current" if rivals[1:] else ""
     if holder not in view.seen and not view.lapsed:
-        return f"{holder.server} {view.absence(holder.server)}, and {holder.role} may still be active there"
+        return f"{holder.server} {view.absence_reason(holder.server)}, and {holder.role} may still be active there"
     if record.successor is not None:
-        return _handover_state(record, holder, view)
+        return _handover_status_text(record, holder, view)
     if holder not in view.seen or record.member(holder) is None:
         return f"{holder} is gone, and no reachable standby is known to be synced"
     if not view.seen[holder].has_data and view.mode(holder) != activity.ACTIVE:
@@ -34,7 +34,7 @@ def wait_reason(record: records.Record, view: evidence.View, intent: evidence.In
     is_unsteady = intent.request is None and wanted in view.unsteady
     return (
         record.failure
-        or handovers.obstacle(record, wanted, view)
+        or handovers.handover_obstacle(record, wanted, view)
         or (f"{wanted} has only just reconnected" if is_unsteady else "")
     )
 
@@ -60,7 +60,7 @@ def loss_warning(record: records.Record, to: standby.Instance, view: evidence.Vi
     return text
 
 
-def _handover_state(record: records.Record, holder: standby.Instance, view: evidence.View) -> str:
+def _handover_status_text(record: records.Record, holder: standby.Instance, view: evidence.View) -> str:
     """Return a status message for a switchover in progress.
 
     A replication position that is still being measured does not count as a problem. The message then says that a

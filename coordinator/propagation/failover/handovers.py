@@ -30,7 +30,7 @@ def desired_successor(
     for one in seen.values():
         successors = [successor for successor in one.told.heirs if record.member(successor) is not None]
         if view is not None and successors and record.holder not in successors:
-            return min(successors, key=lambda successor: bool(obstacle(record, successor, view)))
+            return min(successors, key=lambda successor: bool(handover_obstacle(record, successor, view)))
     return None
 
 
@@ -38,17 +38,17 @@ def begin(record: records.Record, view: evidence.View, intent: evidence.Intent) 
     seen = None if record.holder is None else view.seen.get(record.holder)
     if record.successor is not None or seen is None or not seen.current:
         return None
-    if motive := _vacancy(record, seen, view):
+    if motive := _step_down_reason(record, seen, view):
         return _begin_handover(record, seen, view, motive)
     wanted = desired_successor(record, intent, view)
     if wanted is None or (intent.request is None and (record.failure or wanted in view.unsteady)):
         return None
-    if seen.told.mode != activity.ACTIVE or obstacle(record, wanted, view):
+    if seen.told.mode != activity.ACTIVE or handover_obstacle(record, wanted, view):
         return None
     return replace(record, successor=wanted, verify=True, failure="", motive="")
 
 
-def _vacancy(record: records.Record, holder: evidence.ObservedInstance, view: evidence.View) -> str:
+def _step_down_reason(record: records.Record, holder: evidence.ObservedInstance, view: evidence.View) -> str:
     """Return why the lease holder cannot stay active although its server responds, or an empty string if it can."""
     assert record.holder is not None
     holder_state = holder.told
@@ -69,7 +69,7 @@ def _begin_handover(
     """Begin the handover from a lease holder that cannot stay active. If the holder was stopped on request, the
     standby must pass the checks of a switchover.
     """
-    holder_state, candidates = holder.told, holders.candidates(record, view)
+    holder_state, candidates = holder.told, holders.takeover_candidates(record, view)
     if motive == holders.CRASH and not holder_state.failing:
         # A standby that has restarted too has no better data than the holder.
         candidates = [one for one in candidates if view.seen[one].told.synced_ago_s >= 0]
@@ -86,7 +86,7 @@ def _begin_handover(
     return replace(record, successor=candidates[0], verify=verify, motive=motive)
 
 
-def obstacle(record: records.Record, wanted: standby.Instance, view: evidence.View) -> str:
+def handover_obstacle(record: records.Record, wanted: standby.Instance, view: evidence.View) -> str:
     """Return why a handover to this standby must not begin, or an empty string if it may begin."""
     seen = view.seen.get(wanted)
     if seen is None or not seen.electable:
@@ -122,7 +122,7 @@ def finish(record: records.Record, view: evidence.View, _intent: evidence.Intent
         must_wait = is_replaced and record.settings.lease_s != records.INDEFINITE
         checked = replace(record, synced=()) if record.verify else record
         return holders.with_new_holder(checked, successor, cause, alone=record.alone and not must_wait)
-    if view.stopped_s < PROOF_S and not (record.verify and _stop_problem(status)):
+    if view.stopped_s < PROOF_S and not (record.verify and _unclean_stop_reason(status)):
         return None
     if not record.verify:
         return holders.with_new_holder(record, holder, holders.RESTART, alone=record.alone)
@@ -138,7 +138,7 @@ def finish(record: records.Record, view: evidence.View, _intent: evidence.Intent
     return replace(restarted, failure=failure)
 
 
-def _stop_problem(holder_state: activity.InstanceReport) -> str:
+def _unclean_stop_reason(holder_state: activity.InstanceReport) -> str:
     """Return why the lease holder did not stop cleanly. A crash after a planned stop does not count, because the
     program has not been ready since that stop.
     """
@@ -161,7 +161,7 @@ def takeover_obstacle(record: records.Record, view: evidence.View) -> str:
         return f"{successor} no longer has its data"
     if not record.verify:
         return ""
-    if problem := _stop_problem(old):
+    if problem := _unclean_stop_reason(old):
         return f"{holder} did not stop cleanly ({problem})"
     # Before release 0.4.0, a role host measures no position when its role stops.
     if old.position is not None or (new.told.position is not None and not record.motive):

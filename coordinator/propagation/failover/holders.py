@@ -36,13 +36,15 @@ def force_holder(record: records.Record, to: standby.Instance) -> records.Record
     return replace(with_new_holder(record, to, FORCED, alone=alone), fence=record.fence + FENCE_LEAP)
 
 
-def first_holder(record: records.Record, view: evidence.View, *, is_cautious: bool = False) -> records.Record:
+def with_first_holder(
+    record: records.Record, view: evidence.View, *, is_cautious: bool = False
+) -> records.Record:
     """Return the record with the first lease holder of a set, or `record` itself if none can be chosen yet.
 
     If `is_cautious` is set, the previous revision may be unknown, so an instance is not preferred merely because it
     was active at some time.
     """
-    instances = first_choice(record, view, is_cautious=is_cautious)
+    instances = first_holder_candidates(record, view, is_cautious=is_cautious)
     if len(instances) != 1:
         return record
     chosen = with_new_holder(replace(record, synced=()), instances[0], FIRST, alone=True)
@@ -71,7 +73,9 @@ def with_new_holder(
     return copies.without_marker(changed, holder) if cause in {FIRST, FORCED} else changed
 
 
-def first_choice(record: records.Record, view: evidence.View, *, is_cautious: bool) -> list[standby.Instance]:
+def first_holder_candidates(
+    record: records.Record, view: evidence.View, *, is_cautious: bool
+) -> list[standby.Instance]:
     """Return the instance that must become the first lease holder. The result is empty while an instance that
     matters has not reported, and has several instances if each of them may have the current data.
 
@@ -95,7 +99,7 @@ def first_choice(record: records.Record, view: evidence.View, *, is_cautious: bo
     return once_active or used or (incumbents or instances)[:1]
 
 
-def candidates(record: records.Record, view: evidence.View) -> list[standby.Instance]:
+def takeover_candidates(record: records.Record, view: evidence.View) -> list[standby.Instance]:
     """Return the standbys that may take over as the active instance. Standbys that have run without interruption
     come first.
     """

@@ -60,16 +60,20 @@ class Names(msgspec.Struct, frozen=True):
         if not self.roles and not self.sets:
             return record
         members = tuple(
-            replace(one, instance=self.instance(one.instance), moves_to=self._optional(one.moves_to))
+            replace(
+                one,
+                instance=self.instance(one.instance),
+                moves_to=self._translate_optional_instance(one.moves_to),
+            )
             for one in record.settings.members
         )
         return replace(
             record,
             name=self.set(record.name),
             settings=replace(record.settings, members=members),
-            holder=self._optional(record.holder),
+            holder=self._translate_optional_instance(record.holder),
             synced=tuple(map(self.instance, record.synced)),
-            successor=self._optional(record.successor),
+            successor=self._translate_optional_instance(record.successor),
             copies=record.copies
             and tuple(replace(one, instance=self.instance(one.instance)) for one in record.copies),
         )
@@ -91,5 +95,5 @@ class Names(msgspec.Struct, frozen=True):
             unsteady=frozenset(map(self.instance, view.unsteady)),
         )
 
-    def _optional(self, one: standby.Instance | None) -> standby.Instance | None:
+    def _translate_optional_instance(self, one: standby.Instance | None) -> standby.Instance | None:
         return None if one is None else self.instance(one)

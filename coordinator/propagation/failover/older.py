@@ -10,12 +10,12 @@ from coordinator.propagation.failover import holders, records, succession
 from coordinator.propagation.protocol import activity
 
 
-def decisions(
+def to_legacy_decisions(
     own: records.Report,
     server: names.ServerName,
     states: Mapping[names.RoleName, str],
     heard: records.Stamp | None,
-) -> tuple[activity.Decision, ...]:
+) -> tuple[activity.ModeDecision, ...]:
     """Convert the coordinator's failover report `own` into the decisions that a server of release 0.2.0
     understands. `heard` is the timestamp of that server's last response.
     """
@@ -26,15 +26,17 @@ def decisions(
             continue
         mode = succession.mode(record, instance, states.get(instance.role, ""))
         if mode == activity.STANDBY and holder is not None:
-            result.append(activity.Decision(instance.role, mode, holder.address))
+            result.append(activity.ModeDecision(instance.role, mode, holder.address))
         elif mode != activity.ACTIVE:
-            result.append(activity.Decision(instance.role, mode))
-        elif heard is not None and own.backs == heard and not record.is_site_run:
+            result.append(activity.ModeDecision(instance.role, mode))
+        elif heard is not None and own.backs == heard and not record.is_voted_by_site_servers:
             result.append(
-                activity.Decision(instance.role, mode, "", 0.0 if lease_s == records.INDEFINITE else lease_s)
+                activity.ModeDecision(
+                    instance.role, mode, "", 0.0 if lease_s == records.INDEFINITE else lease_s
+                )
             )
         else:
-            result.append(activity.Decision(instance.role, ""))
+            result.append(activity.ModeDecision(instance.role, ""))
     return tuple(result)
 
 
@@ -42,7 +44,7 @@ def report(
     record: records.Record,
     server: names.ServerName,
     boot: int,
-    sent: tuple[activity.Decision, ...],
+    sent: tuple[activity.ModeDecision, ...],
     answer: activity.Answer,
 ) -> records.Report:
     """Convert a response in the format of release 0.2.0 into a failover report about `record`. The result is the
@@ -52,7 +54,7 @@ def report(
     has_lease = any(decision.mode == activity.ACTIVE for decision in sent)
     # The voters change only while the holder has its lease, which a downgraded server cannot get from them. A holder
     # that has stopped needs none.
-    has_lease |= record.is_site_run and any(
+    has_lease |= record.is_voted_by_site_servers and any(
         standby.Instance(server, status.role) == record.holder and status.mode == activity.STOPPED
         for status in answer.roles
     )
@@ -61,7 +63,7 @@ def report(
         (boot, answer.at_s),
         tuple(status for status in answer.roles if status.role in roles),
         current=True,
-        hears=() if record.is_site_run else (server, records.COORDINATOR),
+        hears=() if record.is_voted_by_site_servers else (server, records.COORDINATOR),
         lease_left_s=record.settings.lease_s if has_lease else 0.0,
     )
 

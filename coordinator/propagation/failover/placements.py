@@ -37,7 +37,7 @@ def with_revision(
 
 
 def with_departure(
-    told: activity.InstanceReport, departure: departures.Departure | None
+    told: activity.InstanceReport, departure: departures.RevisionPrerequisite | None
 ) -> activity.InstanceReport:
     """Add to the state of an instance what its server needs before it starts the next revision. A holder that is about
     to run without a lease is reported as if it did already, so that the voters stop replacing it.

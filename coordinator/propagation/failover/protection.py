@@ -24,7 +24,7 @@ def describe(record: records.Record, view: succession.View, site: str) -> group_
     return replace(group, active=record.holder.role, active_server=record.holder.server)
 
 
-def with_unchecked(view: succession.View, expanded: expansion.Expanded) -> succession.View:
+def mark_missing_sync_commands(view: succession.View, expanded: expansion.Expanded) -> succession.View:
     """Mark the instances whose roles have no `synced` command, which agents before release 0.5.0 do not report. The view
     must use the roles' current names.
     """
@@ -59,7 +59,7 @@ def _state(record: records.Record, view: succession.View) -> tuple[str, str]:
         return group_states.NO_ACTIVE, f"{holder} {'cannot start' if is_blocked else 'keeps crashing'}"
     if seen.told.mode != activity.ACTIVE:
         return group_states.NO_ACTIVE, _why_inactive(holder, seen, waits)
-    reason = _weakness(record, view, holder)
+    reason = _why_no_standby_can_take_over(record, view, holder)
     return group_states.UNPROTECTED if reason else group_states.PROTECTED, reason
 
 
@@ -73,7 +73,9 @@ def _why_inactive(holder: standby.Instance, seen: succession.Seen, waits: str) -
     return waits or f"{holder} {'has crashed' if seen.told.crashed else 'is not running'}"
 
 
-def _weakness(record: records.Record, view: succession.View, holder: standby.Instance) -> str:
+def _why_no_standby_can_take_over(
+    record: records.Record, view: succession.View, holder: standby.Instance
+) -> str:
     """Return why no standby could replace the active instance, or an empty string if one could."""
     problems = [_standby_problem(record, view, one) for one in record.instances if one != holder]
     if all(problems):
@@ -90,7 +92,7 @@ def _weakness(record: records.Record, view: succession.View, holder: standby.Ins
 def _standby_problem(record: records.Record, view: succession.View, instance: standby.Instance) -> str:
     seen = view.seen.get(instance)
     if seen is None:
-        return f"{instance} {view.absence(instance.server)}"
+        return f"{instance} {view.absence_reason(instance.server)}"
     if seen.told.placement == activity.ABSENT:
         return f"the revision that {instance.server} runs does not include {instance.role}"
     if seen.told.unchecked:

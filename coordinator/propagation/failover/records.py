@@ -45,7 +45,7 @@ class Contact(msgspec.Struct, frozen=True, array_like=True):
     address: str
 
 
-class Copy(msgspec.Struct, frozen=True, array_like=True):
+class DataCopy(msgspec.Struct, frozen=True, array_like=True):
     """The data that an instance had when it was last known to be active or synced."""
 
     instance: standby.Instance
@@ -107,7 +107,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """
     failure: str = ""
     """Why the last handover was abandoned. A planned move to another instance is not retried while this is set."""
-    copies: tuple[Copy, ...] | None = None
+    copies: tuple[DataCopy, ...] | None = None
     """The data of the lease holder and of the synced standbys. Release 0.3.0 drops this field and the next one."""
     motive: str = ""
     """Why `successor` takes over, unless the handover is a switchover or a move."""
@@ -117,14 +117,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         return self.era, self.serial
 
     @property
-    def tenure(self) -> tuple[Era, int, int]:
+    def lease_validity_key(self) -> tuple[Era, int, int]:
         """Return a value that changes whenever the lease holder, the voters or the lease duration change. A lease
         is valid only while this value stays the same.
         """
         return self.era, self.fence, self.terms
 
     @property
-    def is_site_run(self) -> bool:
+    def is_voted_by_site_servers(self) -> bool:
         """Return whether the site's servers vote on failovers. If they do not, the coordinator decides alone."""
         return self.settings.voters != (COORDINATOR,)
 
@@ -143,15 +143,17 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
                 return member
         return None
 
-    def announcement(self) -> activity.Active | None:
+    def announced_holder(self) -> activity.ActiveInstanceNotice | None:
         """Return the lease holder as it is announced to the programs that refer to the set."""
         if self.holder is None:
             return None
         member, roles = self.member(self.holder), tuple(dict.fromkeys(one.role for one in self.instances))
         address = "" if member is None else member.address
-        return activity.Active(self.name, self.holder.server, self.holder.role, self.fence, address, roles)
+        return activity.ActiveInstanceNotice(
+            self.name, self.holder.server, self.holder.role, self.fence, address, roles
+        )
 
-    def copy_of(self, instance: standby.Instance) -> Copy | None:
+    def recorded_data_of(self, instance: standby.Instance) -> DataCopy | None:
         """Return the data that is recorded for an instance, if any."""
         return next((copy for copy in self.copies or () if copy.instance == instance), None)
 

@@ -40,18 +40,20 @@ def provisional_record(contest: standby.StandbyGroup, former: records.Record | N
 
 def tick(participant: voting.Participant, site: Site, intent: succession.Intent, now: float) -> None:
     """Take a server's next step in the vote of one failover set."""
-    record, listed = participant.record, _listed(participant.record, site) - {participant.me}
+    record, listed = participant.record, _servers_with_valid_id(participant.record, site) - {participant.me}
     # An id that was found at an address is superseded by the record, which follows the replacement of a machine.
     participant.identities = {name: one for name, one in participant.identities.items() if name not in listed}
     is_alone = participant.silent_s(records.COORDINATOR, now) >= SILENT_S
     if record.holder is None:
         if is_alone and record.name in site.contests:
             _bootstrap(participant, now)
-    elif record.holder.server == participant.me and record.is_site_run and intent.settings is None:
+    elif (
+        record.holder.server == participant.me and record.is_voted_by_site_servers and intent.settings is None
+    ):
         has_departed = any(server in record.settings.voters for server in participant.departing_servers)
         if is_alone or has_departed:
             intent = replace(intent, settings=_settings(participant, site, now))
-    elif is_alone and _may_take_over(participant, site, now):
+    elif is_alone and _may_become_only_voter(participant, site, now):
         participant.bootstrap(record, now)
     participant.tick(now, intent)
 
@@ -69,8 +71,8 @@ def unidentified_contacts(
     if record.holder is not None and record.holder.server == participant.me:
         everyone = {name: records.Contact(name, names.ServerId(""), "") for name in site.addresses}
         fleet = electorate.Fleet(everyone, {site.name: sorted(everyone)}, {})
-        servers = electorate.candidates(standby_group, record, fleet)
-    known = _listed(record, site)
+        servers = electorate.voter_candidates(standby_group, record, fleet)
+    known = _servers_with_valid_id(record, site)
     for server in dict.fromkeys(servers):
         if server not in known and server != participant.me and server in site.addresses:
             yield records.Contact(server, names.ServerId(""), site.addresses[server])
@@ -92,7 +94,7 @@ def may_exit(participant: voting.Participant, now: float) -> bool:
     return record.holder.server in holder.departed and not may_hand_over
 
 
-def _listed(record: records.Record, site: Site) -> set[names.ServerName]:
+def _servers_with_valid_id(record: records.Record, site: Site) -> set[names.ServerName]:
     """Return the servers for which the record has a valid id."""
     return {one.server for one in record.settings.contacts if one.server_id not in site.revoked}
 
@@ -104,12 +106,12 @@ def _bootstrap(participant: voting.Participant, now: float) -> None:
     record, view = participant.record, participant.view(now)
     if not all(instance in view.seen for instance in record.instances):
         return
-    first = holders.first_holder(record, view, is_cautious=True)
+    first = holders.with_first_holder(record, view, is_cautious=True)
     if first.holder is not None and first.holder.server == participant.me:
         participant.bootstrap(first, now)
 
 
-def _may_take_over(participant: voting.Participant, site: Site, now: float) -> bool:
+def _may_become_only_voter(participant: voting.Participant, site: Site, now: float) -> bool:
     """Return whether this server may replace the coordinator as the only voter. The coordinator keeps that vote
     while the lease holder runs a revision without standbys, and the site may start the new revision offline.
 
@@ -117,7 +119,11 @@ def _may_take_over(participant: voting.Participant, site: Site, now: float) -> b
     servers of all instances must therefore have the same record, and must have lost the coordinator too.
     """
     record, standby_group = participant.record, site.contests.get(participant.record.name)
-    if record.is_site_run or record.settings.lease_s != records.INDEFINITE or standby_group is None:
+    if (
+        record.is_voted_by_site_servers
+        or record.settings.lease_s != records.INDEFINITE
+        or standby_group is None
+    ):
         return False
     holder, instances = record.holder, set(record.instances)
     if holder is None or holder.server != participant.me or record.successor is not None:
@@ -149,6 +155,6 @@ def _settings(participant: voting.Participant, site: Site, now: float) -> record
     added = [] if standby_group is None else electorate.members(standby_group)
     members = (*old.members, *(one for one in added if record.member(one.instance) is None))
     current = standby.StandbyGroup(record.name, (), {}, old.lease_s, site=site.name)
-    wanted = electorate.settings_of(standby_group or current, members, participant, fleet, now)
+    wanted = electorate.settings_for_members(standby_group or current, members, participant, fleet, now)
     # The coordinator cannot take over the vote while it is unreachable.
     return replace(wanted, voters=old.voters) if wanted.voters == (records.COORDINATOR,) else wanted

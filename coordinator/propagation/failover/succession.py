@@ -29,7 +29,15 @@ def decide(record: records.Record, view: View, intent: Intent) -> records.Record
         intent = replace(intent, request=None)
     if record.holder is None:
         return _choose_first_holder(record, view, intent)
-    for step in (_force, _fail_over, handovers.finish, _note_start, _configure, _note_sync, handovers.begin):
+    for step in (
+        _force_switchover,
+        _fail_over,
+        handovers.finish,
+        _record_holder_active,
+        _apply_settings,
+        _update_synced_standbys,
+        handovers.begin,
+    ):
         changed = step(record, view, intent)
         if changed is not None:
             return changed
@@ -57,7 +65,7 @@ def is_synced(told: activity.InstanceReport) -> bool:
     return told.is_synced
 
 
-def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
+def displayed_states(record: records.Record, view: View) -> dict[standby.Instance, str]:
     """Return the state of each reachable instance as users see it. A lease holder is shown as `active` only after
     the voters have recorded that it started.
     """
@@ -80,10 +88,10 @@ def _choose_first_holder(record: records.Record, view: View, intent: Intent) -> 
         return replace(
             holders.force_holder(record, intent.request.to), alone=True, era=(record.era[0] + 1, "")
         )
-    return holders.first_holder(record, view)
+    return holders.with_first_holder(record, view)
 
 
-def _force(record: records.Record, view: View, intent: Intent) -> records.Record | None:
+def _force_switchover(record: records.Record, view: View, intent: Intent) -> records.Record | None:
     request = intent.request
     if request is None or not request.force:
         return None
@@ -108,7 +116,7 @@ def _fail_over(record: records.Record, view: View, intent: Intent) -> records.Re
     is_dead = seen is None and holder.server in intent.dead and record.settings.lease_s == records.INDEFINITE
     if not is_dead and (not view.lapsed or (seen is not None and seen.electable)):
         return None
-    candidates = holders.candidates(record, view)
+    candidates = holders.takeover_candidates(record, view)
     # After a planned stop, a standby takes over only through the checks of a handover.
     if not candidates or (not is_dead and any(one.saw_stop for one in view.seen.values())):
         return None
@@ -117,7 +125,7 @@ def _fail_over(record: records.Record, view: View, intent: Intent) -> records.Re
     )
 
 
-def _note_start(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
+def _record_holder_active(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
     """Record that the new lease holder has become active, and clear the list of synced standbys.
 
     The list is cleared because the new holder may now write data, so only standbys that replicate from this holder
@@ -128,18 +136,18 @@ def _note_start(record: records.Record, view: View, _intent: Intent) -> records.
         return None
     assert record.holder is not None
     started = replace(record, started=True, alone=True, synced=())
-    return replace(started, copies=copies.update_copies(started, _copies([record.holder], view)))
+    return replace(started, copies=copies.update_copies(started, _current_data_copies([record.holder], view)))
 
 
-def _copies(instances: list[standby.Instance], view: View) -> Iterator[records.Copy]:
+def _current_data_copies(instances: list[standby.Instance], view: View) -> Iterator[records.DataCopy]:
     """Yield the current data of those instances that have a marker, or whose release keeps no markers."""
     for instance in instances:
         instance_state = view.seen[instance].told
         if instance_state.marker is None or instance_state.marker.id:
-            yield records.Copy(instance, view.seen[instance].server_id, instance_state.marker)
+            yield records.DataCopy(instance, view.seen[instance].server_id, instance_state.marker)
 
 
-def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
+def _update_synced_standbys(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
     """Update the list of synced standbys in the failover record, and the markers of their data and of the holder's.
 
     A program may still report itself as synced long after its replication connection has gone silent. A standby is
@@ -148,7 +156,7 @@ def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.R
     holder = record.member(record.holder)
     if not record.started or record.successor is not None or holder is None:
         return None
-    proven: list[records.Copy] = []
+    proven: list[records.DataCopy] = []
     if view.mode(holder.instance) == activity.ACTIVE:
         source = view.seen[holder.instance]
         following = [
@@ -156,8 +164,8 @@ def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.R
             for instance, seen in view.seen.items()
             if not seen.cut_off and seen.told.follows in {"", holder.address} and seen.told.is_synced
         ]
-        proven += _copies([holder.instance] if source.has_data else [], view)
-        proven += _copies([] if source.told.starting else following, view)
+        proven += _current_data_copies([holder.instance] if source.has_data else [], view)
+        proven += _current_data_copies([] if source.told.starting else following, view)
     kept = {one for one in record.synced if one not in view.behind} | {copy.instance for copy in proven}
     synced = tuple(one for one in record.instances if one in kept and one != holder.instance)
     changed = replace(record, synced=synced)
@@ -165,7 +173,7 @@ def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.R
     return None if (synced, changed.copies) == (record.synced, record.copies or ()) else changed
 
 
-def _configure(record: records.Record, view: View, intent: Intent) -> records.Record | None:
+def _apply_settings(record: records.Record, view: View, intent: Intent) -> records.Record | None:
     """Apply the coordinator's settings to the failover record. A change of the voters or the lease duration is
     postponed while a previous lease holder may still be active.
     """

@@ -123,7 +123,7 @@ class Participant:
         """The Paxos round that this participant is leading."""
         self._round_at = now
         self._backs: records.Stamp | None = None
-        self._bound_s = self._earlier_s = self._longest_end(now)
+        self._bound_s = self._earlier_s = self._latest_lease_end(now)
         """When the leases that this participant has granted expire: `_bound_s` for the current holder, and
         `_earlier_s` for earlier holders. These times are not stored, so after a restart both are set to the latest
         possible expiry.
@@ -146,7 +146,7 @@ class Participant:
         return self.vote.record
 
     @property
-    def is_changing(self) -> bool:
+    def is_decision_in_progress(self) -> bool:
         """Return whether a failover decision is in progress. If so, the participants should exchange their reports
         without delay.
         """
@@ -159,7 +159,7 @@ class Participant:
         and every server of the set has reported within `within_s`.
         """
         record = self.record
-        if self.is_changing or self.is_leaving or not record.is_site_run:
+        if self.is_decision_in_progress or self.is_leaving or not record.is_voted_by_site_servers:
             return False
         for contact in record.settings.contacts:
             received = self._received.get(contact.server)
@@ -202,7 +202,7 @@ class Participant:
             self._learn(peer_vote.record, now)
         if peer_vote.record.version == self.record.version:
             self._merge(peer_vote, now)
-        if peer_vote.record.tenure == self.record.tenure:
+        if peer_vote.record.lease_validity_key == self.record.lease_validity_key:
             for instance in report.in_sync:
                 self._synced_at[instance] = now
             self._grant_lease(sender, report.stamp, now)
@@ -225,18 +225,18 @@ class Participant:
         self._majority_since = min(self._majority_since, now) if has_majority else math.inf
         request, record = intent.request, self.record
         if has_majority and self._may_lead():
-            self._lead(now, intent)
+            self._run_proposer_step(now, intent)
         elif request is not None and request.force and request.applies_to(record):
             server = request.to.server
             if server in reachable:
                 can_vote = server == self.me or any(one.server == server for one in record.settings.contacts)
-                self.override(
+                self.force_record(
                     holders.force_holder(record, request.to), server if can_vote else records.COORDINATOR, now
                 )
         self._grant_lease(self.me, (self._run, now), now)
         self._extend_lease()
 
-    def override(self, record: records.Record, voter: names.ServerName, now: float) -> None:
+    def force_record(self, record: records.Record, voter: names.ServerName, now: float) -> None:
         """Force a new failover record without a majority, and increment `Record.era` so that the new record
         replaces all earlier records. `voter` becomes the only voter until the coordinator adds others.
         """
@@ -255,7 +255,7 @@ class Participant:
 
     def _with_only_voter(self, settings: records.Settings, voter: names.ServerName) -> records.Settings:
         contacts = {contact.server: contact for contact in settings.contacts}
-        if self.is_successor(voter):
+        if self.is_replaced_machine(voter):
             address = contacts[voter].address if voter in contacts else ""
             contacts[voter] = records.Contact(voter, self.identities[voter], address)
         return replace(settings, contacts=tuple(contacts.values()), voters=(voter,))
@@ -267,7 +267,7 @@ class Participant:
         in_sync = tuple(
             standby.Instance(server, status.role)
             for server, report in self._recent_reports(now)
-            if report.vote.record.tenure == self.record.tenure and not report.cut_off
+            if report.vote.record.lease_validity_key == self.record.lease_validity_key and not report.cut_off
             for status in report.instances
             if succession.is_synced(status) and status.synced_ago_s < VOUCH_S
         )
@@ -296,7 +296,7 @@ class Participant:
                 continue
             mode = activity.STOPPED if self._holder_lacks_data() else mode
             if mode == activity.STOPPED or (self._until_s > now and self._may_start(instance_state, now)):
-                copy, lease_s = record.copy_of(instance), self._held_lease_s
+                copy, lease_s = record.recorded_data_of(instance), self._held_lease_s
                 order = Order(
                     instance.role, mode, "", self._until_s, record.fence, handover, self._has_spare(now),
                     None if copy is None else copy.marker, 0.0 if lease_s == records.INDEFINITE else lease_s,
@@ -355,7 +355,7 @@ class Participant:
         record, seen, expired = self.record, {}, []
         for server, report in ((self.me, self.report(now)), *self._recent_reports(now)):
             peer_record = report.vote.record
-            if not report.bound and peer_record.tenure == record.tenure:
+            if not report.bound and peer_record.lease_validity_key == record.lease_validity_key:
                 expired.append(server)
             current = report.current and peer_record.version == record.version
             for status in report.instances:
@@ -396,7 +396,7 @@ class Participant:
         if vote is not self.vote:
             self.vote, self._round_at = vote, now
 
-    def _lead(self, now: float, intent: succession.Intent) -> None:
+    def _run_proposer_step(self, now: float, intent: succession.Intent) -> None:
         """Act as the Paxos proposer. A round that has begun is always completed, so that a leftover proposal cannot
         take effect unexpectedly later.
         """
@@ -432,7 +432,9 @@ class Participant:
         The coordinator may always start a round. A server may start a round only if it runs an instance of the
         failover set and the coordinator is not the only voter.
         """
-        return self.me == records.COORDINATOR or (self.record.is_site_run and bool(self.local_instances()))
+        return self.me == records.COORDINATOR or (
+            self.record.is_voted_by_site_servers and bool(self.local_instances())
+        )
 
     def _round_delay_s(self) -> float:
         """Return how long this participant waits before it starts a Paxos round. The delay differs between
@@ -462,7 +464,7 @@ class Participant:
             self._handover_at, self._stopped_at = now, math.inf
         if new.synced != old.synced:
             self._synced_at |= {one: now for one in new.synced if one not in old.synced}
-        if new.tenure == old.tenure:
+        if new.lease_validity_key == old.lease_validity_key:
             return
         self._backs = None
         if new.fence != old.fence:
@@ -471,7 +473,7 @@ class Participant:
             self._until_s, self._regression_since, self._is_cleared = 0.0, math.inf, False
         self._until_s = min(self._until_s, now + new.settings.lease_s)
         self._held_lease_s = min(self._held_lease_s, new.settings.lease_s)
-        self._bound_s = self._longest_end(now)
+        self._bound_s = self._latest_lease_end(now)
         # Other voters may have granted leases. After an override, only those that are reachable can be considered.
         if new.era != old.era:
             if any(
@@ -492,13 +494,13 @@ class Participant:
         if record.holder is None or record.holder.server != server or self._holder_lacks_data():
             return
         if not record.alone and now < self._earlier_s:
-            self._bound_s = self._longest_end(now)  # the holder is alive, so it is not to be replaced
+            self._bound_s = self._latest_lease_end(now)  # the holder is alive, so it is not to be replaced
             return
-        if vote.proposal is not None and vote.proposal.tenure != record.tenure:
+        if vote.proposal is not None and vote.proposal.lease_validity_key != record.lease_validity_key:
             return
         if vote.promised != records.NO_BALLOT and now >= self._bound_s:
             return  # the open round may be about to replace the holder
-        self._backs, self._bound_s = stamp, self._longest_end(now)
+        self._backs, self._bound_s = stamp, self._latest_lease_end(now)
 
     def _extend_lease(self) -> None:
         """If the lease holder runs on this server, extend its lease as far as a majority of the voters allow.
@@ -512,7 +514,10 @@ class Participant:
         start_times = []
         for voter in record.settings.voters:
             received, backs = self._received.get(voter), self._backs if voter == self.me else None
-            if received is not None and received.report.vote.record.tenure == record.tenure:
+            if (
+                received is not None
+                and received.report.vote.record.lease_validity_key == record.lease_validity_key
+            ):
                 backs = received.report.backs
             if backs is not None and backs[0] == self._run:
                 start_times.append(backs[1])
@@ -521,16 +526,18 @@ class Participant:
             self._until_s = max(self._until_s, sorted(start_times)[-needed] + record.settings.lease_s)
             self._held_lease_s = record.settings.lease_s
 
-    def _longest_end(self, now: float) -> float:
+    def _latest_lease_end(self, now: float) -> float:
         return lease_end(now, max(self.record.settings.lease_s, self.record.former_lease_s))
 
     # --- what is known about the others -----------------------------------------------------------------------------
 
     def _is_majority(self, servers: Container[names.ServerName]) -> bool:
         voters = self.record.settings.voters
-        return 2 * sum(voter in servers and not self.is_successor(voter) for voter in voters) > len(voters)
+        return 2 * sum(voter in servers and not self.is_replaced_machine(voter) for voter in voters) > len(
+            voters
+        )
 
-    def is_successor(self, server: names.ServerName) -> bool:
+    def is_replaced_machine(self, server: names.ServerName) -> bool:
         """Return whether another machine than the one in the record now has the name `server`."""
         current = self.identities.get(server)
         return current is not None and current != self._recorded_identity(server)
@@ -572,7 +579,7 @@ class Participant:
         """Return the state of a local instance after comparing its data with that of the other instances."""
         record, instance = self.record, standby.Instance(self.me, instance_state.role)
         if instance != record.holder:
-            return comparison.checked_standby(
+            return comparison.with_verified_sync_state(
                 instance_state, self._holder_state(), is_listed=instance in record.synced
             )
         if not instance_state.setback_s:
@@ -582,7 +589,7 @@ class Participant:
         silent_s = min(
             (self.silent_s(one.server, now) for one in record.instances if one.server != self.me), default=0.0
         )
-        verdict = comparison.evaluate_holder(
+        verdict = comparison.evaluate_regressed_holder(
             record, instance_state, self.states(now), max(now - self._regression_since, silent_s)
         )
         self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is ordered to stop
@@ -675,7 +682,11 @@ class Participant:
         if received is None or record.holder is None:
             return False
         contacts = {contact.server for contact in record.settings.contacts}
-        if self.me in contacts and record.holder.server not in contacts and not record.is_site_run:
+        if (
+            self.me in contacts
+            and record.holder.server not in contacts
+            and not record.is_voted_by_site_servers
+        ):
             return False  # the holder's server was downgraded, and reports only to the coordinator
         if record.successor is None:
             return now - received.at >= FRESH_S

@@ -21,7 +21,7 @@ from coordinator.trust import signing
 _ENCODE = msgspec.msgpack.Encoder().encode
 
 
-def sign(heads: Sequence[messages.Head], signer: Callable[[str, bytes], bytes]) -> list[bytes]:
+def sign(heads: Sequence[messages.SiteKeyDigests], signer: Callable[[str, bytes], bytes]) -> list[bytes]:
     """Sign the key digests (heads) of several sites with one signature, and return an encoded `SignedHead` for each
     site. `heads` must not be empty.
     """
@@ -42,7 +42,7 @@ def sign(heads: Sequence[messages.Head], signer: Callable[[str, bytes], bytes]) 
     ]
 
 
-def verify(raw: bytes, keyring: signing.Keyring) -> messages.Head:
+def verify(raw: bytes, keyring: signing.Keyring) -> messages.SiteKeyDigests:
     """Verify the coordinator's signature on the digests of a site's published keys, and return the decoded `Head`.
     Raises `SignatureError` if the signature is invalid, and `ProtocolError` if the data is malformed.
     """
@@ -60,7 +60,7 @@ def verify(raw: bytes, keyring: signing.Keyring) -> messages.Head:
         raise errors.ProtocolError("the signed digests of the published keys cannot be read") from error
 
 
-def decode_unverified(raw: bytes) -> messages.Head:
+def decode_unverified(raw: bytes) -> messages.SiteKeyDigests:
     """Decode a `SignedHead` from the local disk without checking its signature, which was verified before it was
     stored. Raises `msgspec.DecodeError` or `UnicodeDecodeError` if the data is malformed.
     """

@@ -16,7 +16,7 @@ def replaced_size(old: snapshot.Snapshot, changes: list[snapshot.Change]) -> int
     return sum(hash_tree.size_of(entry) for key, _ in changes if (entry := old.get(key)) is not None)
 
 
-def hides_keys(old: snapshot.Snapshot, new: snapshot.Snapshot) -> bool:
+def may_hide_transient_keys(old: snapshot.Snapshot, new: snapshot.Snapshot) -> bool:
     """Return whether a key may have been both created and deleted between two snapshots. The difference between the
     snapshots does not show such a key, although a client may have seen the key elsewhere.
     """

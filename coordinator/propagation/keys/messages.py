@@ -13,7 +13,7 @@ from coordinator import names
 from coordinator.propagation.keys import hash_tree
 
 KIND = "keys"
-"""The object kind under which the digests of the published keys (`Head`) are signed."""
+"""The object kind under which the digests of the published keys (`SiteKeyDigests`) are signed."""
 MARK_BYTES = 8  # of a bucket's digest; the signed digest of the whole tree detects a collision
 
 Position = tuple[int, int, int, int]
@@ -41,7 +41,7 @@ class Grant(msgspec.Struct, frozen=True, array_like=True):
     """The prefixes of the keys that the token may read at the coordinator."""
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
+class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
     """The digests of one site's published keys at one store revision. The coordinator signs this value, and
     receivers verify their keys against it.
     """
@@ -56,12 +56,12 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     """
     deleted_until: int | None = None
     """The highest revision at which any key was created that has been deleted since, or an upper limit for that
-    revision. See `history.hides_keys`. The field is None if the coordinator is older than version 0.4.0.
+    revision. See `history.may_hide_transient_keys`. The field is None if the coordinator is older than version 0.4.0.
     """
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):
-    """The encoded digests of a site's published keys (`Head`), with the proof that the coordinator signed them. See
+    """The encoded digests of a site's published keys (`SiteKeyDigests`), with the proof that the coordinator signed them. See
     `batch_signature`.
     """
 
@@ -146,7 +146,7 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
     """If `response` is not the last part of the response, a random name under which the coordinator keeps the rest."""
 
 
-HEAD = msgspec.msgpack.Decoder(Head)
+HEAD = msgspec.msgpack.Decoder(SiteKeyDigests)
 SIGNED_HEAD = msgspec.msgpack.Decoder(SignedHead)
 HELLO = msgspec.msgpack.Decoder(Hello)
 UPDATE = msgspec.msgpack.Decoder(Update)

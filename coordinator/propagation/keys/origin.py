@@ -100,9 +100,9 @@ class Origin:
                 self._snapshots[head.site] = snapshot.Snapshot(head, signed, trees, now)
         return self._snapshots.get(site)
 
-    def _head(self, site: names.SiteName, signer: "Signer") -> messages.Head:
+    def _head(self, site: names.SiteName, signer: "Signer") -> messages.SiteKeyDigests:
         digests = {prefix: self._trees[prefix].digest for prefix in self.sites[site]}
-        return messages.Head(
+        return messages.SiteKeyDigests(
             signer.next_position(self.revisions[site]),
             site,
             digests,

@@ -57,7 +57,7 @@ def decode(
     before the last is corrupt.
     """
     start, last = 0, None
-    while (body := _body(data, start)) is not None:
+    while (body := _record_body_at(data, start)) is not None:
         try:
             record = _RECORD.decode(body)
             head = batch_signature.decode_unverified(record.head)
@@ -75,7 +75,7 @@ def decode(
     return last, start == len(data)
 
 
-def _body(data: bytes, start: int) -> memoryview | None:
+def _record_body_at(data: bytes, start: int) -> memoryview | None:
     """Return the body of the file record at offset `start`. Return None at the end of the file, or if the record is
     the last and is incomplete.
     """

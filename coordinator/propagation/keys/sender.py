@@ -44,7 +44,7 @@ class Sender:
     def is_behind(self, target: snapshot.Snapshot) -> bool:
         return self.position < target.head.position
 
-    def skip_to(self, target: snapshot.Snapshot) -> bool:
+    def record_cached_update(self, target: snapshot.Snapshot) -> bool:
         """Record that a cached update (see `UpdateCache`) is bringing the child to the snapshot `target`, and return
         True.
 
@@ -70,24 +70,24 @@ class Sender:
         """
         cached_updates = shared.updates_to(target) if shared is not None and self._trees else {}
         start = self.position
-        if start in cached_updates and self.skip_to(target):
+        if start in cached_updates and self.record_cached_update(target):
             yield cached_updates[start]
             return
         patches: dict[bytes, messages.Patch] = {}
         size_bytes = 0
         for prefix, tree in target.trees.items():
-            for step in self._steps(prefix, tree):
+            for step in self._patch_operations(prefix, tree):
                 if size_bytes >= part_bytes:
                     yield messages.Update(tuple(patches.values()))
                     patches, size_bytes, cached_updates = {}, 0, {}
                 if prefix not in patches:
                     patches[prefix] = messages.Patch(prefix, [], [], [])
-                size_bytes += _add(patches[prefix], step)
+                size_bytes += _add_to_patch(patches[prefix], step)
         self.position, self._trees, self._summary = target.head.position, target.trees, {}
         cached_updates[start] = messages.Update(tuple(patches.values()), target.signed)
         yield cached_updates[start]
 
-    def _steps(self, prefix: bytes, tree: hash_tree.Node) -> Iterator[_Step]:
+    def _patch_operations(self, prefix: bytes, tree: hash_tree.Node) -> Iterator[_Step]:
         if prefix in self._summary:
             return _replaced_buckets(self._summary[prefix], tree)
         changes = hash_tree.difference(self._trees.get(prefix, hash_tree.EMPTY), tree)
@@ -103,7 +103,7 @@ def _replaced_buckets(marks: Mapping[int, bytes], tree: hash_tree.Node) -> Itera
             yield from leaf.entries.values()
 
 
-def _add(patch: messages.Patch, step: _Step) -> int:
+def _add_to_patch(patch: messages.Patch, step: _Step) -> int:
     """Add one operation (a put, a delete, or the clearing of a bucket) to a patch, and return the operation's
     approximate size in bytes.
     """

@@ -18,7 +18,7 @@ class Snapshot(msgspec.Struct, frozen=True, eq=False):
     signature.
     """
 
-    head: messages.Head
+    head: messages.SiteKeyDigests
     signed: bytes
     trees: Trees
     confirmed: float
@@ -47,7 +47,7 @@ def size_bytes(trees: Trees) -> int:
     return sum(tree.size_bytes for tree in trees.values())
 
 
-def matching_trees(trees: Trees, head: messages.Head) -> Trees | None:
+def matching_trees(trees: Trees, head: messages.SiteKeyDigests) -> Trees | None:
     """Check key trees against the digests that the coordinator signed (`head`). Return the trees of the prefixes
     that `head` lists, or None if any digest differs.
     """
@@ -82,10 +82,10 @@ def changes(old: Trees, new: Trees) -> list[Change]:
                 del differences[key]
             else:
                 differences[key] = entry
-    return [(key, differences[key]) for key in _in_order(list(differences))]
+    return [(key, differences[key]) for key in _sort_in_slices(list(differences))]
 
 
-def _in_order(keys: list[bytes]) -> Iterable[bytes]:
+def _sort_in_slices(keys: list[bytes]) -> Iterable[bytes]:
     """Sort keys without blocking other threads for long. One call of `sorted` holds the interpreter lock
     throughout, so a long list is sorted in short pieces that are then merged.
     """

@@ -52,7 +52,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     claim: messages.Claim | None = None
 
 
-class Slice(msgspec.Struct, frozen=True, array_like=True):
+class EntryRange(msgspec.Struct, frozen=True, array_like=True):
     """Consecutive entries of one run, which count only if the entry `after` has entered the store."""
 
     template: str
@@ -84,7 +84,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
     """The batches of a session are numbered from 1."""
     remaining: backlog.Backlog
     """The entries that the server has not sent yet."""
-    entries: Slice | None = None
+    entries: EntryRange | None = None
     report: Report | None = None
 
 

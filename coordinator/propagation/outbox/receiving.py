@@ -26,13 +26,13 @@ def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Capacity:
     return messages.Capacity(min(MOST_ROOM_BYTES, max(0, of_pool, of_reserve)), takes_one)
 
 
-def has_grown(told: messages.Capacity, now: messages.Capacity) -> bool:
+def should_announce_free_space(told: messages.Capacity, now: messages.Capacity) -> bool:
     """Return whether a server that waits for free space should be notified of the change."""
     return now.takes_one > told.takes_one or now.size_bytes.bit_length() > told.size_bytes.bit_length()
 
 
-def accept(
-    outbox: messages.Outbox, part: messages.Slice
+def select_new_entries(
+    outbox: messages.Outbox, part: messages.EntryRange
 ) -> tuple[list[tuple[messages.Position, bytes]], messages.Cursors]:
     """Return the entries of a slice that are new and fit into the store, and the cursors after these entries."""
     after = messages.Position(*part.after)

@@ -16,7 +16,7 @@ QUICK_S, SLOW_S = 2.0, 5.0  # for a receipt; a broken connection loses the batch
 REFUSED_S = 20.0
 
 
-class Reported(NamedTuple):
+class ReportedKeysState(NamedTuple):
     """One state of a server's reported keys under one template."""
 
     values: messages.Values
@@ -30,7 +30,7 @@ class _InFlightBatch(NamedTuple):
     template: str = ""
     last: messages.Position = messages.START
     cost_bytes: int = 0
-    report: tuple[str, Reported] | None = None
+    report: tuple[str, ReportedKeysState] | None = None
 
 
 def delivered_positions(
@@ -66,7 +66,7 @@ class Session:
         self._paused_until: dict[str, float] = {}
 
     @property
-    def is_waiting(self) -> bool:
+    def is_awaiting_receipt(self) -> bool:
         """Whether a batch awaits its receipt."""
         return bool(self._flights)
 
@@ -78,9 +78,9 @@ class Session:
         """Return the last entry of an outbox that is in flight, or `delivered` if that is later."""
         return max([delivered, *(one.last for one in self._flights.values() if one.template == template)])
 
-    def slice(
+    def next_entry_slice(
         self, template: str, after: messages.Position, run: str, entries: Iterable[records.Entry], now: float
-    ) -> messages.Slice | None:
+    ) -> messages.EntryRange | None:
         """Return as many of the entries as the next batch may carry, or None if the store has no room for one."""
         outbox = self.receipt.outboxes.get(template)
         if outbox is None or now < self._paused_until.get(template, now):
@@ -95,10 +95,10 @@ class Session:
                 break
             room = room.without(cost_bytes)
             chosen.append((number, value))
-        return messages.Slice(template, after, run, chosen) if chosen else None
+        return messages.EntryRange(template, after, run, chosen) if chosen else None
 
     def report(
-        self, template: str, current: Reported, confirmed: Reported | None, now: float
+        self, template: str, current: ReportedKeysState, confirmed: ReportedKeysState | None, now: float
     ) -> messages.Report | None:
         """Return the change that brings the store to `current`, or None if there is nothing to send now.
         `confirmed` is the last state that a receipt has confirmed.
@@ -116,8 +116,8 @@ class Session:
     def send(
         self,
         remaining: backlog.Backlog,
-        entries: messages.Slice | None,
-        report: tuple[messages.Report, Reported] | None,
+        entries: messages.EntryRange | None,
+        report: tuple[messages.Report, ReportedKeysState] | None,
         now: float,
     ) -> messages.Batch:
         """Return the next batch, and count it as in flight."""
@@ -131,7 +131,7 @@ class Session:
         self._flights[self._index] = flight
         return messages.Batch(self.receipt.challenge, self._index, remaining, entries, report and report[0])
 
-    def confirm(self, receipt: messages.Receipt, now: float) -> tuple[str, Reported] | None:
+    def confirm(self, receipt: messages.Receipt, now: float) -> tuple[str, ReportedKeysState] | None:
         """Process a receipt, and return the template and the state of the report that it confirms, if any. Raises
         `ProtocolError` if the receipt is out of place.
         """

@@ -15,7 +15,7 @@ CHUNK_BYTES = 64 * 1024
 SAMPLES = 8  # about two windows; one pause of TCP or of the receiver delays a whole window, but is no queue
 
 
-class Sent(NamedTuple):
+class UnackedChunk(NamedTuple):
     """A chunk that has not been acknowledged yet."""
 
     size_bytes: int
@@ -41,11 +41,11 @@ class Window:
     def chunk_bytes(self) -> int:
         return min(CHUNK_BYTES, self._size_bytes // 4)
 
-    def send(self, size_bytes: int, now: float) -> Sent:
+    def send(self, size_bytes: int, now: float) -> UnackedChunk:
         self._in_flight_bytes += size_bytes
-        return Sent(size_bytes, now, self._in_flight_bytes)
+        return UnackedChunk(size_bytes, now, self._in_flight_bytes)
 
-    def acknowledge(self, chunk: Sent, now: float) -> None:
+    def acknowledge(self, chunk: UnackedChunk, now: float) -> None:
         self.forget(chunk)
         round_trip_s = max(now - chunk.at, 1e-6)
         self._shortest_s = min(self._shortest_s, round_trip_s)
@@ -56,6 +56,6 @@ class Window:
         elif ideal_bytes > self._size_bytes:
             self._size_bytes = min(MOST_BYTES, ideal_bytes, self._size_bytes + chunk.size_bytes)
 
-    def forget(self, chunk: Sent) -> None:
+    def forget(self, chunk: UnackedChunk) -> None:
         """Stop counting a chunk, for example because its connection is lost."""
         self._in_flight_bytes -= chunk.size_bytes

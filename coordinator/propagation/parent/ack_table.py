@@ -52,12 +52,12 @@ class Table:
     @property
     def rows(self) -> dict[names.ServerId, messages.Row]:
         """Return a copy of the table's rows, one for each server."""
-        return {server: _whole(server, entry) for server, entry in self._entries.items()}
+        return {server: _expand_to_row(server, entry) for server, entry in self._entries.items()}
 
     def row(self, server: names.ServerId) -> messages.Row | None:
         """Return the row of one server, or None if the server has never contacted the relay."""
         entry = self._entries.get(server)
-        return None if entry is None else _whole(server, entry)
+        return None if entry is None else _expand_to_row(server, entry)
 
     def set_relay_warning(self, remark: str, now: float) -> None:
         """Set a warning about the site relay itself. The relay reports this warning for each of its connected
@@ -124,7 +124,9 @@ class Table:
             rows[server] = changed[server] = new
             any_changed = True
         if any_changed:
-            self._flush_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
+            self._schedule_report_by(
+                since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S)
+            )
 
     def record_group(
         self,
@@ -146,7 +148,9 @@ class Table:
             )
         self._entries.update(acks)
         self._changed.update(acks)
-        self._flush_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
+        self._schedule_report_by(
+            since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S)
+        )
 
     def _put(self, row: messages.Row, now: float) -> None:
         if self.row(row.server) != row:
@@ -158,9 +162,9 @@ class Table:
             self._with_warning.add(row.server)
         else:
             self._with_warning.discard(row.server)
-        self._flush_by(now + limits.ROLLUP_FLUSH_S)
+        self._schedule_report_by(now + limits.ROLLUP_FLUSH_S)
 
-    def _flush_by(self, due: float) -> None:
+    def _schedule_report_by(self, due: float) -> None:
         if self.deadline is None or due < self.deadline:
             self.deadline = due
 
@@ -192,7 +196,8 @@ class Table:
         entries = self._entries if self._full else self._changed
         if self._warning:
             entries = {
-                server: self._with_relay_warning(_whole(server, entry)) for server, entry in entries.items()
+                server: self._with_relay_warning(_expand_to_row(server, entry))
+                for server, entry in entries.items()
             }
         rollups, claims = [], self._claims if self._full else self._new_claims
         for number, piece in enumerate(_split_into_reports(entries)):
@@ -218,7 +223,7 @@ def _servers(piece: _Piece) -> list[names.ServerId]:
     return [*(row.server for row in rows), *(server for group in groups for server in group.servers)]
 
 
-def _whole(server: names.ServerId, entry: _Entry) -> messages.Row:
+def _expand_to_row(server: names.ServerId, entry: _Entry) -> messages.Row:
     return entry if isinstance(entry, messages.Row) else messages.Row(server, True, split_acks.join(entry))
 
 

@@ -27,7 +27,7 @@ _KEPT = 2  # the active document and the next one; expanding 10,000 servers take
 _expanded: OrderedDict[names.Digest, expansion.Expanded] = OrderedDict()
 
 
-class Reader:
+class ExpandedDocumentCache:
     """A process-wide cache of whole expanded documents by digest, for readers that need every site. A server's own
     part of a document comes from `site_reader`.
 
@@ -53,7 +53,7 @@ class Reader:
         return expanded
 
 
-class Situation(msgspec.Struct, frozen=True):
+class AuthorizationContext(msgspec.Struct, frozen=True):
     """The information that a parent uses to decide whether a child may connect."""
 
     content: mirror.Content
@@ -68,11 +68,11 @@ class Situation(msgspec.Struct, frozen=True):
 
 
 Verdict = publisher.Admit | publisher.Refuse
-Table = dict[messages.ChildKind, Callable[[Situation, objects.Admission, messages.Hello], Verdict]]
+Table = dict[messages.ChildKind, Callable[[AuthorizationContext, objects.Admission, messages.Hello], Verdict]]
 
 
 def admission_of(
-    situation: Situation, peer: names.ServerId, hello: messages.Hello
+    situation: AuthorizationContext, peer: names.ServerId, hello: messages.Hello
 ) -> objects.Admission | None:
     """Return the newest verified membership record of the server `peer`, or None if there is none. The record comes
     either from the parent's own copy or from the server's hello.
@@ -95,10 +95,10 @@ def admission_of(
 
 def authorize(
     table: Table,
-    situation: Situation,
+    situation: AuthorizationContext,
     peer: names.ServerId,
     hello: messages.Hello,
-    proof: events.Proof = events.NO_PROOF,
+    proof: events.PeerAuthInfo = events.NO_PROOF,
 ) -> Verdict:
     """Decide whether a parent admits a connecting child. `table` contains the authorization rules for this kind of
     parent.
@@ -110,7 +110,7 @@ def authorize(
         return publisher.Refuse("unknown server", 5.0)
     if admission.state is objects.AdmissionState.EXPELLED:
         return publisher.Refuse(EXPELLED, 30.0)
-    if not admission.names_key(proof.key):
+    if not admission.accepts_key(proof.key):
         return publisher.Refuse("the server's key does not match its membership record", 5.0)
     row = table.get(hello.kind)
     if row is None:
@@ -121,7 +121,9 @@ def authorize(
     return verdict
 
 
-def _shell(_situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
+def _authorize_agent(
+    _situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello
+) -> Verdict:
     if hello.name:  # otherwise one server could open any number of links under different names
         return publisher.Refuse(
             "a server agent must not send a name, because its membership record defines the name",
@@ -132,25 +134,31 @@ def _shell(_situation: Situation, admission: objects.Admission, hello: messages.
     return publisher.Admit(scope, admission.name)
 
 
-def _shell_elsewhere(situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
+def _authorize_remote_agent(
+    situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello
+) -> Verdict:
     if situation.content.target is None:
         return publisher.Refuse("this parent has no configuration yet", NOT_READY_S)
     if situation.content.spares(hello.numbers.target):  # only the coordinator can adopt that revision
         return publisher.Refuse("the server has a newer revision than the recovered one", 5.0)
-    return _shell(situation, admission, hello)
+    return _authorize_agent(situation, admission, hello)
 
 
-def _shell_of_site(situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
+def _authorize_agent_at_relay(
+    situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello
+) -> Verdict:
     """Admit a server to a site relay if the server belongs to the relay's site or is unassigned."""
     placed = admission.state is objects.AdmissionState.PLACED
     if situation.content.target is not None and placed and admission.site != situation.site:
         return publisher.Refuse(
             f"this relay serves site {situation.site}, but the server belongs to site {admission.site}"
         )
-    return _shell_elsewhere(situation, admission, hello)
+    return _authorize_remote_agent(situation, admission, hello)
 
 
-def _role(situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
+def _authorize_role(
+    situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello
+) -> Verdict:
     placed = None if situation.expanded is None else situation.expanded.roles.get(names.RoleName(hello.name))
     is_configured = (
         placed is not None
@@ -175,10 +183,10 @@ def _role(situation: Situation, admission: objects.Admission, hello: messages.He
 
 
 MIC: Table = {
-    messages.ChildKind.IC: _role,
-    messages.ChildKind.SHELL: _shell,
-    messages.ChildKind.WS: _role,
-    messages.ChildKind.DC: _role,
+    messages.ChildKind.IC: _authorize_role,
+    messages.ChildKind.SHELL: _authorize_agent,
+    messages.ChildKind.WS: _authorize_role,
+    messages.ChildKind.DC: _authorize_role,
 }
-IC: Table = {messages.ChildKind.SHELL: _shell_of_site}
-SHELL: Table = {messages.ChildKind.SHELL: _shell_elsewhere}
+IC: Table = {messages.ChildKind.SHELL: _authorize_agent_at_relay}
+SHELL: Table = {messages.ChildKind.SHELL: _authorize_remote_agent}

@@ -58,7 +58,9 @@ def record_group(
     Return the recorded acks by server, and the parts that were not recorded. The caller must pass the acks of those
     remaining parts to `record_ack`.
     """
-    is_accepted = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
+    is_accepted = (
+        split_acks.reports_no_problem(shared) and shared.level >= _ACCEPTED and shared.digest == digest
+    )
     if not is_accepted or ack_bounds.truncate_ack(shared) is not shared:
         return {}, parts
     recorded, remaining, split, epoch_slice = {}, [], messages.SplitAck, slice(split_acks.EPOCH_BYTES)

@@ -42,7 +42,7 @@ class Refuse(msgspec.Struct, frozen=True):
     retry_after_s: float = limits.BACKOFF_CLAMP_MIN_S
 
 
-Authorize = Callable[[names.ServerId, messages.Hello, events.Proof], Admit | Refuse]
+Authorize = Callable[[names.ServerId, messages.Hello, events.PeerAuthInfo], Admit | Refuse]
 
 
 @dataclasses.dataclass(slots=True)
@@ -55,7 +55,7 @@ class Child:
     peer: names.ServerId
     hello: messages.Hello
     admit: Admit
-    sent: objects.Numbers
+    sent: objects.SerialNumbers
     heard: float
     told: messages.AckState | messages.SplitAck | None
     """The child's latest ack, in the form in which it arrived."""
@@ -68,7 +68,7 @@ class Child:
     """The digest of the document that the child last requested. A prefetched document need not be included in a
     later offer.
     """
-    proof: events.Proof = events.NO_PROOF
+    proof: events.PeerAuthInfo = events.NO_PROOF
     doubled: bool = False
     """Whether another machine with the same identity has recently been competing with this child for the
     connection.
@@ -89,9 +89,9 @@ class Child:
 
     def __post_init__(self) -> None:
         self.local = self.proof.local
-        self.admit_as(self.admit)
+        self.set_permissions(self.admit)
 
-    def admit_as(self, admit: Admit) -> None:
+    def set_permissions(self, admit: Admit) -> None:
         """Replace the child's permissions."""
         self.admit, self.placed = admit, admit.scope is permissions.Scope.SERVER
 
@@ -119,7 +119,7 @@ class Child:
         copy or a duplicate identity. Return an empty string if there is no warning.
         """
         result = [EXPIRED] if self.admit.expired else []
-        result += [] if self.copy is None else [seniority.copy_warning(self.copy)]
+        result += [] if self.copy is None else [seniority.duplicate_machine_warning(self.copy)]
         return "; ".join([*result, TWINS] if self.doubled else result)
 
 

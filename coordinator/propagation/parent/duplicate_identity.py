@@ -26,13 +26,13 @@ class DuplicateDetector:
         self._taken: dict[Key, tuple[float, ...]] = {}
         self._reported: dict[Key, float] = {}
 
-    def record_takeover(self, key: Key, heard: float, now: float) -> bool:
+    def record_replaced_connection(self, key: Key, heard: float, now: float) -> bool:
         """Record that a new connection replaced this child's previous one, and return whether to report a
         duplicate identity. `heard` is the time of the last message on the previous connection.
         """
         if now - heard > LIVELY_S:
             return False
-        self._forget(now)
+        self._forget_expired(now)
         times = (*self._taken.get(key, ()), now)[-TAKEN_OVER - 1 :]
         self._taken[key] = times
         if len(times) <= TAKEN_OVER:
@@ -46,10 +46,10 @@ class DuplicateDetector:
         """Return whether this child's connection has recently been replaced so often that two machines probably
         share its identity.
         """
-        self._forget(now)
+        self._forget_expired(now)
         return len(self._taken.get(key, ())) > TAKEN_OVER
 
-    def _forget(self, now: float) -> None:
+    def _forget_expired(self, now: float) -> None:
         self._reported = {
             key: reported_at for key, reported_at in self._reported.items() if now - reported_at < WINDOW_S
         }

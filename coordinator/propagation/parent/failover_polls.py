@@ -14,7 +14,7 @@ SHARED_BYTES = 16 * 1024
 """A larger message is sent like any other, so that it cannot delay a heartbeat."""
 
 
-def mark_shared(send: events.Send) -> events.Send:
+def mark_for_shared_packet(send: events.Send) -> events.Send:
     """Mark a heartbeat, or a small request or response, for a shared packet."""
     frame = send.frame
     if isinstance(frame, messages.Ask | messages.Answer) and len(frame.data) > SHARED_BYTES:
@@ -40,14 +40,14 @@ class ResponseBatcher:
         """Return the frames to send now instead of `send`."""
         frame, link = send.frame, send.links[0]
         if isinstance(frame, messages.Heartbeat) and any(link == one for one, _id in self._awaited):
-            self._held.append(mark_shared(send))
+            self._held.append(mark_for_shared_packet(send))
             return []
         if not isinstance(frame, messages.Answer) or (link, frame.id) not in self._awaited:
             return [send]
         self._awaited.remove((link, frame.id))
         if not frame.last:  # the remaining parts must not overtake this one
             return [*self.release(), send]
-        self._held.append(mark_shared(send))
+        self._held.append(mark_for_shared_packet(send))
         return [] if self._awaited else self.release()
 
     def release(self) -> list[events.Send]:

@@ -20,19 +20,19 @@ Route = tuple[names.LinkId, names.ServerId]
 
 
 @dataclasses.dataclass(slots=True)
-class _Ignored:
+class _IgnoredMachine:
     claim: messages.Claim
     reject_at: float
 
 
-class Machines:
+class ConnectedMachines:
     """The machines that are connected as each server."""
 
     def __init__(self) -> None:
-        self._seniority = seniority.Seniority()
+        self._seniority = seniority.IdentityArbiter()
         self._claims: dict[names.ServerId, dict[names.LinkId, messages.Claim]] = {}
         self._servers: dict[names.LinkId, set[names.ServerId]] = {}
-        self.ignored: dict[Route, _Ignored] = {}
+        self.ignored: dict[Route, _IgnoredMachine] = {}
         self._rejected: dict[names.ServerId, tuple[str, float]] = {}
 
     def record_connect(
@@ -52,10 +52,10 @@ class Machines:
         }
         self._servers.setdefault(link, set()).add(server)
         claims[link] = claim
-        if not all(self._seniority.replaces(server, held, claim) for held in rivals.values()):
+        if not all(self._seniority.new_machine_wins(server, held, claim) for held in rivals.values()):
             rivals = {link: claim}
         for other, loser in rivals.items():
-            self.ignored[other, server] = _Ignored(loser, now + PROOF_S)
+            self.ignored[other, server] = _IgnoredMachine(loser, now + PROOF_S)
             del claims[other]
         return list(rivals)
 
@@ -72,12 +72,12 @@ class Machines:
         if not self._servers.get(link):
             self._servers.pop(link, None)
 
-    def is_copy(self, server: names.ServerId, claim: messages.Claim | None) -> bool:
+    def is_duplicate_machine(self, server: names.ServerId, claim: messages.Claim | None) -> bool:
         """Return whether a machine other than the claiming one holds the server's identity."""
         held = self._claims.get(server, {}).values()
-        return not all(self._seniority.replaces(server, one, claim) for one in held)
+        return not all(self._seniority.new_machine_wins(server, one, claim) for one in held)
 
-    def take_successors(self, now: float) -> list[names.LinkId]:
+    def promote_ignored_machines(self, now: float) -> list[names.LinkId]:
         """Let an ignored machine count if its rival has disconnected. Return the links that must report again."""
         links = []
         for (link, server), entry in list(self.ignored.items()):
@@ -86,7 +86,7 @@ class Machines:
                 links.append(link)
         return links
 
-    def take_copies(self, now: float) -> list[tuple[Route, messages.Claim]]:
+    def take_duplicates_to_reject(self, now: float) -> list[tuple[Route, messages.Claim]]:
         """Return the ignored machines that are due to be notified that they are copies."""
         due = [(route, entry) for route, entry in self.ignored.items() if entry.reject_at <= now]
         for _route, entry in due:
@@ -95,7 +95,7 @@ class Machines:
 
     def record_rejection(self, server: names.ServerId, copy: messages.Claim, now: float) -> None:
         """Record that a running copy of the server has been rejected."""
-        self._rejected[server] = seniority.copy_warning(copy), now + seniority.REPORTED_S
+        self._rejected[server] = seniority.duplicate_machine_warning(copy), now + seniority.REPORTED_S
 
     def warnings(self, now: float) -> dict[names.ServerId, str]:
         """Return a warning for each server of which a copy was rejected recently."""

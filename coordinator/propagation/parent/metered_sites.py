@@ -24,7 +24,7 @@ PROTOCOL = 4
 """The first protocol version in which a site relay adopts the heartbeat interval that the coordinator announces."""
 
 
-class _Announced(msgspec.Struct, frozen=True):
+class _AnnouncedInterval(msgspec.Struct, frozen=True):
     """The longer heartbeat interval that the coordinator last announced to a site relay, and the time of the
     announcement.
     """
@@ -33,7 +33,7 @@ class _Announced(msgspec.Struct, frozen=True):
     sent_at: float
 
 
-class Schedule:
+class HeartbeatSchedule:
     """Tracks the configured heartbeat interval of each metered site's relay, and the interval that was last
     announced to that relay.
     """
@@ -41,14 +41,14 @@ class Schedule:
     def __init__(self) -> None:
         self.intervals_s: Mapping[names.ServerName, int] = {}
         """The configured interval for each server that runs a relay of a metered site."""
-        self._announced: dict[names.LinkId, _Announced] = {}
+        self._announced: dict[names.LinkId, _AnnouncedInterval] = {}
         self._grace_until: dict[names.LinkId, float] = {}
         """For each relay whose heartbeat interval was shortened, the time by which the relay must have responded."""
-        self._numbers: objects.Numbers | None = None
+        self._numbers: objects.SerialNumbers | None = None
         self._active_until = 0.0
 
     def due(
-        self, connected: Iterable[children.Child], numbers: objects.Numbers, now: float
+        self, connected: Iterable[children.Child], numbers: objects.SerialNumbers, now: float
     ) -> list[tuple[children.Child, int]]:
         """Return the relays of metered sites that need a heartbeat now. Each relay is paired with the interval to
         announce to it, or with 0 for the default interval.
@@ -68,7 +68,7 @@ class Schedule:
             if last is not None and wanted_s < last.interval_s:
                 self._grace_until[child.link] = min(now, child.heard + last.interval_s) + limits.SILENT_S
             if wanted_s:
-                self._announced[child.link] = _Announced(wanted_s, now)
+                self._announced[child.link] = _AnnouncedInterval(wanted_s, now)
             else:
                 del self._announced[child.link]
             beats.append((child, wanted_s))

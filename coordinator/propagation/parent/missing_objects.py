@@ -25,7 +25,7 @@ _NODE, _NO_SCOPE = Scope.NODE, Scope.NOTHING
 _NOTHING = names.Digest("")
 
 
-def sent_at_first(content: mirror.Content, hello: messages.Hello) -> objects.Numbers:
+def initial_sent_serials(content: mirror.Content, hello: messages.Hello) -> objects.SerialNumbers:
     """Return the serial numbers that the parent treats as already sent to a newly connected child.
 
     The numbers come from the child's hello. If the child has rejected the current target, that target also counts
@@ -66,14 +66,14 @@ def group_children(
     offer, the caller can set `same_admissions` to skip checking each server's record.
     """
     groups: dict[MissingObjects, list[names.LinkId]] = {}
-    alike: dict[_Kind, tuple[objects.Numbers, MissingObjects | None]] = {}
+    alike: dict[_Kind, tuple[objects.SerialNumbers, MissingObjects | None]] = {}
     kind: _Kind | None = None
-    wanted, lack, digest = objects.Numbers(), None, content.digest
+    wanted, lack, digest = objects.SerialNumbers(), None, content.digest
     links: list[names.LinkId] = []
     for child in below:
         sent = child.sent
         if not child.placed or not (same_admissions or _has_admission(content, child)):
-            own, own_lack = _lack(content, child)
+            own, own_lack = _compute_next_offer(content, child)
             if own_lack is not None:
                 child.sent = own
                 groups.setdefault(own_lack, []).append(child.link)
@@ -83,11 +83,11 @@ def group_children(
             kind = child_kind
             known = alike.get(kind)
             if known is None:
-                known = alike[kind] = _lack(content, child)
+                known = alike[kind] = _compute_next_offer(content, child)
             wanted, lack = known
             links = [] if lack is None else groups.setdefault(lack, [])
         if lack is not None:
-            child.sent = objects.Numbers(wanted.target, wanted.trust, sent.admission)
+            child.sent = objects.SerialNumbers(wanted.target, wanted.trust, sent.admission)
             links.append(child.link)
     return groups
 
@@ -97,7 +97,9 @@ def _has_admission(content: mirror.Content, child: children.Child) -> bool:
     return own is not None and own.content.serial <= child.sent.admission
 
 
-def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbers, MissingObjects | None]:
+def _compute_next_offer(
+    content: mirror.Content, child: children.Child
+) -> tuple[objects.SerialNumbers, MissingObjects | None]:
     """Compute the next offer to a child, and return a pair:
 
     - The serial numbers that the child will have after the offer.
@@ -123,7 +125,7 @@ def is_local(child: children.Child) -> bool:
     return child.local and child.admit.scope is not Scope.EVERYTHING
 
 
-def permitted_numbers(content: mirror.Content, child: children.Child) -> objects.Numbers:
+def permitted_numbers(content: mirror.Content, child: children.Child) -> objects.SerialNumbers:
     """Return the serial numbers of the newest signed objects that this child is permitted to receive."""
     scope = child.admit.scope
     is_spared = scope is not _NODE and content.spares(child.sent.target)
@@ -132,15 +134,17 @@ def permitted_numbers(content: mirror.Content, child: children.Child) -> objects
             msgspec.structs.replace(content.numbers, target=names.NO_SERIAL) if is_spared else content.numbers
         )
     if scope is _NO_SCOPE:
-        return objects.Numbers()
+        return objects.SerialNumbers()
     own, numbers = None if scope is _NODE else content.admissions.get(child.peer), content.numbers
     target = names.NO_SERIAL if scope is _PARKED or is_spared else numbers.target
-    return objects.Numbers(target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial)
+    return objects.SerialNumbers(
+        target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial
+    )
 
 
 def heartbeat_groups(
     content: mirror.Content, below: Iterable[children.Child]
-) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
+) -> Mapping[objects.SerialNumbers, Sequence[names.LinkId]]:
     """Group the children so that each group can share one heartbeat frame. Return a mapping from the serial numbers
     in a heartbeat to the connections that get this heartbeat.
 
@@ -148,7 +152,7 @@ def heartbeat_groups(
     heartbeat therefore omits that number for assigned servers that were up to date at their last heartbeat. If such
     a server loses its membership record, the server's own next heartbeat reveals the loss.
     """
-    groups: dict[objects.Numbers, list[names.LinkId]] = {}
+    groups: dict[objects.SerialNumbers, list[names.LinkId]] = {}
     up_to_date: list[names.LinkId] = []
     has_recovered = content.target is not None and bool(content.target.content.recovered)
     for child in below:
@@ -163,13 +167,15 @@ def heartbeat_groups(
         else:
             groups.setdefault(permitted_numbers(content, child), []).append(child.link)
     if up_to_date:
-        groups.setdefault(objects.Numbers(content.numbers.target, content.numbers.trust), []).extend(
+        groups.setdefault(objects.SerialNumbers(content.numbers.target, content.numbers.trust), []).extend(
             up_to_date
         )
     return groups
 
 
-def for_child(content: mirror.Content, child: children.Child, wanted: objects.Numbers) -> tuple[bytes, ...]:
+def for_child(
+    content: mirror.Content, child: children.Child, wanted: objects.SerialNumbers
+) -> tuple[bytes, ...]:
     """Return the objects that the child lacks, in the order in which the child must accept them."""
     raws: list[bytes] = []
     if wanted.trust > child.sent.trust and content.trust.raw:
@@ -191,7 +197,7 @@ def _admissions(content: mirror.Content, child: children.Child) -> list[bytes]:
     return [a.raw for a in sorted(newer, key=lambda a: a.content.serial)]
 
 
-def frames(
+def build_offer_frames(
     content: mirror.Content, raws: tuple[bytes, ...], body: messages.Chunk | None, after: names.Serial
 ) -> list[messages.Offer]:
     """Build the offer that sends signed objects to a child, or several offers if the objects do not fit into one
@@ -207,9 +213,9 @@ def frames(
     return [*offers, messages.Offer(last, body, after, runs)]
 
 
-def max_numbers(numbers: objects.Numbers, other: objects.Numbers) -> objects.Numbers:
+def max_numbers(numbers: objects.SerialNumbers, other: objects.SerialNumbers) -> objects.SerialNumbers:
     """Merge two sets of serial numbers by taking the higher number for each kind of signed object."""
-    return objects.Numbers(
+    return objects.SerialNumbers(
         max(numbers.target, other.target),
         max(numbers.trust, other.trust),
         max(numbers.admission, other.admission),

@@ -51,7 +51,7 @@ class Offers:
     def newest(self) -> OfferedRevision | None:
         return max(self.by_child.values(), key=lambda one: one.content.numbers.target, default=None)
 
-    def adopted_as(self, digest: str) -> OfferedRevision | None:
+    def offer_adopted_by_document(self, digest: str) -> OfferedRevision | None:
         """Return the newest offer if the document with this digest is its adoption."""
         newest = self.newest
         return newest if newest and self.adoptable == (newest.content.digest, digest) else None
@@ -75,7 +75,7 @@ class Offers:
         if (
             target
             and record
-            and record.content.is_of(target.content)
+            and record.content.describes_active_revision(target.content)
             and record.content.digest == content.digest
         ):
             self.by_child[key] = OfferedRevision(child.admit.server, content, child.link, offer.objects)
@@ -100,7 +100,7 @@ class Offers:
         elif download.assembly.offset > offset:
             download.requested_at = None
 
-    def pulls(self, now: float) -> tuple[events.Send, ...]:
+    def due_chunk_requests(self, now: float) -> tuple[events.Send, ...]:
         """Return the request for the next chunk, if one is due."""
         download = self._download
         if download is not None and download.requested_at is not None:

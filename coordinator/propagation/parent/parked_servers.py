@@ -16,7 +16,7 @@ from coordinator import names
 from coordinator.propagation.protocol import messages
 
 
-class Sightings:
+class UnassignedServerReports:
     """The relays' reports about unassigned servers."""
 
     def __init__(self) -> None:

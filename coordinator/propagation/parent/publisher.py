@@ -59,7 +59,7 @@ Output = (
     events.Send
     | events.Authenticated
     | events.Close
-    | events.Note
+    | events.LogEntry
     | ChildUp
     | ChildRemarked
     | ChildDown
@@ -111,15 +111,15 @@ class Publisher:
         child are entered here only when its connection closes.
         """
         self._waiting: dict[names.LinkId, float] = {}
-        self._peers: dict[names.LinkId, events.Arrived] = {}
+        self._peers: dict[names.LinkId, events.ChildConnected] = {}
         self._bodies = chunks.ChunkQueue(shelf)
         self._duplicates = duplicate_identity.DuplicateDetector()
-        self._seniority = seniority.Seniority()
+        self._seniority = seniority.IdentityArbiter()
         self.deadline = 0.0
         """The time at which the next `Tick` is due."""
         self._beat_at = 0.0
         self._served_early: set[names.LinkId] = set()
-        self.metered = metered_sites.Schedule()
+        self.metered = metered_sites.HeartbeatSchedule()
         self.fresh = b""
         self.muted: frozenset[names.LinkId] = frozenset()
         """The connections on which heartbeats omit the coordinator's signed heartbeat."""
@@ -158,7 +158,9 @@ class Publisher:
         """Return the signed objects that are published to the child with this hello."""
         return self._by_worker.get(hello.name, self.content)
 
-    def _by_content(self, below: Iterable[Child]) -> Iterable[tuple[mirror.Content, Iterable[Child]]]:
+    def _group_children_by_content(
+        self, below: Iterable[Child]
+    ) -> Iterable[tuple[mirror.Content, Iterable[Child]]]:
         if not self._by_worker:
             return ((self.content, below),)
         groups: dict[int, tuple[mirror.Content, list[Child]]] = {}
@@ -218,7 +220,7 @@ class Publisher:
             parked, messages.Bye("the address of the coordinator or a site relay has changed", 0.0, addresses)
         )
 
-    def by_peer(self, peer: names.ServerId, kind: messages.ChildKind) -> Child | None:
+    def newest_child_on_server(self, peer: names.ServerId, kind: messages.ChildKind) -> Child | None:
         """Return the most recently connected child of this `kind` on the server `peer`, or None."""
         if kind is messages.ChildKind.SHELL:  # a server agent has no name, so it has only one connection
             return self._by_identity.get((peer, kind, ""))
@@ -227,7 +229,7 @@ class Publisher:
 
     def deliver(self, delivery: interim.Delivery) -> tuple[events.Send, ...]:
         """Send an interim revision to its server. Return nothing if that server's agent is not a child."""
-        child = self.by_peer(delivery.server, messages.ChildKind.SHELL)
+        child = self.newest_child_on_server(delivery.server, messages.ChildKind.SHELL)
         if child is None or not child.placed:
             return ()
         return tuple(events.Send((child.link,), frame) for frame in delivery.frames)
@@ -258,11 +260,11 @@ class Publisher:
                 return self._on_hello(event.link, event.frame, now) if event.link in self._waiting else ()
             case events.Tick():
                 return self._tick(now)
-            case events.Arrived():
+            case events.ChildConnected():
                 self._waiting[event.link] = now
                 self._peers[event.link] = event
                 return ()
-            case events.Receiving() if event.link in self.children:
+            case events.SlowFrameArriving() if event.link in self.children:
                 self.children[event.link].heard = now
                 return ()
             case events.Disconnected():
@@ -270,14 +272,14 @@ class Publisher:
             case _:
                 return ()
 
-    def may_ask(self, link: names.LinkId, verb: str) -> bool:
+    def may_send_request(self, link: names.LinkId, verb: str) -> bool:
         """Return whether the child may send this request. A child with an expired certificate may only request a
         certificate renewal. The caller checks any further permissions.
         """
         child = self.children.get(link)
         return child is not None and (not child.admit.expired or verb in requests.OF_EXPIRED)
 
-    def owns(self, link: names.LinkId) -> bool:
+    def is_child_link(self, link: names.LinkId) -> bool:
         """Return whether this connection belongs to a child."""
         return link in self.children or link in self._waiting
 
@@ -305,7 +307,7 @@ class Publisher:
             outputs.append(events.Send((child.link,), beat))
         if now >= self._beat_at:
             self._beat_at = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S  # see `host.ticks`
-            outputs += self._beat()
+            outputs += self._send_heartbeats()
         self.deadline = self._next_tick(now)
         return (*outputs, *self._bodies.tick(now))
 
@@ -317,7 +319,7 @@ class Publisher:
         # The delay lets one tick find all the children that have fallen silent together.
         return min(self._beat_at, max(oldest_contact + limits.SILENT_S, now) + EARLY_S)
 
-    def beat_early(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
+    def send_heartbeat_early(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
         """Send a child its next heartbeat now, if that is almost due, for a packet that is being sent anyway."""
         if (
             not self._beat_at - EARLY_S <= now < self._beat_at
@@ -331,7 +333,7 @@ class Publisher:
         beats = (messages.Heartbeat(self.fresh, numbers, 0) for numbers in groups)
         return tuple(events.Send((link,), beat, shares_packet=True) for beat in beats)
 
-    def _beat(self) -> list[Output]:
+    def _send_heartbeats(self) -> list[Output]:
         due = self.metered.others(self.children.values())
         if served := self._served_early:
             due, self._served_early = [child for child in due if child.link not in served], set()
@@ -344,7 +346,7 @@ class Publisher:
         return [
             events.Send(tuple(links), messages.Heartbeat(fresh, numbers, 0))
             for fresh, part in parts
-            for content, group in self._by_content(part)
+            for content, group in self._group_children_by_content(part)
             for numbers, links in missing_objects.heartbeat_groups(content, group).items()
         ]
 
@@ -354,24 +356,26 @@ class Publisher:
         if not isinstance(frame, messages.Hello):
             return self._drop(link, f"received a {type(frame).__name__.lower()} frame before the hello")
         peer, proof = self._peers[link].peer, self._peers[link].proof
-        verdict = self._decide(peer, frame, proof)
+        verdict = self._authorize_hello(peer, frame, proof)
         if isinstance(verdict, Refuse):
             bye = messages.Bye(verdict.reason, verdict.retry_after_s)
             fields = {"peer": peer, "kind": frame.kind.value, "reason": verdict.reason}
-            note = events.Note(events.Severity.INFO, "denied a connection from a child", fields)
+            note = events.LogEntry(events.Severity.INFO, "denied a connection from a child", fields)
             child_refused = ChildRefused(peer, frame.kind, verdict.reason)
             return (note, child_refused, events.Send((link,), bye), *self._drop(link, verdict.reason))
         outputs: list[Output] = []
         if (older := self._by_identity.get(_identity(peer, frame))) is not None:
-            if frame.claim and not self._seniority.replaces(_key(older), older.hello.claim, frame.claim):
-                return self._reject_copy(link, frame.claim, older, now)
+            if frame.claim and not self._seniority.new_machine_wins(
+                _key(older), older.hello.claim, frame.claim
+            ):
+                return self._reject_duplicate_machine(link, frame.claim, older, now)
             outputs += self._replace_connection(older, frame, now)
         del self._waiting[link]
         ack = None if frame.ack is None else child_acks.limit_to_scope(verdict.scope, frame.ack)
         child = Child(link, peer, frame, verdict, frame.numbers, now, ack, holds=frame.base, proof=proof)
         child.doubled = self._duplicates.is_duplicate(_key(child), now)
         content = self.content_for(frame)
-        child.sent = missing_objects.sent_at_first(content, frame)
+        child.sent = missing_objects.initial_sent_serials(content, frame)
         self.children[link] = self._by_identity[_identity(peer, frame)] = child
         self._resend_target(child)
         own = self.content.admissions.get(self._server_id)
@@ -390,7 +394,7 @@ class Publisher:
         outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]
         return (*outputs, *self._offer((child,)))
 
-    def _reject_copy(
+    def _reject_duplicate_machine(
         self, link: names.LinkId, copy: messages.Claim, original: Child, now: float
     ) -> tuple[Output, ...]:
         """Deny a machine the place of a connected machine. The disk may have moved from a machine that has just
@@ -399,12 +403,12 @@ class Publisher:
         if original.challenged_at is None:
             original.challenged_at = now
         if original.heard <= original.challenged_at:
-            probe = events.Send((original.link,), messages.Newest(objects.Numbers()))
+            probe = events.Send((original.link,), messages.Newest(objects.SerialNumbers()))
             return (probe, *self._dismiss((link,), messages.Bye(CONTESTED, 1.0)))
         outputs: list[Output] = []
         if original.copy != copy:
             fields = {"server": original.admit.server, "machine": copy.label}
-            note = events.Note(events.Severity.WARNING, "rejected a copy of a server's disk", fields)
+            note = events.LogEntry(events.Severity.WARNING, "rejected a copy of a server's disk", fields)
             outputs.append(note)
         original.copy, original.copy_until = copy, now + seniority.REPORTED_S
         original.challenged_at = None
@@ -413,7 +417,7 @@ class Publisher:
 
     def _replace_connection(self, older: Child, hello: messages.Hello, now: float) -> tuple[Output, ...]:
         dropped = self._drop(older.link, "replaced by a new connection from the same child")
-        if not self._duplicates.record_takeover(_key(older), older.heard, now):
+        if not self._duplicates.record_replaced_connection(_key(older), older.heard, now):
             return dropped
         fields: dict[str, str | int] = {
             "peer": older.peer,
@@ -421,22 +425,24 @@ class Publisher:
             "kind": hello.kind.value,
         }
         fields |= {"name": hello.name, "boots": f"{older.hello.boot} and {hello.boot}"}
-        return (events.Note(events.Severity.WARNING, "two machines with one identity", fields), *dropped)
+        return (events.LogEntry(events.Severity.WARNING, "two machines with one identity", fields), *dropped)
 
-    def _decide(self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof) -> Admit | Refuse:
+    def _authorize_hello(
+        self, peer: names.ServerId, hello: messages.Hello, proof: events.PeerAuthInfo
+    ) -> Admit | Refuse:
         if hello.cluster != self._cluster:
             return Refuse(
                 f"the server belongs to another cluster: {hello.cluster[:32]} (expected {self._cluster})",
                 limits.BACKOFF_CLAMP_MAX_S,
             )
-        if too_far := versions.refusal(hello):
+        if too_far := versions.incompatibility_reason(hello):
             return Refuse(too_far, limits.BACKOFF_CLAMP_MAX_S)
         return self._authorize(peer, hello, proof)
 
     def _authorize_again(self, child: Child) -> tuple[Output, ...]:
-        verdict = self._decide(child.peer, child.hello, child.proof)
+        verdict = self._authorize_hello(child.peer, child.hello, child.proof)
         if isinstance(verdict, Admit):
-            child.admit_as(verdict)
+            child.set_permissions(verdict)
             return ()
         bye = messages.Bye(verdict.reason, verdict.retry_after_s)
         return (events.Send((child.link,), bye), *self._drop(child.link, verdict.reason))
@@ -455,14 +461,14 @@ class Publisher:
                 )
                 if is_due and (excerpt := self.excerpt_for(child)) is not None:
                     outputs.append(self._send_excerpt(child, excerpt))
-        for content, group in self._by_content(recipients):
+        for content, group in self._group_children_by_content(recipients):
             for lack, links in missing_objects.group_children(
                 content, group, same_admissions=same_admissions
             ).items():
                 body = (
                     self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
                 )
-                offers = missing_objects.frames(content, lack.raws, body, lack.after)
+                offers = missing_objects.build_offer_frames(content, lack.raws, body, lack.after)
                 outputs += [events.Send(tuple(links), offer) for offer in offers]
         return tuple(outputs)
 
@@ -589,7 +595,9 @@ class Publisher:
         if child.admit.scope is not Scope.EVERYTHING:
             reported = 0 if (epoch := child.epoch) is None else epoch.seq
         lost = beat.numbers.trust < child.sent.trust or beat.numbers.admission < child.sent.admission
-        behind = lost or (beat.numbers.target < child.sent.target and not _refuses(child, content))
+        behind = lost or (
+            beat.numbers.target < child.sent.target and not _has_rejected_version(child, content)
+        )
         behind = behind or (child.admit.scope is Scope.NODE and _runs_other_revision(child, content))
         reports_count = child.admit.scope is not Scope.EVERYTHING or not child.admit.expired
         report_lost = reports_count and beat.told != reported
@@ -599,7 +607,7 @@ class Publisher:
         child.missing = 0
         outputs: list[Output] = []
         if report_lost:
-            outputs.append(events.Send((child.link,), messages.Newest(objects.Numbers())))
+            outputs.append(events.Send((child.link,), messages.Newest(objects.SerialNumbers())))
         if behind:
             child.sent = beat.numbers
             self._resend_target(child)
@@ -641,6 +649,6 @@ def _runs_other_revision(child: Child, content: mirror.Content) -> bool:
     return content.target is not None and child.ack is not None and child.ack.digest != content.digest
 
 
-def _refuses(child: Child, content: mirror.Content) -> bool:
+def _has_rejected_version(child: Child, content: mirror.Content) -> bool:
     ack = child.ack
     return ack is not None and ack.outcome is messages.Outcome.REFUSED and ack.version == content.version

@@ -46,7 +46,7 @@ TOO_LARGE = "too_large"
 BUSY = "busy"
 
 
-class Owner(msgspec.Struct, frozen=True):
+class Requester(msgspec.Struct, frozen=True):
     """Identifies who is waiting for the response to a request.
 
     If `link` is None, this process made the request itself, and `id` is its own number for the request. Otherwise
@@ -59,7 +59,7 @@ class Owner(msgspec.Struct, frozen=True):
 
 class RequestReceived(msgspec.Struct, frozen=True):
     """Tells the caller that a complete request has arrived. The caller either responds with `RequestTracker.answer`, or
-    forwards the request by calling `RequestTracker.ask` with `Owner(link, id)`.
+    forwards the request by calling `RequestTracker.ask` with `Requester(link, id)`.
     """
 
     link: names.LinkId
@@ -80,15 +80,15 @@ class Answered(msgspec.Struct, frozen=True):
 Output = events.Send | RequestReceived | Answered
 
 
-class _Pending(msgspec.Struct):
-    owner: Owner
+class _SentRequest(msgspec.Struct):
+    owner: Requester
     link: names.LinkId
     expires: float
     most_bytes: int
     data: bytearray
 
 
-class _Incoming(msgspec.Struct):
+class _IncomingRequest(msgspec.Struct):
     verb: str
     server: str
     data: bytearray
@@ -125,8 +125,8 @@ class RequestTracker:
     """Tracks the pending requests, both sent and received, on all connections of one process."""
 
     def __init__(self) -> None:
-        self._pending: dict[int, _Pending] = {}
-        self._incoming: dict[names.LinkId, dict[int, _Incoming]] = {}
+        self._pending: dict[int, _SentRequest] = {}
+        self._incoming: dict[names.LinkId, dict[int, _IncomingRequest]] = {}
         self._sent, self._open = _PendingRequests(), _PendingRequests()
         self._ids = 0
         self._check_at = 0.0
@@ -141,7 +141,7 @@ class RequestTracker:
         return self._check_at if self._pending else None
 
     def ask(
-        self, owner: Owner, link: names.LinkId | None, verb: str, server: str, data: bytes, now: float
+        self, owner: Requester, link: names.LinkId | None, verb: str, server: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
         """Send a request. If `link` is None, the request fails immediately as `unreachable`."""
         if link is None:
@@ -156,10 +156,10 @@ class RequestTracker:
         most_bytes = DOWNWARD_BYTES if server else limits.ASK_BYTES
         expires = now + self.timeouts_s.get(verb, ASK_TIMEOUT_S)
         self._check_at = min(self._check_at, expires) if self._pending else expires
-        self._pending[self._ids] = _Pending(owner, link, expires, most_bytes, bytearray())
+        self._pending[self._ids] = _SentRequest(owner, link, expires, most_bytes, bytearray())
         return tuple(
             events.Send((link,), messages.Ask(self._ids, verb, server, last, part))
-            for part, last in _parts(data)
+            for part, last in _split_into_parts(data)
         )
 
     def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes) -> tuple[Output, ...]:
@@ -168,7 +168,8 @@ class RequestTracker:
         if len(data) > limits.ASK_BYTES:
             code, data = TOO_LARGE, b""
         return tuple(
-            events.Send((link,), messages.Answer(ask_id, code, last, part)) for part, last in _parts(data)
+            events.Send((link,), messages.Answer(ask_id, code, last, part))
+            for part, last in _split_into_parts(data)
         )
 
     def on_request(
@@ -191,7 +192,7 @@ class RequestTracker:
             if not self._open.try_register(link, frame.id, most, large=large):
                 return (events.Send((link,), messages.Answer(frame.id, BUSY, True, b"")),)
             verb, server = frame.verb[:WORD_CHARACTERS], frame.server[:WORD_CHARACTERS]
-            incoming = of_link[frame.id] = _Incoming(verb, server, bytearray())
+            incoming = of_link[frame.id] = _IncomingRequest(verb, server, bytearray())
         incoming.data += frame.data
         if sum(len(item.data) for item in of_link.values()) > most_bytes:
             del of_link[frame.id]
@@ -233,25 +234,25 @@ class RequestTracker:
         self._check_at = min((pending.expires for pending in self._pending.values()), default=now)
         return tuple(outputs)
 
-    def _pop_pending(self, number: int) -> Owner:
+    def _pop_pending(self, number: int) -> Requester:
         pending = self._pending.pop(number)
         self._sent.unregister(pending.link, number)
         return pending.owner
 
-    def _finish(self, owner: Owner, code: str, data: bytes) -> tuple[Output, ...]:
+    def _finish(self, owner: Requester, code: str, data: bytes) -> tuple[Output, ...]:
         if owner.link is None:
             return (Answered(owner.id, code, data),)
         return self.answer(owner.link, owner.id, code, data)
 
 
-def refusal(link: names.LinkId, ask: messages.Ask) -> events.Send:
+def not_allowed_response(link: names.LinkId, ask: messages.Ask) -> events.Send:
     """Return the `not_allowed` response to a request that the child is not permitted to send. No state is kept for
     the denied request.
     """
     return events.Send((link,), messages.Answer(ask.id, "not_allowed", True, b""))
 
 
-def _parts(data: bytes) -> list[tuple[bytes, bool]]:
+def _split_into_parts(data: bytes) -> list[tuple[bytes, bool]]:
     """Split data into (part, is_last) pairs. Empty data gives one empty part."""
     size = limits.ASK_PART_BYTES
     starts = range(0, max(len(data), 1), size)

@@ -66,9 +66,11 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
         """Return what a server must wait for, or an empty string if it may restart. `others` are the replicas on the
         other servers of its site, and `own_down` are its own roles that are not ready.
         """
-        owed = objects.Conditions("", self.keep, replica_sets.SITE, ignores_offline=not self.awaits_offline)
+        owed = objects.RestartConditions(
+            "", self.keep, replica_sets.SITE, ignores_offline=not self.awaits_offline
+        )
         stops = tuple(stopped for stopped in self.restarts if stopped[0] not in own_down)
-        site, budget = others[0].site if others else names.SiteName(""), restart_gate.Budget(others)
+        site, budget = others[0].site if others else names.SiteName(""), restart_gate.DisruptionBudget(others)
         situation = restart_gate.Situation(ahead=ahead if stops else "", budget=budget)
         verdict = restart_gate.may_restart(restart_gate.Restart(server, site, owed, stops), situation)
         return verdict.subject if isinstance(verdict, restart_gate.Wait) else ""
@@ -87,7 +89,7 @@ def other_replicas(
     )
 
 
-def as_reported(
+def with_reported_state(
     replica: restart_gate.Replica, reported: Mapping[names.RoleName, bool]
 ) -> restart_gate.Replica:
     """Return a replica in the state that its own server has reported, if that server has responded."""
@@ -109,7 +111,7 @@ Rows = Callable[[names.ServerName], messages.Row | None]
 """Returns the relay's record of a server, or None if the server has never connected to the relay."""
 
 
-class Permits:
+class RestartPermitIssuer:
     """Decides which servers of a site may restart their replicas now."""
 
     def __init__(self) -> None:
@@ -128,7 +130,7 @@ class Permits:
         if self._first_request_at is None:
             self._first_request_at = now
         granted, rows = self._granted.setdefault(server, {}), _of_application(rows, request.application)
-        for application in _concerned(granted, request):
+        for application in _overlapping_applications(granted, request):
             del granted[application]
         own, is_unsure = (
             rows(server),
@@ -143,10 +145,16 @@ class Permits:
             health = self._health(replica, row, request, now)
             if is_unsure and health is _Health.OFFLINE:
                 health = _Health.DOWN  # its server may be restarting behind another relay
-            if health is _Health.READY and replica.server in request.rearranged and _is_behind(row, request):
+            if (
+                health is _Health.READY
+                and replica.server in request.rearranged
+                and _is_expected_to_start(row, request)
+            ):
                 health = _Health.RESTARTING
             seen = msgspec.structs.replace(replica, health=health)
-            others.append(seen if row is not None and row.linked else as_reported(seen, request.reported))
+            others.append(
+                seen if row is not None and row.linked else with_reported_state(seen, request.reported)
+            )
         ahead = [
             other for other in request.after if not request.has_waited and _is_about_to_start(rows(other))
         ]
@@ -163,13 +171,15 @@ class Permits:
             assert self._first_request_at is not None
             return _Health.DOWN if now - self._first_request_at < CONNECT_S else _Health.OFFLINE
         granted = self._granted.get(replica.server, {})
-        for revision, ran, granted_at in map(granted.__getitem__, _concerned(granted, request)):
+        for revision, ran, granted_at in map(
+            granted.__getitem__, _overlapping_applications(granted, request)
+        ):
             runs = row.ack.version.revision
             is_known = (
                 row.linked or row.ack.level is messages.Level.READY
             )  # it finished before it went offline
             has_started = is_known and (runs == revision or runs > max(revision, ran))
-            is_idle = row.linked and _is_idle(row.ack)
+            is_idle = row.linked and _is_not_restarting(row.ack)
             if not has_started and now - granted_at < (UNUSED_S if is_idle else RESTART_S):
                 return _Health.RESTARTING
         if not row.linked:
@@ -178,7 +188,7 @@ class Permits:
         return _Health.DOWN if down is None or replica.role in down else _Health.READY
 
 
-def _concerned(granted: Collection[str], request: Request) -> list[str]:
+def _overlapping_applications(granted: Collection[str], request: Request) -> list[str]:
     """Return those applications with a permit that overlap with a request. An empty name stands for the whole server."""
     return [one for one in granted if one == request.application or not (one and request.application)]
 
@@ -190,12 +200,12 @@ def _of_application(rows: Rows, application: str) -> Rows:
         row = rows(server)
         if row is None or row.ack is None:
             return row
-        return msgspec.structs.replace(row, ack=by_application.ack_of(row.ack, (application,)))
+        return msgspec.structs.replace(row, ack=by_application.ack_for_applications(row.ack, (application,)))
 
     return row_of if application else rows
 
 
-def _is_behind(row: messages.Row | None, request: Request) -> bool:
+def _is_expected_to_start(row: messages.Row | None, request: Request) -> bool:
     """Return whether a server is still expected to start the revision. It may belong to a later stage, so only a
     download extends the wait beyond the time of a turn.
     """
@@ -212,7 +222,7 @@ def _is_about_to_start(row: messages.Row | None) -> bool:
     return reason not in {None, _Reason.BUSY, _Reason.ROLLOUT, _Reason.SECRET, _Reason.CONFLICT}
 
 
-def _is_idle(ack: messages.AckState) -> bool:
+def _is_not_restarting(ack: messages.AckState) -> bool:
     """Return whether a server is not working on a restart. Either its revision still waits, or the server has
     finished, possibly by returning to an earlier revision.
     """

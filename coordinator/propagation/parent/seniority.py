@@ -22,13 +22,13 @@ WARNING_PREFIX = "rejected a copy of this server's disk that runs on "
 _BOOTS = 4
 
 
-def copy_warning(copy: messages.Claim) -> str:
+def duplicate_machine_warning(copy: messages.Claim) -> str:
     """Return the warning that names the machine of a rejected copy."""
     label = "".join(one if one.isprintable() and one != ";" else "?" for one in copy.label)
     return WARNING_PREFIX + (label or "another machine")
 
 
-class Seniority:
+class IdentityArbiter:
     """Compares the claims of machines. It remembers the latest boots of each server, which tell apart two machines
     that look identical.
     """
@@ -36,7 +36,9 @@ class Seniority:
     def __init__(self) -> None:
         self._boots: dict[Hashable, tuple[str, ...]] = {}
 
-    def replaces(self, server: Hashable, held: messages.Claim | None, new: messages.Claim | None) -> bool:
+    def new_machine_wins(
+        self, server: Hashable, held: messages.Claim | None, new: messages.Claim | None
+    ) -> bool:
         """Return whether the machine `new` takes the place of the connected machine `held`. A release before 0.5.0
         makes no claim, and the newer connection then wins.
         """

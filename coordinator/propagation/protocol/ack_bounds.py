@@ -60,7 +60,7 @@ def truncate_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
     """Return the per-server rows of a site relay's report, truncated to the limits. An invalid ack is treated as
     missing.
     """
-    return tuple([_fitting_row(row) for row in rows[: limits.SERVERS]])
+    return tuple([_truncate_row(row) for row in rows[: limits.SERVERS]])
 
 
 def truncate_rollup(rollup: messages.Rollup) -> messages.Rollup:
@@ -75,7 +75,7 @@ def truncate_rollup(rollup: messages.Rollup) -> messages.Rollup:
     return messages.Rollup(rollup.seq, rollup.full, rows, tuple(groups), rollup.claims)
 
 
-def _fitting_row(row: messages.Row) -> messages.Row:
+def _truncate_row(row: messages.Row) -> messages.Row:
     state = row.ack
     ack = None if state is None else truncate_ack(state)
     if ack is state and len(row.remark) <= limits.DETAIL_CHARACTERS:
@@ -95,7 +95,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         and len(state.roles) <= roles
         and _issuer_and_version_fit(state)
         and (not state.workers or state.workers == _truncate_workers(state.workers))
-        and (not state.roles or all(_fits(role) for role in state.roles))
+        and (not state.roles or all(_role_ack_fits_limits(role) for role in state.roles))
     ):
         return state
     return msgspec.structs.replace(
@@ -157,7 +157,7 @@ def _issuer_and_version_fit(state: messages.AckState) -> bool:
     )
 
 
-def _fits(role: messages.RoleAck) -> bool:
+def _role_ack_fits_limits(role: messages.RoleAck) -> bool:
     return (
         len(role.role) <= limits.NAME_CHARACTERS
         and len(role.code) <= CODE_CHARACTERS

@@ -35,7 +35,7 @@ ABSENT: the server does not run the role.
 """
 
 
-class Decision(msgspec.Struct, frozen=True, array_like=True):
+class ModeDecision(msgspec.Struct, frozen=True, array_like=True):
     """The coordinator's decision that one role on a server must be active, be a standby or stop."""
 
     role: names.RoleName
@@ -51,7 +51,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
-class Active(msgspec.Struct, frozen=True, array_like=True):
+class ActiveInstanceNotice(msgspec.Struct, frozen=True, array_like=True):
     """Tells a server which instance of a failover set is active. A server needs this information if its programs
     refer to the set.
     """
@@ -71,11 +71,11 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     server_id: names.ServerId
     boot: int
     """The boot counter of the server agent, as the coordinator knows it."""
-    number: orders.Number
+    number: orders.CommandSequenceNumber
     heard_s: float
     """The `Answer.at_s` of the server's last response, or 0 if the server has not responded yet."""
-    roles: tuple[Decision, ...]
-    followed: tuple[Active, ...] | None = None
+    roles: tuple[ModeDecision, ...]
+    followed: tuple[ActiveInstanceNotice, ...] | None = None
     """The active instance of every failover set that the server's programs refer to. None tells the server to keep
     the values that it has.
     """

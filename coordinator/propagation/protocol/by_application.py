@@ -20,13 +20,13 @@ def application_names(target: objects.Target | None) -> tuple[str, ...]:
     return () if target is None else tuple(one.name for one in target.applications)
 
 
-def target_of(target: objects.Target, name: str) -> objects.Target:
+def target_for_application(target: objects.Target, name: str) -> objects.Target:
     """Return the target as one application sees it. An application that the target does not list follows `default`."""
     if not target.applications:
         return target
     parts = {one.name: one for one in target.applications}
     own = parts.get(name) or parts[applications.DEFAULT]
-    changes = pending_of(target, (own.name,))
+    changes = pending_changes_for(target, (own.name,))
     restart_policy = own.restart_policy
     if restart_policy is not None or changes or own.joint_hold != objects.HeldServers():
         restart_policy = restart_policy or objects.RestartPolicy("")
@@ -41,13 +41,13 @@ def is_staged(target: objects.Target) -> bool:
     return target.early is not None or any(one.early is not None for one in target.applications)
 
 
-def pending_of(target: objects.Target, wanted: Collection[str]) -> tuple[objects.Pending, ...]:
+def pending_changes_for(target: objects.Target, wanted: Collection[str]) -> tuple[objects.PendingChange, ...]:
     """Return the pending changes of some applications. A change that names no application applies to all of them."""
     changes = (target.restart_policy and target.restart_policy.pending) or ()
     return tuple(change for change in changes if not change.application or change.application in wanted)
 
 
-def ack_of(ack: messages.AckState, wanted: Collection[str]) -> messages.AckState:
+def ack_for_applications(ack: messages.AckState, wanted: Collection[str]) -> messages.AckState:
     """Return the ack that a server would send if it ran only the `wanted` applications."""
     if not ack.applications:
         return ack
@@ -124,6 +124,6 @@ def running_roles(
         for placed in () if expanded is None else expanded.by_server.get(server, ()):
             own = ack
             if ack.applications and expanded is not None:
-                own = ack_of(ack, (applications.owner(expanded.document, active, placed),))
+                own = ack_for_applications(ack, (applications.owner(expanded.document, active, placed),))
             if placed.enabled and own.version == version:
                 yield placed, own

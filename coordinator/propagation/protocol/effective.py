@@ -12,7 +12,7 @@ Every server runs the active revision, with these exceptions:
 Invariants:
 
 - Raising `Early.below` never moves a server back to the active revision.
-- `share_threshold` returns the threshold that selects exactly the requested number of servers.
+- `canary_hash_threshold` returns the threshold that selects exactly the requested number of servers.
 - If a target has neither `early` nor `unconfirmed`, this module selects the active revision for every server.
 """
 
@@ -51,7 +51,7 @@ class KeptApplications(msgspec.Struct, frozen=True, array_like=True):
 
     names: tuple[str, ...]
     signed: tuple[bytes, ...]
-    runs: objects.Pointer | None
+    runs: objects.RevisionPointer | None
     roles_from: int
     is_guess: bool
 
@@ -65,7 +65,7 @@ class KeptRevision(msgspec.Struct, frozen=True, array_like=True):
     """The serial number of the newest target for which this record is valid."""
     signed: tuple[bytes, ...]
     """The signed target and revision record that the server's worker processes are currently using."""
-    runs: objects.Pointer | None
+    runs: objects.RevisionPointer | None
     """The revision that the server runs, if it is not the active revision of the target in `signed`."""
     roles_from: int = 0
     """The revision whose roles the server still runs, if it has since taken only revisions that change none of them and
@@ -81,18 +81,24 @@ class KeptRevision(msgspec.Struct, frozen=True, array_like=True):
 
 def running_revision(
     target: objects.Target, server: names.ServerId, site: names.SiteName, *, expired: bool = False
-) -> objects.Pointer:
+) -> objects.RevisionPointer:
     """Return the revision that `server` runs. `expired` means that the confirmation timeout has expired on that
     server.
     """
     if target.unconfirmed is not None and expired:
         return target.unconfirmed.previous
-    if target.early is not None and target.prepared is not None and is_early(target, server, site):
+    if (
+        target.early is not None
+        and target.prepared is not None
+        and is_reached_by_staged_rollout(target, server, site)
+    ):
         return target.prepared
     return target.active
 
 
-def is_early(target: objects.Target, server: names.ServerId, site: names.SiteName) -> bool:
+def is_reached_by_staged_rollout(
+    target: objects.Target, server: names.ServerId, site: names.SiteName
+) -> bool:
     """Return whether a staged rollout has reached this server, so that it runs the prepared revision before that
     revision is activated.
     """
@@ -105,7 +111,7 @@ def is_early(target: objects.Target, server: names.ServerId, site: names.SiteNam
     return early.below > 0 and position(target.generation, revision, server) < early.below
 
 
-def other_revisions(target: objects.Target) -> tuple[objects.Pointer, ...]:
+def other_revisions(target: objects.Target) -> tuple[objects.RevisionPointer, ...]:
     """Return the non-active revisions that a server may have to run. There are at most two:
 
     - The prepared revision.
@@ -115,14 +121,14 @@ def other_revisions(target: objects.Target) -> tuple[objects.Pointer, ...]:
     return tuple(pointer for pointer in (target.prepared, previous) if pointer is not None)
 
 
-def find_by_digest(target: objects.Target, digest: str) -> objects.Pointer | None:
+def find_by_digest(target: objects.Target, digest: str) -> objects.RevisionPointer | None:
     """Look up a revision by its digest among the target's non-active revisions (see `other_revisions`). Return None if there
     is no match.
     """
     return next((pointer for pointer in other_revisions(target) if pointer.digest == digest), None)
 
 
-def version(target: objects.Target, pointer: objects.Pointer) -> names.Version:
+def version(target: objects.Target, pointer: objects.RevisionPointer) -> names.Version:
     """Return the full version (generation and revision number) of a revision to which the target refers."""
     return names.Version(target.generation, pointer.revision)
 
@@ -135,7 +141,9 @@ def position(generation: int, revision: int, server: names.ServerId) -> int:
     return int.from_bytes(digest[:4], "big")
 
 
-def share_threshold(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
+def canary_hash_threshold(
+    generation: int, revision: int, servers: Collection[names.ServerId], count: int
+) -> int:
     """Return the threshold (`Early.below`) that selects exactly `count` of `servers` for a staged rollout. The
     selected servers run the prepared revision.
 

@@ -35,7 +35,7 @@ class Tick(msgspec.Struct, frozen=True):
     """An input that the driver sends when the state machine's `deadline` is reached."""
 
 
-class Proof(msgspec.Struct, frozen=True):
+class PeerAuthInfo(msgspec.Struct, frozen=True):
     """What authentication has established about a peer besides its id, such as its public key and whether its
     certificate has expired.
     """
@@ -51,7 +51,7 @@ class Proof(msgspec.Struct, frozen=True):
     """
 
 
-NO_PROOF = Proof()
+NO_PROOF = PeerAuthInfo()
 
 
 class Opened(msgspec.Struct, frozen=True):
@@ -62,7 +62,7 @@ class Opened(msgspec.Struct, frozen=True):
     dial: int
     link: names.LinkId
     peer: names.ServerId
-    proof: Proof = NO_PROOF
+    proof: PeerAuthInfo = NO_PROOF
 
 
 class DialFailed(msgspec.Struct, frozen=True):
@@ -74,14 +74,14 @@ class DialFailed(msgspec.Struct, frozen=True):
     """Whether the parent is running but has rejected the handshake because it is overloaded."""
 
 
-class Arrived(msgspec.Struct, frozen=True):
+class ChildConnected(msgspec.Struct, frozen=True):
     """An input which reports that a child has connected. `peer` is the identity that TLS or the Unix socket
     authenticated.
     """
 
     link: names.LinkId
     peer: names.ServerId
-    proof: Proof = NO_PROOF
+    proof: PeerAuthInfo = NO_PROOF
 
 
 class FrameReceived(msgspec.Struct, frozen=True):
@@ -91,7 +91,7 @@ class FrameReceived(msgspec.Struct, frozen=True):
     frame: messages.AnyFrame
 
 
-class Receiving(msgspec.Struct, frozen=True):
+class SlowFrameArriving(msgspec.Struct, frozen=True):
     """An input which reports that a frame is arriving slowly. The peer is alive, but its heartbeats are queued
     behind that frame.
     """
@@ -106,7 +106,7 @@ class Disconnected(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Stored(msgspec.Struct, frozen=True):
+class StoreResult(msgspec.Struct, frozen=True):
     """An input that reports the result of a `Store` output. If `problem` is empty, the data is now durable. If
     `problem` is set, nothing was stored, which can happen only if `Store.spare` was set.
     """
@@ -117,7 +117,7 @@ class Stored(msgspec.Struct, frozen=True):
     """If the write failed (`problem` is set), the error code of the resource that ran out, such as disk space."""
 
 
-class Validated(msgspec.Struct, frozen=True):
+class ValidationResult(msgspec.Struct, frozen=True):
     """An input that reports the result of validating a document in the background (`Validate`). `refusal` is the
     reason to reject the document, or None if the document is valid.
     """
@@ -177,7 +177,7 @@ class Close(msgspec.Struct, frozen=True):
 
 class Store(msgspec.Struct, frozen=True):
     """Tells the driver to atomically write signed objects and a document (`body`) to the local configuration cache.
-    Each object replaces the cached object with the same key. The driver responds with `Stored` once the data is
+    Each object replaces the cached object with the same key. The driver responds with `StoreResult` once the data is
     durable.
     """
 
@@ -191,14 +191,14 @@ class Store(msgspec.Struct, frozen=True):
     base: str = ""
     """The digest of the document against which `frame` is a delta. It is empty if `frame` is complete."""
     spare: bool = False
-    """If true, running out of disk space or another resource is reported in `Stored.problem` instead of being
+    """If true, running out of disk space or another resource is reported in `StoreResult.problem` instead of being
     fatal.
     """
 
 
 class Validate(msgspec.Struct, frozen=True):
     """Tells the driver to validate the large document of a prepared revision in the background. The driver reports
-    the result as `Validated`.
+    the result as `ValidationResult`.
     """
 
     digest: names.Digest
@@ -217,13 +217,13 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 class Severity(enum.StrEnum):
-    """The level of a log entry (`Note`) that a state machine emits."""
+    """The level of a log entry (`LogEntry`) that a state machine emits."""
 
     INFO = "info"
     WARNING = "warning"
 
 
-class Note(msgspec.Struct, frozen=True):
+class LogEntry(msgspec.Struct, frozen=True):
     """A log entry: a constant message and its structured fields."""
 
     severity: Severity
@@ -231,5 +231,15 @@ class Note(msgspec.Struct, frozen=True):
     facts: Mapping[str, str | int | float]
 
 
-Input = Tick | Opened | DialFailed | Arrived | FrameReceived | Receiving | Disconnected | Stored | Validated
-HopOutput = Dial | Send | Authenticated | Close | Store | Validate | Accepted | Note
+Input = (
+    Tick
+    | Opened
+    | DialFailed
+    | ChildConnected
+    | FrameReceived
+    | SlowFrameArriving
+    | Disconnected
+    | StoreResult
+    | ValidationResult
+)
+HopOutput = Dial | Send | Authenticated | Close | Store | Validate | Accepted | LogEntry

@@ -15,12 +15,12 @@ from coordinator.support import exec_messages
 class _Order(msgspec.Struct, frozen=True, array_like=True):
     server_id: names.ServerId
     boot: int
-    number: orders.Number
+    number: orders.CommandSequenceNumber
     ticket: str
     """The ticket, which is also the id of the session."""
 
 
-class Start(_Order, frozen=True):
+class RunCommand(_Order, frozen=True):
     """Runs a command. A server of 0.4.0 ignores the fields after `terminal`, so an order that depends on one of the last
     three is sent as an operation that such a server rejects.
     """
@@ -36,7 +36,7 @@ class Start(_Order, frozen=True):
     """The role with whose user, directory and environment the command runs."""
 
 
-class Open(_Order, frozen=True):
+class OpenFile(_Order, frozen=True):
     """Opens a file in the state directory of a role."""
 
     role: names.RoleName
@@ -58,7 +58,7 @@ class Put(_Order, frozen=True):
     """
 
 
-class Connect(_Order, frozen=True):
+class ConnectToLocalPort(_Order, frozen=True):
     """Connects to a TCP port of the server itself."""
 
     port: int
@@ -76,7 +76,7 @@ class Write(_Order, frozen=True):
     """How long to wait for space for further input."""
 
 
-class Read(_Order, frozen=True):
+class ReadOutput(_Order, frozen=True):
     """Requests the data from `offset` on, confirms the data before it, and keeps the session alive."""
 
     offset: int
@@ -88,7 +88,7 @@ class Read(_Order, frozen=True):
     """Whether the server may forget the session."""
 
 
-class Input(_Order, frozen=True):
+class TerminalInput(_Order, frozen=True):
     """Sends keystrokes and the size of the terminal. `offset` counts the earlier keystrokes, so a repeated order
     types nothing twice.
     """

@@ -67,12 +67,12 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
     code: str
     data: bytes
-    """The JSON encoding of a `Sealed` on success, or of a `Problem` on failure. The field is empty if the response
+    """The JSON encoding of a `AuthenticatedGrant` on success, or of a `Problem` on failure. The field is empty if the response
     comes from a site relay.
     """
 
 
-class Sealed(msgspec.Struct, frozen=True):
+class AuthenticatedGrant(msgspec.Struct, frozen=True):
     """The coordinator's response to a successful join request: an encoded `Grant`, and an HMAC that proves that the
     sender knows the join token's secret.
     """
@@ -95,7 +95,7 @@ class Grant(msgspec.Struct, frozen=True):
     """The address and port of each coordinator."""
 
 
-class Leave(msgspec.Struct, frozen=True, array_like=True):
+class LeaveRequest(msgspec.Struct, frozen=True, array_like=True):
     """A server's signed request to leave the cluster permanently."""
 
     server_id: names.ServerId
@@ -105,7 +105,7 @@ class Leave(msgspec.Struct, frozen=True, array_like=True):
     """Whether to only report what would happen, without leaving."""
 
 
-class Left(msgspec.Struct, frozen=True):
+class LeaveResponse(msgspec.Struct, frozen=True):
     """The coordinator's response to a server's request to leave the cluster."""
 
     name: str
@@ -129,7 +129,7 @@ _REQUEST = msgspec.msgpack.Decoder(Request)
 _CARRIED = msgspec.msgpack.Decoder(RelayedRequest)
 _ANSWER = msgspec.msgpack.Decoder(Answer)
 _GRANT = msgspec.msgpack.Decoder(Grant)
-_LEAVE = msgspec.msgpack.Decoder(Leave)
+_LEAVE = msgspec.msgpack.Decoder(LeaveRequest)
 _UNREADABLE = (msgspec.DecodeError, ValueError, RecursionError)
 
 
@@ -166,7 +166,7 @@ def decode_grant(payload: bytes) -> Grant:
     return _decode(_GRANT, payload)
 
 
-def decode_leave(payload: bytes) -> Leave:
+def decode_leave(payload: bytes) -> LeaveRequest:
     return _decode(_LEAVE, payload)
 
 

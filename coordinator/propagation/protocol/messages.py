@@ -213,7 +213,7 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The states of individual roles. A worker process lists all its roles. A server lists only its unhealthy
     roles, and at most `limits.ACK_ROLES` of them.
     """
-    holds: objects.Numbers = objects.Numbers()
+    holds: objects.SerialNumbers = objects.SerialNumbers()
     """The serial numbers of the signed objects that the server has stored. The coordinator uses them to decide when
     old signing keys can be retired.
     """
@@ -237,7 +237,7 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
     masked_code: str | None = None
     """The code that a waiting server would report if `code` did not name the wait. Agents and relays before protocol 7
-    omit the field, so read it with `own_code`.
+    omit the field, so read it with `underlying_state_code`.
     """
     applications: tuple[ApplicationAck, ...] = ()
     """The state of each application, unless all are in the same state. The other fields then summarise these parts;
@@ -254,7 +254,7 @@ _WARNINGS_OF_PROTOCOL_6 = {
 """How releases up to 0.5.0 begin the detail of a waiting server that has a warning. They send no code for it."""
 
 
-def own_code(ack: AckState) -> str:
+def underlying_state_code(ack: AckState) -> str:
     """Return the code that describes a server's state, even if the server is waiting to start a revision."""
     if ack.code not in DEFERRING:
         return ack.code
@@ -330,7 +330,7 @@ class Hello(Frame, frozen=True, tag=1):
     none, because its membership record has the name.
     """
     boot: int
-    numbers: objects.Numbers
+    numbers: objects.SerialNumbers
     base: str
     """The digest of a document that the child can use as the base of a delta, or an empty string."""
     admission: bytes
@@ -349,7 +349,7 @@ class Welcome(Frame, frozen=True, tag=2):
     cluster: names.ClusterId
     boot: int
     """The highest boot counter that the parent knows for the child's server, or 0."""
-    numbers: objects.Numbers
+    numbers: objects.SerialNumbers
     admission: bytes
     trust: bytes = b""
     """The signed trust bundle. It is sent only to a child with an older bundle, which may lack the keys that signed
@@ -445,7 +445,7 @@ class Heartbeat(Frame, frozen=True, tag=8):
     """The signed coordinator heartbeat, relayed unchanged, or empty bytes if none is known. A child sets this field
     only to report a commit position of the store that it has seen (see `store_signs`).
     """
-    numbers: objects.Numbers
+    numbers: objects.SerialNumbers
     """Serial numbers of signed objects. A parent sends the numbers that the child should have, and a child sends
     the numbers that it has.
     """
@@ -483,7 +483,7 @@ class Newest(Frame, frozen=True, tag=11):
     `numbers`. A child responds with its ack or, if it is a site relay, with a full `Rollup`.
     """
 
-    numbers: objects.Numbers
+    numbers: objects.SerialNumbers
 
 
 class Bye(Frame, frozen=True, tag=12):

@@ -26,7 +26,7 @@ class Kind(enum.StrEnum):
     FRESH = "fresh"
 
 
-class Pointer(msgspec.Struct, frozen=True, array_like=True):
+class RevisionPointer(msgspec.Struct, frozen=True, array_like=True):
     """One revision and the digest of its document."""
 
     revision: int
@@ -37,7 +37,7 @@ class Pointer(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
-class Keep(NamedTuple):
+class MinReadyReplicas(NamedTuple):
     """How many replicas stay up, and where they are counted."""
 
     replicas: int = 0
@@ -64,9 +64,9 @@ class EarlyServers(msgspec.Struct, frozen=True, array_like=True):
     keep_per: str = ""
 
     @property
-    def keep_on_recovery(self) -> Keep:
+    def keep_on_recovery(self) -> MinReadyReplicas:
         """The replicas that stay up if a recovery takes the revision back. Only the coordinator needs this limit."""
-        return Keep(self.keep, self.keep_per)
+        return MinReadyReplicas(self.keep, self.keep_per)
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
@@ -74,7 +74,7 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     reverts to the revision `previous`.
     """
 
-    previous: Pointer
+    previous: RevisionPointer
     """The revision to revert to. It includes `size_bytes`, because a server that lacks the document has to fetch
     it.
     """
@@ -86,9 +86,9 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     keep_per: str = ""
 
     @property
-    def keep_on_revert(self) -> Keep:
+    def keep_on_revert(self) -> MinReadyReplicas:
         """The replicas that stay up while the servers revert."""
-        return Keep(self.keep, self.keep_per)
+        return MinReadyReplicas(self.keep, self.keep_per)
 
 
 class HeldServers(msgspec.Struct, frozen=True, array_like=True):
@@ -105,7 +105,7 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
     """
 
     @property
-    def is_halt(self) -> bool:
+    def is_held_by_halted_rollout(self) -> bool:
         """Whether a rollout that is paused or has stopped holds any server back."""
         return (self.everyone or bool(self.servers)) and not self.for_replicas
 
@@ -123,7 +123,7 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
         return HeldServers(servers=tuple(servers))
 
 
-class Conditions(msgspec.Struct, frozen=True, array_like=True):
+class RestartConditions(msgspec.Struct, frozen=True, array_like=True):
     """The conditions under which a server may restart its roles for a change. `restarts` interprets them."""
 
     period: str = ""
@@ -143,11 +143,11 @@ class Conditions(msgspec.Struct, frozen=True, array_like=True):
     """Whether the change rotates a secret that the server shares with other servers of its site."""
 
 
-class Pending(msgspec.Struct, frozen=True, array_like=True):
+class PendingChange(msgspec.Struct, frozen=True, array_like=True):
     """A change that some of its servers may not have started yet."""
 
     revision: int
-    conditions: Conditions
+    conditions: RestartConditions
     withdrawn: bool = False
     """Whether the revision was aborted before it became active. The conditions then apply to leaving the revision."""
     listed: bytes = b""
@@ -187,7 +187,7 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     """
     exempt: tuple[names.ServerId, ...] = ()
     """The servers that an operator has allowed to restart even if that violates `keep`."""
-    pending: tuple[Pending, ...] | None = None
+    pending: tuple[PendingChange, ...] | None = None
     """The changes that servers still owe, in the order in which they were made. The value is None if a coordinator of
     release 0.3.0 signed the target, in which case `period` and `keep` apply to all servers.
     """
@@ -200,13 +200,13 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     """
 
     @property
-    def conditions_of_0_3(self) -> Conditions:
+    def conditions_of_0_3(self) -> RestartConditions:
         """The conditions of every restart if `pending` is None. Otherwise, each pending change has its own."""
-        return Conditions(self.period, self.keep, self.keep_per)
+        return RestartConditions(self.period, self.keep, self.keep_per)
 
 
 class Application(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a target that concerns one application. `by_application.target_of` interprets it."""
+    """The part of a target that concerns one application. `by_application.target_for_application` interprets it."""
 
     name: str
     early: EarlyServers | None = None
@@ -223,8 +223,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     generation: int
     seq: int
-    active: Pointer
-    prepared: Pointer | None
+    active: RevisionPointer
+    prepared: RevisionPointer | None
     rollout: names.RolloutId
     term: int
     early: EarlyServers | None = None
@@ -291,7 +291,9 @@ def is_unrecovered(held: names.Serial, recovered: tuple[names.Serial, ...]) -> b
     return any(held.generation == known.generation and held.seq > known.seq for known in recovered)
 
 
-def with_recovered(recovered: tuple[names.Serial, ...], *known: names.Serial) -> tuple[names.Serial, ...]:
+def extend_recovered_serials(
+    recovered: tuple[names.Serial, ...], *known: names.Serial
+) -> tuple[names.Serial, ...]:
     """Return the value of `Target.recovered` that also covers the targets `known`."""
     return tuple({serial.generation: serial for serial in sorted((*recovered, *known))}.values())
 
@@ -314,7 +316,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     def serial(self) -> names.Serial:
         return names.Serial(self.generation, self.revision)
 
-    def is_of(self, target: Target) -> bool:
+    def describes_active_revision(self, target: Target) -> bool:
         """Return whether this record describes the active revision of `target`."""
         return self.revision == target.active.revision and self.generation == target.generation
 
@@ -370,7 +372,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     applications_ran: Mapping[str, names.Version] = {}
     """The applications that ran another revision than `last_ran`."""
 
-    def names_key(self, digest: str) -> bool:
+    def accepts_key(self, digest: str) -> bool:
         """Return whether the public key with this digest may authenticate as this server. If the membership record
         specifies no key, any key is accepted, and the server id alone identifies the server.
         """
@@ -414,7 +416,7 @@ class CoordinatorHeartbeat(msgspec.Struct, frozen=True, array_like=True):
         return (self.generation, self.term, self.count)
 
 
-class Numbers(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class SerialNumbers(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The highest serial number of each kind of signed object. A parent and a child exchange these numbers to find
     out which objects the child lacks.
     """
@@ -448,7 +450,7 @@ def decode_admission(payload: bytes) -> Admission:
     return _ADMISSION.decode(payload)
 
 
-def decode_fresh(payload: bytes) -> CoordinatorHeartbeat:
+def decode_heartbeat(payload: bytes) -> CoordinatorHeartbeat:
     """Decode the payload of a coordinator heartbeat. Raises `msgspec.ValidationError` or `DecodeError` if the
     payload is malformed.
     """

@@ -19,7 +19,7 @@ KIND = "order"
 """The object kind under which an `Order` is signed. It differs from every `objects.Kind`."""
 
 
-class Number(msgspec.Struct, frozen=True, array_like=True, order=True):
+class CommandSequenceNumber(msgspec.Struct, frozen=True, array_like=True, order=True):
     """The sequence number of a coordinator's command to a server. The numbers keep increasing across leader
     changes.
     """
@@ -35,7 +35,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     server_id: names.ServerId
     boot: int
     """The boot counter of the server agent, as known to the coordinator."""
-    number: Number
+    number: CommandSequenceNumber
     role: names.RoleName
 
 
@@ -50,7 +50,7 @@ class StoreOrder(msgspec.Struct, frozen=True, array_like=True):
 
     server_id: names.ServerId
     boot: int
-    number: Number
+    number: CommandSequenceNumber
     address: str = ""
     """The address at which the server takes part in the store's next Raft group. An empty address tells the server
     to delete its coordinator data instead.
@@ -68,7 +68,7 @@ class JobOrder(msgspec.Struct, frozen=True, array_like=True):
 
     server_id: names.ServerId
     boot: int
-    number: Number
+    number: CommandSequenceNumber
     role: names.RoleName
     run: str
     """The id of the job run. If several commands have the same id, the job runs only once."""
@@ -83,20 +83,20 @@ class _Signed(Protocol):
     @property
     def boot(self) -> int: ...
     @property
-    def number(self) -> Number: ...
+    def number(self) -> CommandSequenceNumber: ...
 
 
 _Order = TypeVar("_Order", bound=_Signed)
 
 
-class Orders:
+class OrderVerifier:
     """Verifies the coordinator's signed commands on a server. To prevent replays, it remembers the number of the
     last command of each kind that was accepted since the server agent started.
     """
 
     def __init__(self, server_id: names.ServerId) -> None:
         self._server_id = server_id
-        self._last: dict[str, Number] = {}
+        self._last: dict[str, CommandSequenceNumber] = {}
 
     def accept(
         self, raw: bytes, kind: str, fields: type[_Order], keyring: signing.Keyring, boot: int
@@ -112,7 +112,7 @@ class Orders:
             ) from error
         recipients = ((order.server_id, order.boot), *getattr(order, "others", ()))
         is_for_this_agent = (self._server_id, boot) in recipients
-        if not is_for_this_agent or order.number <= self._last.get(kind, Number()):
+        if not is_for_this_agent or order.number <= self._last.get(kind, CommandSequenceNumber()):
             raise errors.ConflictError(
                 "the coordinator's command is out of date or was meant for another server"
             )

@@ -62,17 +62,19 @@ _OLDER_WORDING = {
 }
 
 
-def combine_conditions(changes: Iterable[objects.Conditions]) -> objects.Conditions | None:
+def combine_conditions(changes: Iterable[objects.RestartConditions]) -> objects.RestartConditions | None:
     """Return the conditions of a restart that starts all these changes, which are given oldest first. Return None if
     there is no change.
     """
     listed = list(changes)
-    return functools.reduce(_followed_by, listed) if listed else None
+    return functools.reduce(_merge_conditions, listed) if listed else None
 
 
-def _followed_by(older: objects.Conditions, newer: objects.Conditions) -> objects.Conditions:
+def _merge_conditions(
+    older: objects.RestartConditions, newer: objects.RestartConditions
+) -> objects.RestartConditions:
     strictest = newer if newer.together or newer.keep >= older.keep else older
-    return objects.Conditions(
+    return objects.RestartConditions(
         newer.period if decides_window(newer) else older.period,
         strictest.keep,
         strictest.keep_per,
@@ -85,12 +87,12 @@ def _followed_by(older: objects.Conditions, newer: objects.Conditions) -> object
     )
 
 
-def decides_window(change: objects.Conditions) -> bool:
+def decides_window(change: objects.RestartConditions) -> bool:
     """Return whether a change sets or overrides the maintenance window, instead of inheriting an earlier one."""
     return bool(change.period) or change.kind not in {PLANNED, REVERT}
 
 
-def applies_to_switch(change: objects.Pending, runs: int, wanted: int) -> bool:
+def applies_to_switch(change: objects.PendingChange, runs: int, wanted: int) -> bool:
     """Return whether a pending change sets conditions for the switch from the revision `runs` to the revision `wanted`."""
     return change.revision == runs if change.withdrawn else runs < change.revision <= wanted
 
@@ -101,7 +103,7 @@ def conditions(
     server: names.ServerName,
     runs: int,
     wanted: int,
-) -> objects.Conditions | None:
+) -> objects.RestartConditions | None:
     """Return the conditions under which a server may switch from the revision `runs` to the revision `wanted`, or None
     if there are no conditions. `servers` are all servers in the document of the target's active revision.
     """
@@ -111,17 +113,19 @@ def conditions(
     if server not in servers:
         return combine_conditions(change.conditions for change in changes if server in change.others)
     index = sum(name < server for name in servers)
-    return combine_conditions(change.conditions for change in changes if _bits(change) >> index & 1)
+    return combine_conditions(change.conditions for change in changes if _server_bitmask(change) >> index & 1)
 
 
-def overdue_conditions(unconfirmed: objects.Unconfirmed) -> objects.Conditions | None:
+def overdue_conditions(unconfirmed: objects.Unconfirmed) -> objects.RestartConditions | None:
     """Return the conditions under which a server leaves a revision that was not confirmed in time."""
     keep = unconfirmed.keep_on_revert
-    revert = objects.Conditions("", keep.replicas, keep.per, REVERT, forced=True, overdue=True)
+    revert = objects.RestartConditions("", keep.replicas, keep.per, REVERT, forced=True, overdue=True)
     return revert if keep.replicas else None
 
 
-def period(owed: objects.Conditions, site: names.SiteName, *documents: model.Document) -> str:
+def maintenance_window_text(
+    owed: objects.RestartConditions, site: names.SiteName, *documents: model.Document
+) -> str:
     """Return the text of a restart's maintenance window, or an empty string. If the conditions refer to the document,
     the first of `documents` that sets a window for the site decides.
     """
@@ -130,17 +134,19 @@ def period(owed: objects.Conditions, site: names.SiteName, *documents: model.Doc
     return next(filter(None, (maintenance_windows.of_site(document, site) for document in documents)), "")
 
 
-def overrides_halt(owed: objects.Conditions) -> bool:
+def overrides_halt(owed: objects.RestartConditions) -> bool:
     """Return whether a restart goes ahead although a rollout is paused or has stopped."""
     return owed.kind in {URGENT, REVERT} and not owed.period
 
 
-def awaits_offline(owed: objects.Conditions) -> bool:
+def awaits_offline_replicas(owed: objects.RestartConditions) -> bool:
     """Return whether a restart waits for the offline replicas of its site."""
     return not (owed.ignores_offline or owed.kind == REVERT)
 
 
-def frozen_until(window: objects.RestartPolicy, owed: objects.Conditions, site: names.SiteName) -> float:
+def frozen_until(
+    window: objects.RestartPolicy, owed: objects.RestartConditions, site: names.SiteName
+) -> float:
     """Return the Unix time until which a freeze delays a restart at a site, or 0."""
     freezes = () if owed.kind == REVERT else window.frozen
     return max((freeze.until for freeze in freezes if not freeze.sites or site in freeze.sites), default=0.0)
@@ -169,14 +175,14 @@ def wait_reason(ack: messages.AckState) -> Reason | None:
     return next(worded, Reason.WINDOW if ack.code == messages.WINDOW_CLOSED else Reason.TURN)
 
 
-def is_postponed(ack: messages.AckState) -> bool:
+def is_postponed_by_program(ack: messages.AckState) -> bool:
     """Return whether a program postpones the restart of its server, according to the server's ack."""
     return wait_reason(ack) is Reason.BUSY
 
 
 def with_servers(
-    change: objects.Pending, servers: Collection[names.ServerName], ordered: Sequence[names.ServerName]
-) -> objects.Pending:
+    change: objects.PendingChange, servers: Collection[names.ServerName], ordered: Sequence[names.ServerName]
+) -> objects.PendingChange:
     """Return a copy of a pending change that selects `servers`. `ordered` lists the servers of the active document in
     sorted order.
     """
@@ -187,13 +193,13 @@ def with_servers(
 
 
 def selected_servers(
-    change: objects.Pending, ordered: Sequence[names.ServerName]
+    change: objects.PendingChange, ordered: Sequence[names.ServerName]
 ) -> frozenset[names.ServerName]:
     """Return the servers that a pending change selects. This is the inverse of `with_servers`."""
-    digits = reversed(f"{_bits(change):b}")
+    digits = reversed(f"{_server_bitmask(change):b}")
     listed = (name for name, digit in zip(ordered, digits, strict=False) if digit == "1")
     return frozenset((*listed, *change.others))
 
 
-def _bits(change: objects.Pending) -> int:
+def _server_bitmask(change: objects.PendingChange) -> int:
     return int.from_bytes(zlib.decompress(change.listed), "little") if change.listed else 0

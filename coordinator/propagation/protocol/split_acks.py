@@ -28,7 +28,7 @@ _NO_EPOCH = names.Epoch(0, 0)
 _OK = messages.Outcome.OK
 
 
-def is_healthy(ack: messages.AckState) -> bool:
+def reports_no_problem(ack: messages.AckState) -> bool:
     """Return whether the ack reports only progress and no problem."""
     return ack.outcome is _OK and not (ack.code or ack.detail or ack.roles)
 
@@ -37,20 +37,20 @@ def split(ack: messages.AckState) -> messages.SplitAck | messages.Ack:
     """Return the frame in which to send an ack, which is normally a compact `SplitAck`. A plain `Ack` is returned
     if the ack reports a problem, or if one of its numbers exceeds 32 bits.
     """
-    if not is_healthy(ack):
+    if not reports_no_problem(ack):
         return messages.Ack(ack)
     epoch, holds = ack.epoch, ack.holds
     try:
         own = OWN.pack(epoch.boot, epoch.seq, holds.admission.generation, holds.admission.seq)
     except struct.error:
         return messages.Ack(ack)
-    common = objects.Numbers(holds.target, holds.trust)
+    common = objects.SerialNumbers(holds.target, holds.trust)
     return messages.SplitAck(msgspec.structs.replace(ack, epoch=_NO_EPOCH, holds=common), own)
 
 
 def join(ack: messages.SplitAck) -> messages.AckState:
     """Rebuild a complete ack from its shared part and its per-server part."""
-    return states(ack.shared, ack.own)[0]
+    return rebuild_group_acks(ack.shared, ack.own)[0]
 
 
 def epoch_of(own: bytes) -> names.Epoch:
@@ -58,13 +58,13 @@ def epoch_of(own: bytes) -> names.Epoch:
     return names.Epoch(boot, seq)
 
 
-def rows(groups: Iterable[messages.Group]) -> list[messages.Row]:
+def expand_groups_to_rows(groups: Iterable[messages.Group]) -> list[messages.Row]:
     """Expand the compact server groups of a site relay's report into one row per server, each with a complete ack."""
     row = messages.Row
     return [
         row(server, True, ack)
         for group in groups
-        for server, ack in zip(group.servers, states(group.shared, group.own), strict=True)
+        for server, ack in zip(group.servers, rebuild_group_acks(group.shared, group.own), strict=True)
     ]
 
 
@@ -73,15 +73,15 @@ def with_full_acks(frame: messages.AnyFrame) -> messages.AnyFrame:
     if isinstance(frame, messages.SplitAck):
         return messages.Ack(join(frame))
     if isinstance(frame, messages.Rollup) and frame.groups:
-        return messages.Rollup(frame.seq, frame.full, (*frame.rows, *rows(frame.groups)))
+        return messages.Rollup(frame.seq, frame.full, (*frame.rows, *expand_groups_to_rows(frame.groups)))
     return frame
 
 
-def states(shared: messages.AckState, own: bytes) -> list[messages.AckState]:
+def rebuild_group_acks(shared: messages.AckState, own: bytes) -> list[messages.AckState]:
     """Rebuild the complete acks of a group of servers. `shared` is the content that the acks have in common, and
     `own` contains the concatenated per-server parts.
     """
-    state, epoch, numbers, serial = messages.AckState, names.Epoch, objects.Numbers, names.Serial
+    state, epoch, numbers, serial = messages.AckState, names.Epoch, objects.SerialNumbers, names.Serial
     (
         version,
         digest,

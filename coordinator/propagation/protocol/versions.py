@@ -50,7 +50,7 @@ skips unknown frames, and replaces unknown enum values through the enum's `_miss
 _Word = TypeVar("_Word", messages.Level, messages.Outcome)
 
 
-def since(group: str, name: str) -> int:
+def first_protocol_with(group: str, name: str) -> int:
     """Return the first protocol that has this frame or enum value. `group` is `frame` or the name of the enum
     class.
     """
@@ -64,7 +64,7 @@ def negotiate(speaks: int) -> int:
     return min(speaks, messages.PROTOCOL) if speaks >= OLDEST else 0
 
 
-def requests_accepted(protocol: int) -> int:
+def concurrent_request_limit(protocol: int) -> int:
     """Return how many concurrent requests a coordinator with this protocol accepts from a web role or a domain
     centre.
     """
@@ -73,7 +73,7 @@ def requests_accepted(protocol: int) -> int:
     return limits.REQUESTS_IN_FLIGHT + (limits.ASKS_WAITING if protocol > 1 else 0)
 
 
-def refusal(greeting: messages.Hello | messages.Welcome) -> str:
+def incompatibility_reason(greeting: messages.Hello | messages.Welcome) -> str:
     """Return why the peer that sent this greeting is incompatible, or an empty string if it is compatible."""
     if abs(greeting.protocol - messages.GREETING) > 1 or not negotiate(greeting.speaks):
         peer_protocol = max(greeting.protocol, greeting.speaks)
@@ -85,13 +85,13 @@ def translate_frame(frame: messages.AnyFrame, protocol: int) -> messages.AnyFram
     """Translate a frame for a peer that uses `protocol`. Return None if the frame must not be sent to that peer."""
     if protocol >= messages.PROTOCOL:
         return frame
-    if protocol < since("frame", "SplitAck"):
+    if protocol < first_protocol_with("frame", "SplitAck"):
         frame = split_acks.with_full_acks(frame)
-    if since("frame", type(frame).__name__) > protocol:
+    if first_protocol_with("frame", type(frame).__name__) > protocol:
         return None
     newer = _NEWER[protocol]
     if isinstance(frame, messages.Offer):
-        return _offer(frame, protocol) if newer.kinds else frame
+        return _translate_offer(frame, protocol) if newer.kinds else frame
     if not newer.has_new_values:
         return frame
     match frame:
@@ -100,7 +100,7 @@ def translate_frame(frame: messages.AnyFrame, protocol: int) -> messages.AnyFram
         case messages.Hello(ack=messages.AckState() as state):
             return msgspec.structs.replace(frame, ack=_ack(state, protocol))
         case messages.Rollup():
-            rows = tuple(_row(row, protocol) for row in frame.rows)
+            rows = tuple(_translate_row(row, protocol) for row in frame.rows)
             return msgspec.structs.replace(frame, rows=rows)
         case _:
             return frame
@@ -152,8 +152,8 @@ class _MissingFeatures(msgspec.Struct, frozen=True):
 def _missing_features(protocol: int) -> _MissingFeatures:
     words = (*_enum_names(messages.Level), *_enum_names(messages.Outcome))
     return _MissingFeatures(
-        any(since(*word) > protocol for word in words),
-        any(since(*kind) > protocol for kind in _enum_names(objects.Kind)),
+        any(first_protocol_with(*word) > protocol for word in words),
+        any(first_protocol_with(*kind) > protocol for kind in _enum_names(objects.Kind)),
     )
 
 
@@ -184,14 +184,14 @@ def _translate_enum(word: _Word, otherwise: _Word, protocol: int) -> _Word:
 
     `otherwise` must be the enum's own fallback for unknown values.
     """
-    return word if since(type(word).__name__, word.name.lower()) <= protocol else otherwise
+    return word if first_protocol_with(type(word).__name__, word.name.lower()) <= protocol else otherwise
 
 
-def _row(row: messages.Row, protocol: int) -> messages.Row:
+def _translate_row(row: messages.Row, protocol: int) -> messages.Row:
     return row if row.ack is None else msgspec.structs.replace(row, ack=_ack(row.ack, protocol))
 
 
-def _offer(offer: messages.Offer, protocol: int) -> messages.Offer | None:
+def _translate_offer(offer: messages.Offer, protocol: int) -> messages.Offer | None:
     known_objects = tuple(raw for raw in offer.objects if _is_known(raw, protocol))
     if not known_objects and offer.objects and offer.body is None:
         return None
@@ -200,6 +200,6 @@ def _offer(offer: messages.Offer, protocol: int) -> messages.Offer | None:
 
 def _is_known(raw: bytes, protocol: int) -> bool:
     try:
-        return since("Kind", signing.decode_envelope(raw).kind) <= protocol
+        return first_protocol_with("Kind", signing.decode_envelope(raw).kind) <= protocol
     except errors.SignatureError:
         return True  # the receiver checks it

@@ -46,7 +46,7 @@ SMALL_BYTES = 1024
 """
 
 
-def _starts(payload: bytes) -> tuple[bytes, ...]:
+def _frame_prefix_table(payload: bytes) -> tuple[bytes, ...]:
     """Build a lookup table for recognising one type of small frame without decoding it.
 
     Every payload of that type must start with the bytes `payload`. The table is indexed by frame size. Each entry
@@ -57,9 +57,11 @@ def _starts(payload: bytes) -> tuple[bytes, ...]:
     )
 
 
-ACK_STARTS: Final = _starts(_ACK_TAG)
-SPLIT_STARTS: Final = _starts(_SPLIT_TAG)
-BEAT_STARTS: Final = _starts(_ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4])
+ACK_STARTS: Final = _frame_prefix_table(_ACK_TAG)
+SPLIT_STARTS: Final = _frame_prefix_table(_SPLIT_TAG)
+BEAT_STARTS: Final = _frame_prefix_table(
+    _ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4]
+)
 """For each frame size, the first bytes of a child's plain heartbeat. A plain heartbeat carries no signed
 coordinator heartbeat.
 """
@@ -95,7 +97,7 @@ def single_payload(data: bytes, limit_bytes: int) -> bytes | memoryview:
     return data[HEADER_BYTES:] if size <= _COPIED_BYTES else memoryview(data)[HEADER_BYTES:]
 
 
-def acks_in(data: bytes) -> list[bytes]:
+def split_ack_frames(data: bytes) -> list[bytes]:
     """Split `data` into frames if it consists of several complete acks. Otherwise return an empty list."""
     frames, start = [], 0
     while start < len(data):
@@ -107,7 +109,7 @@ def acks_in(data: bytes) -> list[bytes]:
     return frames if len(frames) > 1 else []
 
 
-def ack_of(data: bytes) -> messages.AckState:
+def decode_ack_frame(data: bytes) -> messages.AckState:
     """Decode the ack in a complete `Ack` or `SplitAck` frame. Raises `msgspec.DecodeError`, `ValueError` or
     `RecursionError` if the frame is malformed.
     """
@@ -116,7 +118,7 @@ def ack_of(data: bytes) -> messages.AckState:
     return split_acks.join(_SPLIT.decode(data[HEADER_BYTES:]))
 
 
-def shared_of(start: bytes) -> messages.AckState | None:
+def decode_shared_ack_part(start: bytes) -> messages.AckState | None:
     """Decode the content that a group of compact acks (`SplitAck`) have in common. `start` is the encoded frame
     without its last `messages.OWN_BYTES` bytes, which are the per-server part.
 
@@ -158,7 +160,7 @@ def _decode_partially(payload: bytes, error: errors.ProtocolError) -> messages.A
         raise error
     seq = msgspec.msgpack.decode(parts[1], type=int)
     full = msgspec.msgpack.decode(parts[2], type=bool)
-    rows, groups = [_row(raw) for raw in _PARTS.decode(parts[3])[: limits.SERVERS]], []
+    rows, groups = [_decode_row_leniently(raw) for raw in _PARTS.decode(parts[3])[: limits.SERVERS]], []
     for raw in _PARTS.decode(parts[4])[: limits.SERVERS] if len(parts) > _ROLLUP_PARTS else ():
         try:
             groups.append(_GROUP.decode(raw))
@@ -179,7 +181,7 @@ def _placeholder_rows(group: msgspec.Raw, most: int) -> list[messages.Row]:
     return [messages.Row(server, True, None, UNREADABLE) for server in servers[:most]]
 
 
-def _row(raw: msgspec.Raw) -> messages.Row | None:
+def _decode_row_leniently(raw: msgspec.Raw) -> messages.Row | None:
     """Decode one server's row of a site relay's report. If the ack is unreadable, return a row with only the server
     id and the connection state. If those two fields are unreadable too, return None.
     """

@@ -138,7 +138,7 @@ class BodyCache:
         if self._chosen:
             self._chosen = {pair: used for pair, used in self._chosen.items() if digests.issuperset(pair)}
 
-    def _encoding(self, digest: names.Digest, base: str) -> bytes:
+    def _cached_encoding(self, digest: names.Digest, base: str) -> bytes:
         pair = (digest, base)
         if pair in self._encodings:
             self._encodings.move_to_end(pair)
@@ -163,7 +163,7 @@ class BodyCache:
         if digest not in self._bodies:
             return None
         chosen_base, body = self._choose_base(digest, base), self._bodies[digest]
-        encoding = self._encoding(digest, chosen_base)
+        encoding = self._cached_encoding(digest, chosen_base)
         if local and not chosen_base and len(encoding) * _LOCAL_WORTH_IT > len(body):
             encoding = body
         if not 0 <= offset < len(encoding):
@@ -180,11 +180,11 @@ class BodyCache:
         pair = (digest, names.Digest(base))
         used = self._chosen.get(pair)
         if used is None:
-            used = self._chosen[pair] = base if self._is_worth_it(digest, base) else ""
+            used = self._chosen[pair] = base if self._is_delta_worthwhile(digest, base) else ""
         return used
 
-    def _is_worth_it(self, digest: names.Digest, base: str) -> bool:
-        return len(self._encoding(digest, base)) * _WORTH_IT <= len(self._bodies[digest])
+    def _is_delta_worthwhile(self, digest: names.Digest, base: str) -> bool:
+        return len(self._cached_encoding(digest, base)) * _WORTH_IT <= len(self._bodies[digest])
 
     def assemble(self, assembly: "Assembly", chunk: messages.Chunk) -> bytes | None:
         """Add a received chunk to `assembly`, taking the delta's base document from this cache. Return the document

@@ -36,7 +36,7 @@ def hash_incrementally(
     To save time, pass a similar document as `base` and its hash states as `trail`. The common prefix of the two
     documents is then not hashed again.
     """
-    same = _same_steps(body, base, trail, step) if base is not None else 0
+    same = _count_common_prefix_blocks(body, base, trail, step) if base is not None else 0
     states = list(trail[:same])
     state: State = states[-1].copy() if states else hashlib.sha256()
     view, whole = memoryview(body), len(body) // step
@@ -47,7 +47,7 @@ def hash_incrementally(
     return names.Digest(state.hexdigest()), tuple(states)
 
 
-def _same_steps(body: bytes, base: bytes, trail: Trail, step: int) -> int:
+def _count_common_prefix_blocks(body: bytes, base: bytes, trail: Trail, step: int) -> int:
     """Return the number of complete blocks at the start of `body` that equal those of `base`."""
     for number in range(min(len(trail), len(body) // step)):
         start = number * step

@@ -469,7 +469,7 @@ def _newer_objects(
     if (
         server.target is not None
         and ahead
-        and set(next_target.revert_digests(server.target)) <= set(stored.bodies)
+        and set(next_target.digests_needed_for_revert(server.target)) <= set(stored.bodies)
     ):
         assert server.record is not None
         added += [server.record, server.target]

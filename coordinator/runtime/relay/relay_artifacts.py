@@ -55,7 +55,7 @@ class RelayArtifacts:
 
     def _route(self) -> download.ArtifactSources:
         coordinators = server_state.coordinators(self._local_state, self._context.view().body)
-        order = parent_search.for_streams(coordinators, (), self._parent())
+        order = parent_search.order_stream_parents(coordinators, (), self._parent())
         return download.ArtifactSources(
             artifact_services.own_admission(self._content(), self._local_state), *order, is_relay=True
         )

@@ -93,10 +93,10 @@ class RelayKeys:
         )
         self.follower.follow(follower.KeySources(own, lambda: self._content().trust.content, self._parents))
 
-    def _parents(self) -> parent_search.ParentOrder:
+    def _parents(self) -> parent_search.StreamSources:
         current = self._parent()
         cut_off = self._coordinators if current is None else ()
-        return parent_search.for_streams(self._coordinators, self._other_relays, current, cut_off)
+        return parent_search.order_stream_parents(self._coordinators, self._other_relays, current, cut_off)
 
     def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
         is_other_relay = any(relay.server == member.name for relay in self._other_relays)

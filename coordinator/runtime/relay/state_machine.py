@@ -43,7 +43,7 @@ Output = (
     | events.Store
     | events.Validate
     | events.Accepted
-    | events.Note
+    | events.LogEntry
     | requests.RequestReceived
     | requests.Answered
     | Drained
@@ -60,7 +60,7 @@ _OUTWARD = (
     events.Store,
     events.Validate,
     events.Accepted,
-    events.Note,
+    events.LogEntry,
 )
 
 
@@ -94,7 +94,7 @@ class Relay:
         self._expected = expected.ExpectedRevisions()
         self._drain = drain.Drain()
         self._polls = failover_polls.ResponseBatcher()
-        self._permits = restart_permits.Permits()
+        self._permits = restart_permits.RestartPermitIssuer()
         self._refusal = ""
         """Why this relay rejected the newest revision, or an empty string."""
 
@@ -106,13 +106,13 @@ class Relay:
         return self.verifier.content
 
     def _authorize(
-        self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof
+        self, peer: names.ServerId, hello: messages.Hello, proof: events.PeerAuthInfo
     ) -> authorization.Verdict:
         content = self.verifier.content
         own = content.admissions.get(self.subscriber.me.server_id)
         site = None if own is None else own.content.site
         # A relay's authorization does not depend on the document, and expanding it here would delay all children.
-        situation = authorization.Situation(content, self.verifier.keyring, None, site)
+        situation = authorization.AuthorizationContext(content, self.verifier.keyring, None, site)
         return authorization.authorize(authorization.IC, situation, peer, hello, proof)
 
     @property
@@ -145,7 +145,7 @@ class Relay:
             case events.Disconnected(link):
                 outputs += self._process(self.asks.on_disconnect(link), now)
                 outputs += self._process(self._link_owner(link).handle(event, now), now)
-            case events.Arrived():
+            case events.ChildConnected():
                 outputs += self._process(self.publisher.handle(event, now), now)
             case _:
                 outputs += self._process(self.subscriber.handle(event, now), now)
@@ -223,8 +223,10 @@ class Relay:
     def _on_child_frame(self, event: events.FrameReceived, now: float) -> tuple[_Inner, ...]:
         link, frame = event.link, event.frame
         if isinstance(frame, messages.Ask):
-            denied = not self.publisher.may_ask(link, frame.verb)
-            return (requests.refusal(link, frame),) if denied else self.asks.on_request(link, frame)
+            denied = not self.publisher.may_send_request(link, frame.verb)
+            return (
+                (requests.not_allowed_response(link, frame),) if denied else self.asks.on_request(link, frame)
+            )
         if isinstance(frame, messages.Answer):
             return self.asks.on_response(link, frame)
         return self.publisher.handle(event, now)
@@ -263,14 +265,17 @@ class Relay:
 
     def request_coordinator(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send the relay's own request to the coordinator. The result arrives as `Answered(number, ...)`."""
-        owner = requests.Owner(None, number)
+        owner = requests.Requester(None, number)
         return tuple(self._process(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
 
     def request_server(
         self, server: names.ServerId, number: int, verb: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
         """Send the relay's own request to one of its servers. The result arrives as `Answered(number, ...)`."""
-        child, owner = self.publisher.by_peer(server, messages.ChildKind.SHELL), requests.Owner(None, number)
+        child, owner = (
+            self.publisher.newest_child_on_server(server, messages.ChildKind.SHELL),
+            requests.Requester(None, number),
+        )
         down = None if child is None else child.link
         return tuple(self._process(self.asks.ask(owner, down, verb, server, data, now), now))
 
@@ -292,11 +297,11 @@ class Relay:
         """
         if self._refusal:
             return f"its site relay {self._refusal}"
-        distrust = self.verifier.last_rejection
+        distrust = self.verifier.last_rejection_reason
         return f"its site relay receives objects that fail verification: {distrust}" if distrust else ""
 
     def _link_owner(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
-        return self.publisher if self.publisher.owns(link) else self.subscriber
+        return self.publisher if self.publisher.is_child_link(link) else self.subscriber
 
     def _process(self, inner: Iterable[_Inner], now: float) -> list[Output]:
         """Pass outputs between the relay's subscriber (its connection to the coordinator) and its publisher (its
@@ -322,7 +327,7 @@ class Relay:
 
     def _dispatch_internal(self, output: _Inner, now: float) -> tuple[_Inner, ...]:
         match output:
-            case object_verifier.Changed():
+            case object_verifier.ContentStored():
                 self._refusal = ""
                 before, content = self.publisher.content, self.content
                 if content.target is not before.target:
@@ -332,7 +337,7 @@ class Relay:
                 )
             case subscriber.HeartbeatReceived(raw):
                 self.publisher.set_heartbeat(raw)
-            case subscriber.Up() | subscriber.ResendRequired():
+            case subscriber.ParentConnected() | subscriber.ResendRequired():
                 self.table.schedule_full_report(now)
             case publisher.ChildUp() | publisher.ChildDown() | publisher.ChildRefused():
                 self._on_child_event(output, now)
@@ -351,7 +356,7 @@ class Relay:
                     "code": refusal.code,
                     "detail": refusal.detail,
                 }
-                return (events.Note(events.Severity.WARNING, "rejected a revision", facts),)
+                return (events.LogEntry(events.Severity.WARNING, "rejected a revision", facts),)
             case _:
                 pass
         return ()
@@ -441,9 +446,9 @@ class Relay:
         - A request from the coordinator goes to the server that it names. If it names no server, the relay handles
           it.
         """
-        owner = requests.Owner(request.link, request.id)
-        if self.publisher.owns(request.link):
-            operation = operations.find_permitted(request.verb, operations.Sender.RELAY_CHILD)
+        owner = requests.Requester(request.link, request.id)
+        if self.publisher.is_child_link(request.link):
+            operation = operations.find_permitted(request.verb, operations.SenderKind.RELAY_CHILD)
             if operation is operations.PERMIT:
                 return self._process(
                     self.asks.answer(request.link, request.id, *self._handle_restart_request(request, now)),
@@ -464,7 +469,9 @@ class Relay:
             return [request]
         if request.verb == operations.ACTIVITY.name:
             self._polls.expect(request.link, request.id, now)
-        child = self.publisher.by_peer(names.ServerId(request.server), messages.ChildKind.SHELL)
+        child = self.publisher.newest_child_on_server(
+            names.ServerId(request.server), messages.ChildKind.SHELL
+        )
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
 
@@ -479,7 +486,7 @@ class Relay:
             *self.asks.answer(request.link, request.id, "" if frames else requests.UNREACHABLE, b""),
         )
 
-    def list_holdings(self, artifacts: tuple[str, ...]) -> holdings.Holdings:
+    def list_holdings(self, artifacts: tuple[str, ...]) -> holdings.RelayInventory:
         """Return what a restored coordinator may have lost. `artifacts` lists the digests in the relay's cache."""
         content, site = self.content, self._site(self.subscriber.me.server_id)
         stored = (
@@ -489,7 +496,7 @@ class Relay:
         )
         presented = (child.hello.admission for child in self.publisher.children.values())
         admissions = tuple(dict.fromkeys((*stored, *presented)))
-        return holdings.Holdings(content.trust.raw, admissions, artifacts, content.trust.retirements)
+        return holdings.RelayInventory(content.trust.raw, admissions, artifacts, content.trust.retirements)
 
     def _handle_restart_request(self, request: requests.RequestReceived, now: float) -> tuple[str, bytes]:
         """Handle a server's request for permission to restart its replicas. Return the response as (error code,

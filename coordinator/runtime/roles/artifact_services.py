@@ -37,7 +37,7 @@ _LOG = logs.Log("artifacts")
 
 def _document(context: role.Context) -> expansion.Expanded | None:
     view = context.view()
-    return authorization.Reader().read(view.digest, view.body or None)
+    return authorization.ExpandedDocumentCache().read(view.digest, view.body or None)
 
 
 class CoordinatorArtifacts:

@@ -124,7 +124,7 @@ def _initial_puts(
     pending = (target.content.restart_policy and target.content.restart_policy.pending) or ()
     own = (one.conditions for one in pending if one.revision == result.best.version.revision)
     # A rollback restarts servers in the same batches.
-    owed = max(own, key=lambda one: one.keep, default=objects.Conditions())
+    owed = max(own, key=lambda one: one.keep, default=objects.RestartConditions())
     rollout_record = records.Rollout(
         rollout,
         result.version,
@@ -184,7 +184,7 @@ def _reissue(
     target = objects.Target(
         generation=version.generation,
         seq=1,
-        active=objects.Pointer(version.revision, record.digest),
+        active=objects.RevisionPointer(version.revision, record.digest),
         prepared=None,
         rollout=rollout,
         term=0,
@@ -231,7 +231,7 @@ def _corrected_admissions(
         admission = changed.get(server, signed.content)
         if server in revoked and admission.state is not objects.AdmissionState.EXPELLED:
             changed[server] = servers.mark_expelled(admission)
-        elif server == identity.server_id and not admission.names_key(own_key):
+        elif server == identity.server_id and not admission.accepts_key(own_key):
             changed[server] = msgspec.structs.replace(admission, key_digest=own_key, former="")
     return servers.assign_serials(content, tuple(changed.values()))
 

@@ -293,7 +293,7 @@ async def denial_reason(reads: Reads, cluster: names.ClusterId, peer: peers.Peer
         return "the store is not moving to this server"
     ring = signing.Keyring.from_trusted_bundle(trust.value, cluster)
     signed = mirror.verify(admission_item.value, ring)
-    if not isinstance(signed, mirror.SignedAdmission) or not signed.content.names_key(peer.key):
+    if not isinstance(signed, mirror.SignedAdmission) or not signed.content.accepts_key(peer.key):
         return "this server's key does not match its membership record"
     return "this server is revoked" if peer.server_id in ring.revoked else ""
 

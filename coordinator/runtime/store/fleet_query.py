@@ -74,7 +74,7 @@ class _RecordingSubscriber:
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
         outputs = self.machine.handle(event, now)
-        linked = any(isinstance(output, subscriber.Up) for output in outputs)
+        linked = any(isinstance(output, subscriber.ParentConnected) for output in outputs)
         if linked and isinstance(event, events.FrameReceived) and isinstance(event.frame, messages.Welcome):
             self.shown = event.frame.admission
         return outputs

@@ -18,7 +18,7 @@ POLL_S = 0.2
 SETTLE_S = 3.0  # after the last site has connected; a relay reports its servers within a second
 PROGRESS_S = 15.0
 
-Missing = Callable[[roll_call.RollCall], tuple[names.SiteName, ...]]
+Missing = Callable[[roll_call.SiteInventoryCollector], tuple[names.SiteName, ...]]
 
 
 async def listen(  # noqa: PLR0913 the parts of the environment, each by name
@@ -30,11 +30,11 @@ async def listen(  # noqa: PLR0913 the parts of the environment, each by name
     limit_s: float,
     missing: Missing,
     say: Callable[[str], None],
-) -> roll_call.RollCall:
+) -> roll_call.SiteInventoryCollector:
     """Listen until `missing` returns no site, or for at most `limit_s` seconds. Raises `InUseError` if the port is
     in use, and `UnreachableError` if the address is not local.
     """
-    machine = roll_call.RollCall(home.identity.cluster, home.identity.server_id, home.content)
+    machine = roll_call.SiteInventoryCollector(home.identity.cluster, home.identity.server_id, home.content)
     listener = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), _reject_output)
     now = clock.monotonic()
     deadline, reported_at = now + limit_s, now
@@ -49,7 +49,7 @@ async def listen(  # noqa: PLR0913 the parts of the environment, each by name
             if listener.failed.done():
                 raise listener.failed.result()
             sites = missing(machine)
-            if sites or machine.is_busy:
+            if sites or machine.is_transferring:
                 incomplete_at = now
             if sites and now - reported_at >= PROGRESS_S:
                 reported_at = now

@@ -146,12 +146,14 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
         newer than all that it found. The protections of earlier recoveries stay.
         """
         targets = [one.content.target.content for one in self.sources if one.content.target and one.body]
-        inherited = objects.with_recovered((), *(serial for target in targets for serial in target.recovered))
+        inherited = objects.extend_recovered_serials(
+            (), *(serial for target in targets for serial in target.recovered)
+        )
         chosen = self.best.content.numbers.target
         known = [chosen] if objects.is_unrecovered(chosen, inherited) else []
         if self.address:
             known.append(max(target.serial for target in targets))
-        return objects.with_recovered(inherited, *known)
+        return objects.extend_recovered_serials(inherited, *known)
 
     @property
     def version(self) -> names.Version:
@@ -318,7 +320,7 @@ class _Search:
                 if content.target is not None and content.target.content.unconfirmed is None:
                     pointer = effective.running_revision(content.target.content, own.server_id, own.site)
                     views = (
-                        by_application.target_of(content.target.content, one.name)
+                        by_application.target_for_application(content.target.content, one.name)
                         for one in content.target.content.applications
                     )
                     others = frozenset(
@@ -332,7 +334,7 @@ class _Search:
     def _coordinator(self) -> topology.Parent:
         """Return this server's coordinator role according to the newest configuration that has one."""
         for source in sorted(self.sources, key=lambda source: source.sort_key, reverse=True):
-            expanded = authorization.Reader().read(source.content.digest, source.body)
+            expanded = authorization.ExpandedDocumentCache().read(source.content.digest, source.body)
             for parent in () if expanded is None else topology.master_site_coordinators(expanded):
                 if parent.server == self.server:
                     return parent
@@ -371,16 +373,16 @@ class _Search:
             f"{names_by_id.get(server, server)} ({why})" for server, why in responses.refusals.items()
         ]
 
-    def _missing_sites(self, responses: roll_call.RollCall) -> tuple[names.SiteName, ...]:
+    def _missing_sites(self, responses: roll_call.SiteInventoryCollector) -> tuple[names.SiteName, ...]:
         sources = [*self.sources, *_of_offers(responses)]
         best = _best(sources)
         assert best is not None
-        expanded = authorization.Reader().read(best.content.digest, best.body)
+        expanded = authorization.ExpandedDocumentCache().read(best.content.digest, best.body)
         assert expanded is not None
         return unreported_sites(expanded.document, sources, self.server)
 
 
-def _of_offers(responses: roll_call.RollCall) -> list[ConfigSource]:
+def _of_offers(responses: roll_call.SiteInventoryCollector) -> list[ConfigSource]:
     return [
         ConfigSource(
             f"server {one.server}", one.content, responses.offers.bodies.get(one.content.digest), one.server

@@ -122,7 +122,7 @@ class Releases:
         )
         progress = next(iter(pending.values())).detail
         return msgspec.structs.replace(
-            status, stage=prepared_body.Stage.COMING.value, troubles=problems, progress=progress
+            status, stage=prepared_body.DownloadStage.COMING.value, troubles=problems, progress=progress
         )
 
     # --- fetching -----------------------------------------------------------------------------------------------------

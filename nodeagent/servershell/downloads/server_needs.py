@@ -20,7 +20,7 @@ class Tracker:
     def __init__(self, nodes: pathlib.Path, shell: core.Shell) -> None:
         """Create the tracker. `nodes` is the directory that holds the directories of the worker processes."""
         self._nodes, self._shell = nodes, shell
-        self._items: dict[tuple[names.Digest, names.ServerName], needs.Items] = {}
+        self._items: dict[tuple[names.Digest, names.ServerName], needs.ArtifactsAndSecrets] = {}
 
     @property
     def roles(self) -> frozenset[str]:
@@ -53,11 +53,15 @@ class Tracker:
         fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
         return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks, documents)
 
-    def _read_document(self, digest: names.Digest, own: objects.Admission) -> needs.Items | None:
+    def _read_document(
+        self, digest: names.Digest, own: objects.Admission
+    ) -> needs.ArtifactsAndSecrets | None:
         site = self._shell.revisions.documents.site_excerpt(digest, own)
         return None if site is None else needs.items(site, own.name)
 
-    def _still_running(self, digest: names.Digest, own: objects.Admission) -> needs.Items | None:
+    def _still_running(
+        self, digest: names.Digest, own: objects.Admission
+    ) -> needs.ArtifactsAndSecrets | None:
         """Return the items of an earlier revision, without those of the applications that have left it."""
         revisions = self._shell.revisions
         if (site := revisions.documents.site_excerpt(digest, own)) is None:
@@ -68,11 +72,11 @@ class Tracker:
         items = needs.items(msgspec.structs.replace(site, by_server={own.name: roles}), own.name)
         return items if applications.DEFAULT in staying else msgspec.structs.replace(items, release=None)
 
-    def _read_fallbacks(self, roles: Container[str]) -> tuple[needs.Fallback, ...]:
+    def _read_fallbacks(self, roles: Container[str]) -> tuple[needs.LastGoodParams, ...]:
         """Read the last good parameters. The files are the only source, because they outlive the worker processes."""
         fallbacks = []
         for path in self._nodes.glob("*/last-good/*.json"):
             if path.stem in roles:
                 with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-                    fallbacks.append(msgspec.json.decode(path.read_bytes(), type=needs.Fallback))
+                    fallbacks.append(msgspec.json.decode(path.read_bytes(), type=needs.LastGoodParams))
         return tuple(fallbacks)

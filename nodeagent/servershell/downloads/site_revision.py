@@ -43,7 +43,7 @@ class SiteRevision:
     ) -> None:
         self._env, self._machine, self._cache, self._ask, self._feed = env, machine, cache, ask, feed
         self._wake = anyio.Event()
-        self._found: dict[names.Version, revision_package.Unpacked] = {}
+        self._found: dict[names.Version, revision_package.VerifiedPackage] = {}
         """The revisions that the current lookup has fetched. Several applications usually run the same one."""
 
     def notify(self) -> None:
@@ -82,7 +82,7 @@ class SiteRevision:
 
     async def _attempt(
         self, revision: running.RevisionTracker, own: objects.Admission
-    ) -> revision_package.Unpacked | None:
+    ) -> revision_package.VerifiedPackage | None:
         """Return the revision of the site, or None if the server starts the wanted one. Raises `UnreachableError` if
         the revision is unknown.
         """
@@ -119,7 +119,9 @@ class SiteRevision:
         # A finished server whose roles are the same in both documents proves nothing.
         return None if any(revision.affects(earlier, wanted, server) for server in finished) else found
 
-    async def _from_peers(self, application: str, addresses: Iterable[str]) -> revision_package.Unpacked:
+    async def _from_peers(
+        self, application: str, addresses: Iterable[str]
+    ) -> revision_package.VerifiedPackage:
         admission = self._machine.content.admissions[self._machine.me.server_id].raw
         for address in addresses:
             package = await peer_replicas.fetch_package(
@@ -133,7 +135,7 @@ class SiteRevision:
 
     async def _from_coordinator(
         self, application: str, newer_than: names.Version
-    ) -> revision_package.Unpacked | None:
+    ) -> revision_package.VerifiedPackage | None:
         """Return the revision that the coordinator last saw on this server, if that is newer than `newer_than`."""
         first, generation = await self._fetch_chunk(application, 0), self._machine.content.version.generation
         if first.is_pending:
@@ -149,30 +151,30 @@ class SiteRevision:
             )
         return self._unpack(package) or _fail("the coordinator's response is invalid")
 
-    async def _fetch_chunk(self, application: str, offset: int) -> revision_package.Piece:
+    async def _fetch_chunk(self, application: str, offset: int) -> revision_package.PackageResponse:
         own = self._env.own
         if not isinstance(own, credentials.Credentials):
-            return revision_package.Piece()
+            return revision_package.PackageResponse()
         signed = secret_transfer.sign_request(own.identity, revision_package.REQUEST, application, offset)
         request = msgspec.msgpack.encode(join_messages.RelayedRequest("", signed, self._machine.me.claim()))
         code, response = await self._ask(operations.SITE_REVISION.name, request)
         if code in {errors.NotAllowedError.code, errors.NotFoundError.code}:
-            return revision_package.Piece()  # the coordinator or the relay runs an older release
+            return revision_package.PackageResponse()  # the coordinator or the relay runs an older release
         try:
             return (
                 _fail(f"the coordinator has not responded ({code})")
                 if code
-                else msgspec.json.decode(response, type=revision_package.Piece)
+                else msgspec.json.decode(response, type=revision_package.PackageResponse)
             )
         except msgspec.DecodeError:
             _fail("the coordinator's response cannot be read")
 
-    def _unpack(self, package: bytes) -> revision_package.Unpacked | None:
+    def _unpack(self, package: bytes) -> revision_package.VerifiedPackage | None:
         return revision_package.unpack(package, self._machine.content, self._machine.verifier.keyring)
 
     async def _store_document(
-        self, found: revision_package.Unpacked | None
-    ) -> revision_package.Unpacked | None:
+        self, found: revision_package.VerifiedPackage | None
+    ) -> revision_package.VerifiedPackage | None:
         """Store the document, so that the server still has it after a reboot."""
         if found is not None and found.content.version not in self._found:
             self._found[found.content.version] = found

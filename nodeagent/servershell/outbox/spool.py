@@ -59,8 +59,8 @@ class Spool:
         self.logs: dict[str, log.Log] = {}
         self.listed: tuple[str, ...] = ()
         """The outboxes of the document that the server runs. Any other log belongs to an earlier document."""
-        self.reports: dict[str, sending.Reported] = {}
-        self.confirmed: dict[str, sending.Reported] = {}
+        self.reports: dict[str, sending.ReportedKeysState] = {}
+        self.confirmed: dict[str, sending.ReportedKeysState] = {}
         """The state of the reported keys that the store is known to hold."""
         self.changed = anyio.Event()
         """Is set and replaced after each write and each receipt."""
@@ -169,7 +169,7 @@ class Spool:
                     (self._root / REPORTS).read_bytes(), type=dict[str, tuple[messages.Values, bytes, int]]
                 )
                 self.reports = {
-                    template: sending.Reported(values, stamp, 0)
+                    template: sending.ReportedKeysState(values, stamp, 0)
                     for template, (values, stamp, checksum) in stored.items()
                     if _checksum(values) == checksum
                 }
@@ -289,7 +289,7 @@ class Spool:
         """
 
         def write() -> tuple[int, bool]:
-            old = self.reports.get(template, sending.Reported({}, b"", 0))
+            old = self.reports.get(template, sending.ReportedKeysState({}, b"", 0))
             values = {key: data for key, data in {**old.values, name: value}.items() if data is not None}
             size_bytes = sum(len(key) + len(data) for key, data in values.items())
             if len(values) > limits.REPORT_KEYS or size_bytes > limits.REPORT_BYTES:
@@ -297,7 +297,7 @@ class Spool:
                     f"this server would report too much under {upward_keys.format_key(template)}: {len(values)} keys with {size_bytes} bytes (limit {limits.REPORT_KEYS} keys and {limits.REPORT_BYTES} bytes)",
                     hint="delete keys with `tiercast kv del --local`",
                 )
-            new = sending.Reported(values, self._random.token(8).encode(), old.version + 1)
+            new = sending.ReportedKeysState(values, self._random.token(8).encode(), old.version + 1)
             if values != old.values or not old.stamp:
                 reports = self.reports | {template: new}
                 stored = {key: (one.values, one.stamp, _checksum(one.values)) for key, one in reports.items()}

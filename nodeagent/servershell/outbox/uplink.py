@@ -39,7 +39,7 @@ class Route(msgspec.Struct, frozen=True):
     """The newest generation and leadership term that the server knows of."""
     identity: Callable[[], authority.Identity]
     trust: Callable[[], signing.TrustBody]
-    parents: Callable[[], parent_search.ParentOrder]
+    parents: Callable[[], parent_search.StreamSources]
     me: subscriber.Me
 
     def is_covered_by(self, earlier: "Route | None") -> bool:
@@ -181,7 +181,7 @@ class Uplink:
                 continue
             with anyio.move_on_after(LINGER_S) as quiet:
                 await changed.wait()
-            if quiet.cancelled_caught and not session.is_waiting and not self._has_work:
+            if quiet.cancelled_caught and not session.is_awaiting_receipt and not self._has_work:
                 return
 
     async def _gather(self) -> None:
@@ -198,7 +198,7 @@ class Uplink:
         self._turn += 1
         for template in _rotate(list(positions), self._turn):
             after = positions[template]
-            if entries := session.slice(template, after, *stored.logs[template].read(after), now):
+            if entries := session.next_entry_slice(template, after, *stored.logs[template].read(after), now):
                 positions[template] = entries.last
                 break
         for template in _rotate(list(stored.reports), self._turn):
@@ -213,7 +213,7 @@ class Uplink:
                 reported is not None and msgspec.structs.replace(reported, age_s=remaining.age_s) == remaining
             )
             is_urgent = reported is None or bool(reported.entries) != bool(remaining.entries)
-            if is_known or session.is_waiting or not (is_urgent or since_report_s >= BACKLOG_S):
+            if is_known or session.is_awaiting_receipt or not (is_urgent or since_report_s >= BACKLOG_S):
                 return None
         return session.send(remaining, entries, report, now)
 

@@ -64,7 +64,9 @@ class Command(exec_stream.Stream):
     this session alone.
     """
 
-    def __init__(self, order: exec_orders.Start, launcher: effects.Launcher, directory: pathlib.Path) -> None:
+    def __init__(
+        self, order: exec_orders.RunCommand, launcher: effects.Launcher, directory: pathlib.Path
+    ) -> None:
         super().__init__()
         self._order, self._launcher, self._directory = order, launcher, directory
         self._role = order.role or order.ticket
@@ -214,7 +216,7 @@ class Command(exec_stream.Stream):
         self._append(exec_messages.frame(number, kept) if kept and self._order.separates_errors else kept)
         return bool(data)
 
-    def send_keystrokes(self, order: exec_orders.Input) -> int:
+    def send_keystrokes(self, order: exec_orders.TerminalInput) -> int:
         """Pass new keystrokes to the terminal, as far as it accepts them. Return how many have been passed in total."""
         if self._outputs and self._order.terminal is not None and order.offset <= self._typed:
             with contextlib.suppress(OSError):  # the terminal is full, or the command has just exited

@@ -152,7 +152,7 @@ class ExecRequests:
             del self._tickets[next(iter(self._tickets))]
         return ticket
 
-    async def start(self, order: exec_orders.Start) -> None:
+    async def start(self, order: exec_orders.RunCommand) -> None:
         """Start a command."""
         need = exec_policy.SessionNeeds(role=order.role)
         terms = self._admit(order.ticket, need)
@@ -176,7 +176,7 @@ class ExecRequests:
             raise errors.NotFoundError(f"{terms.server} does not run the role {role_name}")
         return exec_role.command_template(running, self._layout, self._launcher)
 
-    async def open(self, order: exec_orders.Open) -> None:
+    async def open(self, order: exec_orders.OpenFile) -> None:
         """Open a file."""
         need = exec_policy.SessionNeeds()
         terms = self._admit(order.ticket, need)
@@ -205,7 +205,7 @@ class ExecRequests:
             raise errors.NotFoundError(f"{terms.server} does not run the role {role_name}")
         return self._layout.state / terms.roles[role_name]
 
-    async def connect(self, order: exec_orders.Connect) -> None:
+    async def connect(self, order: exec_orders.ConnectToLocalPort) -> None:
         """Connect to a port of this server."""
         need = exec_policy.SessionNeeds(port=order.port)
         terms = self._admit(order.ticket, need)
@@ -221,7 +221,7 @@ class ExecRequests:
             return exec_messages.InputStatus(0, 0, is_closed=True)
         return await session.write(order)
 
-    async def read(self, order: exec_orders.Read) -> exec_messages.OutputChunk:
+    async def read(self, order: exec_orders.ReadOutput) -> exec_messages.OutputChunk:
         """Return a part of a session's data."""
         session = self._session(order.ticket)
         if order.stop or order.close:
@@ -230,7 +230,7 @@ class ExecRequests:
             del self._sessions[order.ticket], self._last_contact[order.ticket]
         return await session.read(order.offset, order.max_bytes, order.wait_s)
 
-    async def input(self, order: exec_orders.Input) -> int:
+    async def input(self, order: exec_orders.TerminalInput) -> int:
         """Pass keystrokes to a command's terminal."""
         session = self._session(order.ticket)
         return session.send_keystrokes(order) if isinstance(session, exec_command.Command) else 0

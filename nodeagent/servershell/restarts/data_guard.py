@@ -32,7 +32,7 @@ class Guard:
     ) -> None:
         self.records: Callable[[], Iterable[records.Record]] = tuple
         """Returns the records of the failover sets in which this server takes part."""
-        self.departures: dict[str, departures.Departure] = {}
+        self.departures: dict[str, departures.RevisionPrerequisite] = {}
         """What the waiting revision needs from each set. The server's failover reports pass this on."""
         self.revision = 0
         self.reason = ""
@@ -92,7 +92,9 @@ class Guard:
         return self._documents.site_excerpt(content.digest, own) if is_placed else None
 
 
-def _describe(record: records.Record, departure: departures.Departure, current: naming.Names) -> str:
+def _describe(
+    record: records.Record, departure: departures.RevisionPrerequisite, current: naming.Names
+) -> str:
     record = current.record(record)
     title, successors = standby.display_name(record.name), [current.instance(one) for one in departure.heirs]
     if departure.is_last:

@@ -179,7 +179,7 @@ class Deferral:
         situation = restart_gate.Situation(
             wall=self._wall, zone=waiting.zone, is_clock_doubtful=self._is_doubtful
         )
-        return isinstance(restart_gate.may_restart(_restart(waiting), situation), restart_gate.Go)
+        return isinstance(restart_gate.may_restart(_restart(waiting), situation), restart_gate.RestartAllowed)
 
     def _turn_at(self, turn_s: float) -> float:
         """Return when this server's turn begins if each turn takes `turn_s`, or minus infinity before the first turn."""
@@ -393,7 +393,9 @@ class Deferral:
             return ""
         if (waiting.relays and now < self._silent_since + TURN_S) or (waiting.peers and reported is None):
             return None
-        others = [restart_permits.as_reported(replica, reported or {}) for replica in waiting.replicas]
+        others = [
+            restart_permits.with_reported_state(replica, reported or {}) for replica in waiting.replicas
+        ]
         return waiting.permit.verdict(names.ServerName(waiting.server), others, self._unprotected_roles)
 
     # --- the report ----------------------------------------------------------------------------------------------------
@@ -414,7 +416,7 @@ class Deferral:
 def _restart(waiting: planning.Schedule) -> restart_gate.Restart:
     """Return the restart without `keep`, which the permit enforces."""
     return restart_gate.Restart(
-        names.ServerName(waiting.server), names.SiteName(""), objects.Conditions(waiting.period)
+        names.ServerName(waiting.server), names.SiteName(""), objects.RestartConditions(waiting.period)
     )
 
 

@@ -32,7 +32,9 @@ def may_wait(target: objects.Target, active_body: bytes, own: objects.Admission)
     site = (own.name, *peers(site_reader.read(active_body, own.name, own.site), own))
     owed = (restarts.conditions(restart_policy, servers, name, 0, wanted.revision) for name in site)
     return any(
-        one.period or restarts.frozen_until(restart_policy, one, own.site) or restart_policy.hold.is_halt
+        one.period
+        or restarts.frozen_until(restart_policy, one, own.site)
+        or restart_policy.hold.is_held_by_halted_rollout
         for one in filter(None, owed)
     )
 

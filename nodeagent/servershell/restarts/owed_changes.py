@@ -20,7 +20,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
     """See `Kept.roles_from`."""
     timer: revert_timer.RevertTimer
 
-    def conditions(self, server: names.ServerName) -> objects.Conditions | None:
+    def conditions(self, server: names.ServerName) -> objects.RestartConditions | None:
         """Return the conditions under which a server may make the switch, or None if there are none."""
         restart_policy, unconfirmed, runs, wanted = (
             self.target.restart_policy,
@@ -43,7 +43,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
             else restarts.conditions(restart_policy, servers, server, since, wanted.revision)
         )
 
-    def conditions_of_partners(self, shared: rotation.Rotation | None) -> objects.Conditions | None:
+    def conditions_of_partners(self, shared: rotation.Rotation | None) -> objects.RestartConditions | None:
         """Return the conditions of a rotation, for a server that has joined its site since the rotation was applied."""
         of_partners = map(self.conditions, () if shared is None else shared.partners)
         return next((one for one in of_partners if one is not None and one.rotates), None)
@@ -66,7 +66,7 @@ class KeepOfSwitch:
         if desired is not None:
             self.replicas = self._staged.get(desired.revision, 0)
 
-    def note_conditions(self, owed: objects.Conditions) -> None:
+    def note_conditions(self, owed: objects.RestartConditions) -> None:
         """Take `keep` from the conditions of the switch. The revert of an unconfirmed change must not wait."""
         self.replicas = 0 if owed.overdue else max(self.replicas, owed.keep)
 

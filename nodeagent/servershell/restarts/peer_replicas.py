@@ -126,7 +126,7 @@ class Listener:
         states = {"": _of_ack(ack)}
         for name, progress in () if agent is None else agent.progress().items():
             assert agent is not None
-            state = _of_ack(by_application.ack_of(ack, (name,)) if ack and name else ack)
+            state = _of_ack(by_application.ack_for_applications(ack, (name,)) if ack and name else ack)
             states[name] = msgspec.structs.replace(state, target=agent.target, progress=progress)
         return Report(*msgspec.structs.astuple(states.pop("")), applications=states)  # type: ignore[misc]  # the fields of `State`
 

@@ -61,7 +61,7 @@ class Switch(msgspec.Struct, frozen=True):
     """A server's move from the document that it runs to the document of another revision."""
 
     own: objects.Admission
-    pointer: objects.Pointer
+    pointer: objects.RevisionPointer
     current: expansion.Expanded
     wanted: expansion.Expanded
     read_whole: Callable[[], expansion.Expanded] | None = None
@@ -98,7 +98,7 @@ def changes_roles(current: expansion.Expanded, wanted: expansion.Expanded, serve
 
 def schedule(
     window: objects.RestartPolicy,
-    owed: objects.Conditions,
+    owed: objects.RestartConditions,
     switch: Switch,
     *,
     is_cut_off: bool = False,
@@ -148,7 +148,7 @@ def schedule(
 def _in_turn(
     planned: Schedule,
     restart_policy: objects.RestartPolicy,
-    owed: objects.Conditions,
+    owed: objects.RestartConditions,
     switch: Switch,
     *,
     is_cut_off: bool,
@@ -190,7 +190,7 @@ def _in_turn(
     permit = msgspec.structs.replace(
         permit,
         after=earlier[-AWAITED_SERVERS:] if owed.period or is_rearranged else (),
-        awaits_offline=restarts.awaits_offline(owed) and not is_uncertain,
+        awaits_offline=restarts.awaits_offline_replicas(owed) and not is_uncertain,
         rearranged=rearranged[:AWAITED_SERVERS],
         application=switch.application,
     )
@@ -234,7 +234,7 @@ def _peers(
 
 
 def _is_held_for_replicas(
-    hold: objects.HeldServers, owed: objects.Conditions, own: objects.Admission, *, is_cut_off: bool
+    hold: objects.HeldServers, owed: objects.RestartConditions, own: objects.Admission, *, is_cut_off: bool
 ) -> bool:
     """Return whether the hold stands in for the queue, which agents of release 0.3.0 cannot read."""
     is_listed = hold.for_replicas and (hold.everyone or own.server_id in hold.servers)
@@ -247,7 +247,7 @@ def _has_seconds(expanded: expansion.Expanded, role: names.RoleName) -> bool:
 
 
 def _permit_request(
-    owed: objects.Conditions, switch: Switch, changing: tuple[tuple[names.RoleName, str], ...]
+    owed: objects.RestartConditions, switch: Switch, changing: tuple[tuple[names.RoleName, str], ...]
 ) -> restart_permits.Request | None:
     """Return the request for a restart permit that this server must send to its site relay. Return None if no
     permit is needed, for example because the restarting roles have no other replica at the site.

@@ -128,7 +128,7 @@ class RevisionTracker:
         if not target.applications:
             return target
         if self._viewed is None or self._viewed[0] is not target:
-            self._viewed = target, by_application.target_of(target, self.application)
+            self._viewed = target, by_application.target_for_application(target, self.application)
         return self._viewed[1]
 
     @property
@@ -189,7 +189,7 @@ class RevisionTracker:
         """
         self.is_lost = self._kept is None
 
-    def adopt(self, site: revision_package.Unpacked | None, *, is_guess: bool = False) -> None:
+    def adopt(self, site: revision_package.VerifiedPackage | None, *, is_guess: bool = False) -> None:
         """End the lookup with the revision that the site runs, or with None to start the wanted revision. `is_guess`
         means that nobody has responded.
         """
@@ -211,13 +211,13 @@ class RevisionTracker:
         - before the server switches to the revision that `choose` has selected.
         """
         accepted, everyone = self._verifier.content.target, (self, *others)
-        newest = self._verifier.storing_target or (None if accepted is None else accepted.content)
+        newest = self._verifier.target_being_stored or (None if accepted is None else accepted.content)
         if newest is None:
             return None
         is_kept = self._kept is not None and self._kept.under >= newest.serial
         if not (_may_wait(newest) or is_kept or any(one.has_data for one in everyone)):
             return None
-        groups: dict[tuple[tuple[bytes, ...], objects.Pointer | None, int, bool], list[str]] = {}
+        groups: dict[tuple[tuple[bytes, ...], objects.RevisionPointer | None, int, bool], list[str]] = {}
         for one in everyone:
             content = one.content
             if content.target is None or content.record is None or one.is_lost:
@@ -450,7 +450,7 @@ class RevisionTracker:
         if own is None or target is None or self.refused or self.revert_timer.expired:
             return False
         prepared = target.content.prepared
-        is_early = effective.is_early(self.view(target.content), self._server, own.site)
+        is_early = effective.is_reached_by_staged_rollout(self.view(target.content), self._server, own.site)
         return is_early and prepared is not None and prepared.digest not in self._verifier.bodies
 
     def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> planning.Schedule | None:
@@ -489,10 +489,10 @@ class RevisionTracker:
         if owed is None:
             return None
         self.keep.note_conditions(owed)
-        period = restarts.period(owed, own.site, new.document, active.document)
+        period = restarts.maintenance_window_text(owed, own.site, new.document, active.document)
         if self.opened == (target.generation, wanted.version.revision):
             owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""
-        pointer = objects.Pointer(wanted.version.revision, wanted.digest)
+        pointer = objects.RevisionPointer(wanted.version.revision, wanted.digest)
         switch = planning.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body))
         if self.documents.is_divided:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
@@ -511,10 +511,10 @@ class RevisionTracker:
         return self.documents.restrict_to(self._whole[1], self.application)
 
     def _refusal(
-        self, target: objects.Target, pointer: objects.Pointer
+        self, target: objects.Target, pointer: objects.RevisionPointer
     ) -> tuple[names.Version, names.Digest, object_verifier.Refusal] | None:
         prepared = self._verifier.holding
-        if prepared.stage is not prepared_body.Stage.REFUSED or prepared.refusal is None:
+        if prepared.stage is not prepared_body.DownloadStage.REFUSED or prepared.refusal is None:
             return None
         return effective.version(target, pointer), pointer.digest, prepared.refusal
 
@@ -538,5 +538,8 @@ class RevisionTracker:
 
 def _may_wait(target: objects.Target) -> bool:
     """Return whether a server may keep its revision for a time after it has accepted this target."""
-    is_staged = any(one.early or one.restart_policy or one.joint_hold.is_halt for one in target.applications)
+    is_staged = any(
+        one.early or one.restart_policy or one.joint_hold.is_held_by_halted_rollout
+        for one in target.applications
+    )
     return is_staged or target.restart_policy is not None or target.unconfirmed is not None

@@ -51,7 +51,7 @@ class RevisionTrackers:
         return any(one.is_undecided for one in self.by_name.values())
 
     @property
-    def departures(self) -> dict[str, departures.Departure]:
+    def departures(self) -> dict[str, departures.RevisionPrerequisite]:
         """What the waiting revisions need from each failover set."""
         guards = (one.data_guard for one in self.by_name.values())
         return {name: departure for guard in guards for name, departure in guard.departures.items()}

@@ -137,8 +137,8 @@ class Scheduler:
         link = self._parent.link if is_relay else None
         return list(self._asks.ask(owner, link, operations.PERMIT.name, "", data, now))
 
-    def _owner(self, number: int) -> requests.Owner:
-        return requests.Owner(None, -(self.slot * _IDS + number))
+    def _owner(self, number: int) -> requests.Requester:
+        return requests.Requester(None, -(self.slot * _IDS + number))
 
 
 class Schedulers:
@@ -178,7 +178,7 @@ class Schedulers:
             one.check_time(
                 clock.wall,
                 now,
-                by_application.ack_of(ack, (revision.application,)).roles,
+                by_application.ack_for_applications(ack, (revision.application,)).roles,
                 is_doubtful=clock.is_doubtful,
                 reported=reported,
             )

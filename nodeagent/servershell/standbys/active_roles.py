@@ -119,7 +119,7 @@ def apply_legacy_decisions(
 
 
 def record_active(
-    layout: settings.ServerDirectoryLayout, active: Iterable[activity.Active], *, complete: bool
+    layout: settings.ServerDirectoryLayout, active: Iterable[activity.ActiveInstanceNotice], *, complete: bool
 ) -> bool:
     """Record the active instances in `active.json`, so that this server's roles can refer to them. If `complete` is
     set, all other sets have been dissolved. Return False if the file cannot be written.

@@ -79,9 +79,9 @@ class Failover:
         self._followed_for: expansion.Expanded | None = None
         self._names = naming.Names()
         self._named_for: expansion.Expanded | None = None
-        self._known: dict[str, activity.Active] = {}
+        self._known: dict[str, activity.ActiveInstanceNotice] = {}
         self._connected: set[records.Contact] = set()
-        self._seniority = seniority.Seniority()
+        self._seniority = seniority.IdentityArbiter()
         self._senders: dict[names.ServerId, tuple[messages.Claim | None, float]] = {}
         """The machine that has last sent reports as each server, and when."""
         self._wake, self._advanced = anyio.Event(), anyio.Event()
@@ -111,7 +111,9 @@ class Failover:
                     for participant in self.votes.participants.values()
                     if participant.record.settings.members
                 ]
-                is_urgent = self.votes.is_leaving or any(participant.is_changing for participant in live)
+                is_urgent = self.votes.is_leaving or any(
+                    participant.is_decision_in_progress for participant in live
+                )
                 pause_s = CHANGING_S if is_urgent else ticks.delay_s(EVERY_S)
                 await (ticks.wait(self._wake, pause_s) if live or self._followed else self._wake.wait())
 
@@ -235,7 +237,7 @@ class Failover:
         now = active_state.now_s()
         held, last_contact = self._senders.get(server, (None, now))
         is_connected = now - last_contact < streams.VOTES.silent_s
-        if is_connected and not self._seniority.replaces(server, held, claim):
+        if is_connected and not self._seniority.new_machine_wins(server, held, claim):
             raise errors.IdentityError(seniority.REJECTED)
         self._senders[server] = claim, now
 
@@ -381,12 +383,14 @@ class Failover:
 
     async def _note_holders(self, known: Iterable[records.Record], sets: Container[str]) -> None:
         for record in known:
-            active = record.announcement() if record.name in sets and record.started else None
+            active = record.announced_holder() if record.name in sets and record.started else None
             has_changed = active is not None and active != self._known.get(record.name)
             if active is not None and has_changed and await self._record_active((active,), complete=False):
                 self._known[record.name] = active
 
-    async def _record_active(self, active: tuple[activity.Active, ...], *, complete: bool) -> bool:
+    async def _record_active(
+        self, active: tuple[activity.ActiveInstanceNotice, ...], *, complete: bool
+    ) -> bool:
         async with self._following:
             return await anyio.to_thread.run_sync(
                 lambda: active_roles.record_active(self._layout, active, complete=complete)

@@ -88,7 +88,7 @@ class Votes:
         """
         self.revision: Revision | None = None
         """The running revision, or None while the server has no document."""
-        self.departures: Mapping[str, departures.Departure] = {}
+        self.departures: Mapping[str, departures.RevisionPrerequisite] = {}
         """What the server needs from each set before it starts the next revision."""
         self.is_leaving = False
         """Whether the server is stopping."""
@@ -106,7 +106,7 @@ class Votes:
         self._outdated = set(self.participants if was_downgraded else self._stored.outdated)
         self._roles: set[names.RoleName] = set()
         self._unwritable: set[str] = set()
-        self._markings: dict[tuple[str, names.RoleName], copies.Marking] = {}
+        self._markings: dict[tuple[str, names.RoleName], copies.MarkerScheduler] = {}
         self._lock = anyio.Lock(fast_acquire=True)
         self._disk: disk_thread.Worker | None = None
         """Writes the grants every second, which costs much less in a thread of its own than in the shared pool."""
@@ -230,11 +230,11 @@ class Votes:
                 replace(decisions, roles=obeyed),
             )
 
-    def _filter_decision(self, decision: activity.Decision) -> activity.Decision:
+    def _filter_decision(self, decision: activity.ModeDecision) -> activity.ModeDecision:
         for name, participant in self.participants.items():
             record = participant.record
             own = next((one for one in participant.local_instances() if one.role == decision.role), None)
-            if own is not None and record.is_site_run and name not in self._outdated:
+            if own is not None and record.is_voted_by_site_servers and name not in self._outdated:
                 if decision.mode == activity.ACTIVE and own == record.holder:
                     self.intents[name] = succession.Intent(
                         replace(record.settings, voters=(records.COORDINATOR,))
@@ -321,7 +321,7 @@ class Votes:
         """Read the state of a local instance, and mark its data if that is due. This method blocks."""
         revision = self.revision
         placed = None if revision is None else standby.role_of(revision.expanded, instance)
-        marking = self._markings.setdefault((record.name, instance.role), copies.Marking())
+        marking = self._markings.setdefault((record.name, instance.role), copies.MarkerScheduler())
 
         def described(instance_report: activity.InstanceReport) -> activity.InstanceReport:
             if revision is not None:
@@ -334,7 +334,7 @@ class Votes:
 
         storage = active_roles.storage(
             placed,
-            expects_files=comparison.expects_files(record, instance, known),
+            expects_files=comparison.other_instance_has_files(record, instance, known),
             is_mode_0_5=self.is_mode_0_5,
         )
         return described(active_roles.instance_state(self._layout, workers, instance.role, storage, due))

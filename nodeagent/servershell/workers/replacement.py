@@ -112,7 +112,7 @@ def _has_check(planned: topology.Node) -> bool:
 
 
 def _is_stocked(planned: topology.Node, stock: Container[str]) -> bool:
-    items = needs.Items(
+    items = needs.ArtifactsAndSecrets(
         {role.name: artifact_references.from_params(role.type, role.params) for role in planned.roles},
         frozenset(secret for role in planned.roles for secret in secret_references.of_params(role.params)),
     )

@@ -107,7 +107,7 @@ class WorkerLinks:
         return self._workers.nodes.get(names.NodeName(child.hello.name))
 
     def _authorize(
-        self, peer: names.ServerId, hello: messages.Hello, _proof: events.Proof
+        self, peer: names.ServerId, hello: messages.Hello, _proof: events.PeerAuthInfo
     ) -> authorization.Verdict:
         if not peer.startswith(UNIX_PEER):
             return publisher.Refuse("worker processes must connect over the local socket")

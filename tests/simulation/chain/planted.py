@@ -181,7 +181,7 @@ def returning_branch_ignores_keep():
     "branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback"
 )
 def undo_restarts_all_replicas():
-    replace(policy_inputs, "undone_keep", returning(objects.Keep()))
+    replace(policy_inputs, "undone_keep", returning(objects.MinReadyReplicas()))
     replace(restarts, "overdue_conditions", returning(None))
 
 
@@ -213,14 +213,14 @@ def coordinator_ignores_keep():
     "cut_line site=b1; wait seconds=8; wait_until site=b1 hour=23 seconds=100; expect_an_untouched_replica site=b1"
 )
 def relay_permits_every_restart():
-    replace(restart_permits.Permits, "decide", returning(""))
+    replace(restart_permits.RestartPermitIssuer, "decide", returning(""))
 
 
 @bug(stored("offline_site_with_two_relays"))
 def relay_overlooks_the_replicas_of_another_relay():
-    decide_permit = restart_permits.Permits.decide
+    decide_permit = restart_permits.RestartPermitIssuer.decide
     replace(
-        restart_permits.Permits,
+        restart_permits.RestartPermitIssuer,
         "decide",
         lambda self, server, request, *rest: decide_permit(
             self, server, msgspec.structs.replace(request, reported={}), *rest
@@ -327,7 +327,7 @@ def power_cut_starts_an_older_release():
 
 @bug("branch name=b1 servers=3 relays=2; cut_relay_line site=b1 relay=a; expect_site_online site=b1")
 def servers_stay_with_a_relay_without_a_line():
-    replace(freshness.Freshness, "lead_of", returning(0))
+    replace(freshness.StalenessTracker, "lead_of", returning(0))
 
 
 # --- restores -------------------------------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ def offer(revision: int, body: bytes, bodies: encoding.BodyCache, base: str = ""
     digest = encoding.digest_of(body)
     bodies.add(digest, body)
     target = objects.Target(
-        1, revision, objects.Pointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
+        1, revision, objects.RevisionPointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
     )
     signed = SIGNER.sign(objects.Kind.TARGET, objects.encode(target))
     return wire.encode(messages.Offer((signed,), bodies.inline(digest, base)))
@@ -66,7 +66,7 @@ def test_agents_that_share_the_memory_of_bodies_ack_deltas_too() -> None:
 
 
 def test_an_ack_is_the_frame_that_the_protocol_defines() -> None:
-    pointer = objects.Pointer(70_000, names.Digest("d" * 64))
+    pointer = objects.RevisionPointer(70_000, names.Digest("d" * 64))
     target = objects.Target(3, 9, pointer, None, names.RolloutId("r"), 1)
     state: Any = lean_agents._state(target, 200)
     assert lean_agents._ack_frame(target, 200) == wire.encode(split_acks.split(state))

@@ -35,7 +35,7 @@ def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names
         if (new := current.get(old.name)) is not None
         and new.server_id in targets
         and new.server_id not in record.servers
-        and effective.is_early(content.target.content, old.server_id, new.site)
+        and effective.is_reached_by_staged_rollout(content.target.content, old.server_id, new.site)
     }
 
 

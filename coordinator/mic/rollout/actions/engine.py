@@ -80,15 +80,15 @@ def release(txn: transaction.Transaction, record: Record, early: objects.EarlySe
     noted, policy = _record_offline_servers(txn, record), record.policy
     offline = noted.released_offline[len(record.released_offline) :]
     if offline and policy.keep and not policy.window:  # the coordinator cannot release these one by one
-        in_turn = objects.Conditions(
+        in_turn = objects.RestartConditions(
             "", policy.keep, policy.keep_per, restarts.IMMEDIATE, forced=policy.forced
         )
-        _add_pending(txn, objects.Pending(record.version.revision, in_turn), offline)
+        _add_pending(txn, objects.PendingChange(record.version.revision, in_turn), offline)
     return noted
 
 
 def _add_pending(
-    txn: transaction.Transaction, change: objects.Pending, servers: Iterable[names.ServerId]
+    txn: transaction.Transaction, change: objects.PendingChange, servers: Iterable[names.ServerId]
 ) -> None:
     changes, targets = pending.changes_of(txn.ctx, txn.state), txn.ctx.convergence.targets
     owing = frozenset(targets[server].name for server in servers if server in targets)
@@ -105,20 +105,21 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     canaries = [
         server
         for server in record.servers
-        if server in targets and effective.is_early(txn.target, server, targets[server].site)
+        if server in targets
+        and effective.is_reached_by_staged_rollout(txn.target, server, targets[server].site)
     ]
     txn.withdraw()
     remaining = (owed for owed in pending.changes_of(txn.ctx, txn.state) if owed.change.revision != revision)
     txn.set_restart_policy(conditions.with_changes(txn.state, remaining))
     if canaries and policy.keep and not record.restarts_together:
         is_overdue = _is_confirmation_overdue(txn, record)
-        undo = objects.Conditions(
+        undo = objects.RestartConditions(
             "", policy.keep, policy.keep_per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
         )
-        _add_pending(txn, objects.Pending(revision, undo, withdrawn=True), canaries)
+        _add_pending(txn, objects.PendingChange(revision, undo, withdrawn=True), canaries)
         for earlier in record.earlier_revisions if txn.ctx.applications else ():
             if behind := [one for one in canaries if _canary_may_run_revision(txn.ctx, one, earlier, record)]:
-                _add_pending(txn, objects.Pending(earlier, undo, withdrawn=True), behind)
+                _add_pending(txn, objects.PendingChange(earlier, undo, withdrawn=True), behind)
 
 
 def _canary_may_run_revision(

@@ -120,18 +120,18 @@ class Transaction:
         """Send the target to the sites that have kept a newer one through a recovery (see `mic.recovery.newer_sites`)."""
         assert offered.target is not None
         lost, current = offered.target.content, self.state
-        recovered = objects.with_recovered(self.target.recovered, lost.serial)
+        recovered = objects.extend_recovered_serials(self.target.recovered, lost.serial)
         if recovered == self.target.recovered:
             return
         restart_policy, is_kept = (
             self.target.restart_policy,
-            self.ctx.master.offers.adopted_as(current.content.digest) is not None,
+            self.ctx.master.offers.offer_adopted_by_document(current.content.digest) is not None,
         )
         is_idle = current.version == self.ctx.state.version and current.latest_rollout.in_progress is None
         if is_kept and is_idle and restart_policy is not None and recovered_limits.is_halted(lost):
             restart_policy = msgspec.structs.replace(restart_policy, hold=objects.HeldServers(everyone=True))
         # Numbers from different generations cannot be compared, so only the documents decide what goes back.
-        restored = lost.active if is_kept else objects.Pointer(0, current.content.digest)
+        restored = lost.active if is_kept else objects.RevisionPointer(0, current.content.digest)
         restart_policy = recovered_limits.with_return_conditions(
             restart_policy, lost, restored, current.document, current.content.admissions
         )
@@ -225,7 +225,7 @@ class Transaction:
         body = revision.document.body
         signed, summary = await self._store(revision)
         record = signed.content
-        pointer = objects.Pointer(record.revision, record.digest, len(body))
+        pointer = objects.RevisionPointer(record.revision, record.digest, len(body))
         self.sign_new_target(**{"prepared": pointer, "early": None, **changes})
         self._update(prepared=state.Prepared(record, body))
         self._hold_halted_release_servers()
@@ -242,7 +242,7 @@ class Transaction:
         if body is None:
             self.sign_new_target(prepared=None, early=None)
             return
-        pointer = objects.Pointer(revision, self.state.records[revision].digest, len(body))
+        pointer = objects.RevisionPointer(revision, self.state.records[revision].digest, len(body))
         self.ctx.bodies.add(pointer.digest, body)
         self._second_schema[revision] = kept_source.uses_tiercast2_rules(
             self.ctx, await kept_source.files_of_revision(self.ctx, revision)
@@ -266,7 +266,7 @@ class Transaction:
         rollout = rollout or strategy.new_rollout_id(ctx, record.revision)
         target = self._next_target(
             signed,
-            active=objects.Pointer(record.revision, record.digest),
+            active=objects.RevisionPointer(record.revision, record.digest),
             rollout=rollout,
             prepared=None,
             early=None,
@@ -359,7 +359,9 @@ class Transaction:
         """Return the instruction that gives a new revision a confirmation deadline of `seconds`. If the deadline
         passes, servers revert to the revision that is active now. Return None if `seconds` is 0.
         """
-        active = objects.Pointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
+        active = objects.RevisionPointer(
+            self.state.version.revision, self.state.content.digest, len(self.state.body)
+        )
         return objects.Unconfirmed(active, seconds, policy.keep, policy.keep_per) if seconds else None
 
     @property
@@ -614,7 +616,7 @@ class Transaction:
         """
         self._hold_halted_release_servers()
         await self.update_restart_delays()
-        adopted = self.ctx.master.offers.adopted_as(self.state.content.digest)
+        adopted = self.ctx.master.offers.offer_adopted_by_document(self.state.content.digest)
         if adopted is not None and self.target.unconfirmed is None:
             self.unprotect_newer_sites(adopted.content)
         if self.state is self.ctx.state and not write_back.target_lacks_application(self.ctx.root.state):

@@ -230,7 +230,7 @@ def _pending_entries(
             or (entry.name in postponing and entry.name not in simultaneous)
             or (entry.name in overriding and kind != restarts.PLANNED)
         ):
-            result[entry.name] = objects.Conditions(
+            result[entry.name] = objects.RestartConditions(
                 periods[entry.site],
                 keep,
                 keep_per,
@@ -262,7 +262,9 @@ def _servers_relocating_data(
     an instance must keep the data while another one copies it.
     """
     roles = ctx.state.expanded.roles
-    changes = (one for one in difference.roles if departures.leaves_data(roles.get(one.role), one.placed))
+    changes = (
+        one for one in difference.roles if departures.changes_data_directory(roles.get(one.role), one.placed)
+    )
     return {change.new.server for change in changes if change.new}
 
 
@@ -371,7 +373,9 @@ def _restarting_in_turn(
     sites |= {view.targets[one].site for one in servers if view.targets[one].name in sharing}
     if is_active:
         sites |= {
-            view.targets[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)
+            view.targets[one].site
+            for one in servers
+            if not view.facts[one].links or view.keeps_newer_revision(one)
         }
         unstaged = (view.targets[one] for one in servers if one not in change.staged)
         joined = {entry.name: entry.site for entry in unstaged if not entry.leaving}

@@ -46,7 +46,7 @@ def is_released_to_server(ctx: context.RequestContext, record: Record, server: n
     target, entry = ctx.state.content.target, ctx.convergence.targets.get(server)
     if record.activated or target is None or entry is None or not record.in_progress:
         return record.activated
-    return effective.is_early(target.content, server, entry.site)
+    return effective.is_reached_by_staged_rollout(target.content, server, entry.site)
 
 
 class Observer:
@@ -119,7 +119,7 @@ class Observer:
             )  # a skipped or frozen server can still prove its stage
             health = _Health.MAINTENANCE if is_exempt else actual.health
             released = is_released_to_server(ctx, record, server)
-            is_exposed = released and server in on_probation and not view.is_deferring(server)
+            is_exposed = released and server in on_probation and not view.is_waiting_for_window(server)
             if is_exposed and health is _Health.OFFLINE and _left_before_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
             is_healthy = health is _Health.HEALTHY
@@ -254,14 +254,14 @@ def _verdict(
     view: convergence.Convergence, server: names.ServerId, attribution: faults.FailureAttributor, now: float
 ) -> faults.ServerVerdict:
     facts = view.facts[server]
-    if server in view.in_maintenance or view.keeps_newer(server):
+    if server in view.in_maintenance or view.keeps_newer_revision(server):
         return faults.ServerVerdict(_Health.MAINTENANCE)
-    if facts.links and view.is_deferring(
+    if facts.links and view.is_waiting_for_window(
         server
     ):  # a role that has failed on the earlier revision is no fault of the new one
         return faults.ServerVerdict(_Health.WAITING)
     if facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
-        if view.expected.is_ahead(server) and not attribution.has_started(
+        if view.expected.is_reached_by_staged_rollout(server) and not attribution.has_started(
             server
         ):  # it runs an urgent fix first
             return faults.ServerVerdict(_Health.WAITING)
@@ -292,7 +292,7 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
 
     def not_ready(server: names.ServerId) -> frozenset[names.RoleName] | None:
         facts, released = view.facts[server], is_released_to_server(ctx, record, server)
-        if released and view.is_deferring(server):
+        if released and view.is_waiting_for_window(server):
             return None  # it is about to restart
         is_untouched = facts.sync is _Sync.FAILED and not released and not _has_started(facts, record)
         return replicas.unready_roles(facts, is_untouched=is_untouched)
@@ -323,7 +323,7 @@ def _with_owed_restarts(
     due = {
         entry.name
         for server, entry in view.targets.items()
-        if view.is_deferring(server)
+        if view.is_waiting_for_window(server)
         and (ack := view.facts[server].ack) is not None
         and ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
     }
@@ -409,7 +409,7 @@ async def _check_servers_can_run(
     if ctx.clock.monotonic() - ctx.rollout_progress.since >= CHECK_S:
         return None
     view = ctx.convergence
-    never_sent = {entry.name for server, entry in view.targets.items() if view.keeps_newer(server)}
+    never_sent = {entry.name for server, entry in view.targets.items() if view.keeps_newer_revision(server)}
     checking = [
         server.server
         for server in every

@@ -129,7 +129,9 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     )
     if not added:
         return state.content.target.content.restart_policy
-    entry = pending.PendingChange(objects.Pending(state.version.revision, objects.Conditions()), added)
+    entry = pending.PendingChange(
+        objects.PendingChange(state.version.revision, objects.RestartConditions()), added
+    )
     return conditions.with_changes(state, (*changes, entry))
 
 

@@ -27,7 +27,7 @@ async def situation_for_change(
     """Return the facts that do not depend on the rollout in progress or on the caller."""
     restored = change.source.revision if change.is_rollback else 0
     return policy.Situation(
-        undone=undone_keep(ctx, restored) if change.is_rollback else objects.Keep(),
+        undone=undone_keep(ctx, restored) if change.is_rollback else objects.MinReadyReplicas(),
         awaited_window=windows.awaited_window(ctx) if change.rotations else "",
         site_windows=site_windows(ctx, document, plan.difference, change.applications),
         affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
@@ -108,7 +108,7 @@ def check_contradictions(kind: policy.Kind, resolved: Policy, contradictions: Ma
             )
 
 
-def undone_keep(ctx: context.RequestContext, since: int) -> objects.Keep:
+def undone_keep(ctx: context.RequestContext, since: int) -> objects.MinReadyReplicas:
     """Return how many replicas stay up while the revisions after `since` are undone. The numbers come from the rollouts
     of those revisions, or else from the changes that servers still owe, or else from the active document.
     """
@@ -116,7 +116,7 @@ def undone_keep(ctx: context.RequestContext, since: int) -> objects.Keep:
     undone = (entry for entry in later if tracks.affects_applications(entry, ctx.applications))
     owed = (one.change.conditions for one in pending.drop_started(ctx, pending.changes_of(ctx, ctx.state)))
     for changes in (undone, owed):
-        keeps = (objects.Keep(change.keep, change.keep_per) for change in changes if change.keep)
+        keeps = (objects.MinReadyReplicas(change.keep, change.keep_per) for change in changes if change.keep)
         if strictest := max(keeps, key=lambda keep: keep.replicas, default=None):
             return strictest
     return policy.keep_of(

@@ -110,7 +110,7 @@ def restart_budget(
     sets: Collection[str],
     expanded: expansion.Expanded | None = None,
     owing: Collection[names.ServerId] = (),
-) -> restart_gate.Budget:
+) -> restart_gate.DisruptionBudget:
     """Return the state of the replicas in `sets`, according to the latest acks. The replicas are those of the
     document `expanded`, or else those of the active document. The servers in `owing` have not started their change yet.
     """
@@ -119,7 +119,7 @@ def restart_budget(
         ack = ctx.convergence.facts[server].ack
         return None if ack is None else role_states.unready_roles(ack, is_untouched=server in owing)
 
-    return restart_gate.Budget(list_replicas(ctx, sets, expanded or ctx.state.expanded, not_ready))
+    return restart_gate.DisruptionBudget(list_replicas(ctx, sets, expanded or ctx.state.expanded, not_ready))
 
 
 def servers_breaching_keep(
@@ -136,7 +136,9 @@ def servers_breaching_keep(
     known = restart_budget(ctx, {name for roles in stops.values() for _, name in roles}, wanted)
     for server, roles in stops.items():
         entry = view.targets[server]
-        restart = restart_gate.Restart(entry.name, entry.site, objects.Conditions("", keep, keep_per), roles)
+        restart = restart_gate.Restart(
+            entry.name, entry.site, objects.RestartConditions("", keep, keep_per), roles
+        )
         shortfalls = tuple(
             shortfall
             for shortfall in (known.shortfalls(restart) if view.facts[server].links else ())

@@ -41,7 +41,7 @@ class _YieldedTurns(dict[names.ServerId, int]):
 def describe_replica_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return which replicas a connected server's pending restart waits for or does without, or an empty string."""
     text = ctx.rollout_progress.replica_notes.get(server, "")
-    return text if text and ctx.convergence.is_deferring(server) else ""
+    return text if text and ctx.convergence.is_waiting_for_window(server) else ""
 
 
 async def update_restart_policy(
@@ -113,7 +113,7 @@ class _SchedulingPass:
         self._restarts: dict[names.ServerId, restart_gate.Restart] = {}
         self._guarded: dict[names.ServerId, set[str]] = {}
         """For each server, the replica sets of which its relay keeps enough replicas up for the whole system."""
-        self._budget = restart_gate.Budget()
+        self._budget = restart_gate.DisruptionBudget()
         self.notes: dict[names.ServerId, str] = {}
 
     def _is_unblocked(self, server: names.ServerId, wall: float | None = None) -> bool:
@@ -125,7 +125,9 @@ class _SchedulingPass:
         )
         situation = restart_gate.situation(self._restart_policy, owed, server, (entry.site,), document, wall)
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
-        return isinstance(verdict, restart_gate.Go) and self._reasons[server] is not _Reason.SECRET
+        return (
+            isinstance(verdict, restart_gate.RestartAllowed) and self._reasons[server] is not _Reason.SECRET
+        )
 
     def _waits_only_for_replicas(self, server: names.ServerId) -> bool:
         """Return whether a server waits for nothing but other replicas. Only the server knows if its window is open."""
@@ -166,9 +168,11 @@ class _SchedulingPass:
     def _spend(self, server: names.ServerId) -> None:
         """Count a server's replicas as restarting, except for the last one that its relay keeps up."""
         restart = self._restarts[server]
-        at_site = msgspec.structs.replace(restart, conditions=objects.Conditions("", 1, replica_sets.SITE))
+        at_site = msgspec.structs.replace(
+            restart, conditions=objects.RestartConditions("", 1, replica_sets.SITE)
+        )
         kept = self._guarded[server] & {one.replica_set for one in self._budget.shortfalls(at_site)}
-        self._budget.spend(
+        self._budget.record_allowed_restart(
             msgspec.structs.replace(
                 restart, stops=tuple(stop for stop in restart.stops if stop[1] not in kept)
             )
@@ -178,12 +182,12 @@ class _SchedulingPass:
         """Return whether the document no longer has the server, so that its relay cannot find the other replicas."""
         return topology.placement_of(self._state.document, self._view.targets[server].name) is None
 
-    def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
+    def _verdict(self, server: names.ServerId) -> restart_gate.RestartAllowed | restart_gate.Wait:
         """Evaluate a restart, but leave the count within a site to a relay that sees the whole site."""
         restart = self._without_protected_stops(server)
         if restart.site not in self._unseen and not self._is_removed(server):
             if restart.conditions.keep_per == replica_sets.SITE:
-                return restart_gate.Go()
+                return restart_gate.RestartAllowed()
             system_wide = msgspec.structs.replace(restart.conditions, keep_per=replica_sets.SYSTEM)
             restart = msgspec.structs.replace(restart, conditions=system_wide)
         return self._budget.verdict(restart)
@@ -193,7 +197,7 @@ class _SchedulingPass:
             case restart_gate.Wait(subject=subject):
                 self.notes[server] = f"its restart waits for {subject}"
                 return True
-            case restart_gate.Go(shortfalls):
+            case restart_gate.RestartAllowed(shortfalls):
                 if shortfalls:
                     self.notes[server] = f"its restart {shortfalls[0]}"
                 return False
@@ -267,7 +271,7 @@ class _SchedulingPass:
             for server in asking
             if self._needs_clearance(self._restarts[server], layout)
             and unfinished.isdisjoint(layout.standbys.get(self._restarts[server].server, ()))
-            and isinstance(self._verdict(server), restart_gate.Go)
+            and isinstance(self._verdict(server), restart_gate.RestartAllowed)
         }
 
     def _needs_clearance(

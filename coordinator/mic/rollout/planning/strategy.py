@@ -145,9 +145,9 @@ def _without_adopted(
     """Leave out the servers that keep a newer revision if the change adopts that revision. Only the activation reaches
     these servers, so an earlier stage would wait for them for ever.
     """
-    if ctx.master.offers.adopted_as(document.digest) is None:
+    if ctx.master.offers.offer_adopted_by_document(document.digest) is None:
         return members
-    return [one for one in members if not ctx.convergence.keeps_newer(one.id)]
+    return [one for one in members if not ctx.convergence.keeps_newer_revision(one.id)]
 
 
 def _mark_frozen_offline(

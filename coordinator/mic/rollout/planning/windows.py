@@ -69,7 +69,7 @@ def servers_still_waiting(ctx: context.RequestContext) -> dict[names.ServerId, t
     return {
         server: restarts.get(server, ())
         for server, restart in pending.restarts_by_server(ctx).items()
-        if view.is_deferring(server)
+        if view.is_waiting_for_window(server)
         and not restart_status.frozen_until(ctx, restart.conditions, view.targets[server].site)
     }
 

@@ -15,7 +15,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import objects, restarts
 
-Conditions = Mapping[names.ServerName, objects.Conditions]
+Conditions = Mapping[names.ServerName, objects.RestartConditions]
 
 
 async def undone_conditions(
@@ -24,7 +24,7 @@ async def undone_conditions(
     """Return the `servers` that no longer wait for a window because `revision` has undone their changes, each with
     the conditions of those changes.
     """
-    owed: dict[names.ServerName, list[objects.Pending]] = {}
+    owed: dict[names.ServerName, list[objects.PendingChange]] = {}
     for entry in pending.changes_of(ctx, ctx.state):
         if entry.change.revision < revision and not entry.change.withdrawn:
             for server in entry.servers & servers:

@@ -173,7 +173,7 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 bool(facts.links),
                 since if since in ctx.state.records else _probable_revision(ctx, server),
                 since,
-                view.is_deferring(server),
+                view.is_waiting_for_window(server),
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
                 () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
                 health.has_ever_connected(ctx, server),
@@ -185,7 +185,7 @@ def _late_enrolling_servers(
     after: mic_state.State,
     record: rollout_record.Record,
     revisions: projection.Revisions,
-) -> Iterator[tuple[projection.Server, objects.Conditions]]:
+) -> Iterator[tuple[projection.Server, objects.RestartConditions]]:
     """Yield the servers that can still enroll during the stages of a rollout, with the conditions of their restart."""
     if len(record.steps) == 1 and not record.steps[0].is_gradual:
         return
@@ -205,7 +205,7 @@ def _late_enrolling_servers(
                 is_installed=False,
             )
             window = "" if record.ignores_window else conditions.window_of(ctx, record.policy, wanted, site)
-            yield server, objects.Conditions(window, record.policy.keep, record.policy.keep_per)
+            yield server, objects.RestartConditions(window, record.policy.keep, record.policy.keep_per)
 
 
 def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> int:
@@ -278,7 +278,7 @@ def _activation_target(
 ) -> projection.TargetInterpreter:
     """Return the target with which the rollout engine will activate a revision."""
     active, restart_policy = (
-        objects.Pointer(change.revision, names.Digest("")),
+        objects.RevisionPointer(change.revision, names.Digest("")),
         conditions.restart_policy_for_activation(ctx, after, change),
     )
     target = msgspec.structs.replace(

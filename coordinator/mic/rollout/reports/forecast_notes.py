@@ -87,7 +87,9 @@ def _replica_shortage_notes(
                 KEEP, f"{name} does not restart until {verdict.subject} is ready (--keep)", (name,)
             )
             continue
-        at_site = msgspec.structs.replace(restart, conditions=objects.Conditions("", 1, replica_sets.SITE))
+        at_site = msgspec.structs.replace(
+            restart, conditions=objects.RestartConditions("", 1, replica_sets.SITE)
+        )
         for shortfall in list(budget.shortfalls(at_site)) or verdict.shortfalls:
             yield forecast.Note(LAST_REPLICA, f"the restart of {name} {shortfall}", (name,))
 

@@ -115,7 +115,11 @@ class _ApplicationObserver:
     def _site(self, site: str, servers: Sequence[names.ServerId]) -> api.Site:
         facts = self._ctx.convergence.facts
         servers = [server for server in servers if health.has_ever_connected(self._ctx, server)]
-        acks = {one: by_application.ack_of(ack, (self._name,)) for one in servers if (ack := facts[one].ack)}
+        acks = {
+            one: by_application.ack_for_applications(ack, (self._name,))
+            for one in servers
+            if (ack := facts[one].ack)
+        }
         running = filter(None, (self._running(server, acks.get(server)) for server in servers))
         awaited = [one for one in self.releases if site in one.sites.waiting]
         has_failed = any(site in one.sites.failed for one in self.releases) or any(

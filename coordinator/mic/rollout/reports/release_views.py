@@ -135,8 +135,8 @@ def _server_progress_states(
         facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
         if (
             not facts.reachable
-            or view.keeps_newer(server)
-            or (view.expected.is_ahead(server) and not is_affected)
+            or view.keeps_newer_revision(server)
+            or (view.expected.is_reached_by_staged_rollout(server) and not is_affected)
         ):
             continue
         if facts.sync in {_Sync.APPLYING, _Sync.LEAVING}:

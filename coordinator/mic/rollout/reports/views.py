@@ -219,7 +219,7 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
     sites = [
         entry.site
         for server, entry in view.targets.items()
-        if view.is_deferring(server)
+        if view.is_waiting_for_window(server)
         and (facts := view.facts[server]).links
         and facts.ack is not None
         and facts.ack.code == messages.WINDOW_CLOSED
@@ -275,7 +275,7 @@ def _has_started_revision(known: convergence.Convergence, record: Record, server
     has_started = facts.ack is not None and (
         facts.ack.version >= record.version or record.is_contained_in(facts.ack.version)
     )
-    return has_started or (bool(facts.links) and not known.is_deferring(server))
+    return has_started or (bool(facts.links) and not known.is_waiting_for_window(server))
 
 
 async def poll_revision(

@@ -436,21 +436,25 @@ def _allowed_by_keep(record: Record, observed: Observed, candidates: Sequence[Se
     """Return as many of the candidate servers as can restart together while at least `keep` replicas of each
     replica set stay up.
     """
-    budget, chosen = restart_gate.Budget(observed.replicas), []
+    budget, chosen = restart_gate.DisruptionBudget(observed.replicas), []
     for server in candidates:
         if _short_of(record, budget, server) is None:
-            budget.spend(_restart_request(record, server))
+            budget.record_allowed_restart(_restart_request(record, server))
             chosen.append(server)
     return chosen
 
 
 def _restart_request(record: Record, server: Server) -> restart_gate.Restart:
     policy, is_announced = record.policy, server.id in record.last_replicas
-    owed = objects.Conditions("", policy.keep, policy.keep_per, policy.kind, ignores_offline=is_announced)
+    owed = objects.RestartConditions(
+        "", policy.keep, policy.keep_per, policy.kind, ignores_offline=is_announced
+    )
     return restart_gate.Restart(server.name, server.site, owed, server.stops)
 
 
-def _short_of(record: Record, budget: restart_gate.Budget, server: Server) -> restart_gate.Wait | None:
+def _short_of(
+    record: Record, budget: restart_gate.DisruptionBudget, server: Server
+) -> restart_gate.Wait | None:
     """Return the replicas for which a server must wait, or None if it may restart."""
     verdict = budget.verdict(_restart_request(record, server))
     return verdict if isinstance(verdict, restart_gate.Wait) else None
@@ -531,7 +535,7 @@ def _wait_for_replicas(
     record: Record, observed: Observed, blocked: Sequence[Server], fallback: Activate | Advance
 ) -> Wait:
     server = blocked[0]
-    short = _short_of(record, restart_gate.Budget(observed.replicas), server)
+    short = _short_of(record, restart_gate.DisruptionBudget(observed.replicas), server)
     if short is None or short.shortfall is None:
         return Wait(
             "capacity",

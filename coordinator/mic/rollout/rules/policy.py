@@ -58,7 +58,7 @@ UNDOS = REVERTS | {Kind.ROLLBACK}
 class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about the running system on which a policy depends."""
 
-    undone: objects.Keep = objects.Keep()
+    undone: objects.MinReadyReplicas = objects.MinReadyReplicas()
     """The `keep` of the changes that an undo takes back, or that servers still owe."""
     awaited_window: str = ""
     """A window for which connected servers are waiting."""
@@ -228,18 +228,20 @@ def unused_setting_warnings(kind: Kind, policy: Policy, situation: Situation) ->
             yield f"the setting `{name}` does not apply, because {cause}"
 
 
-def keep_of(document: model.Document, *, implied: bool = True) -> objects.Keep:
+def keep_of(document: model.Document, *, implied: bool = True) -> objects.MinReadyReplicas:
     """Return the `keep` that a document asks for. A `rollout` section does, because its `keep` defaults to 1. However,
     a section that only watches a change with `auto_revert` must state `keep`, unless `implied` is set.
     """
     section = rollout_settings.of_document(document)
     if section == _DEFAULTS and document.rollout is None:
-        return objects.Keep()
+        return objects.MinReadyReplicas()
     if rollout_settings.has_only_auto_revert(section) and not (
         implied or rollout_settings.has_explicit_keep(document)
     ):
-        return objects.Keep()
-    return objects.Keep(section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else ""))
+        return objects.MinReadyReplicas()
+    return objects.MinReadyReplicas(
+        section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else "")
+    )
 
 
 def _from_document(

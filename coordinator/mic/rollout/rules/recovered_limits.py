@@ -61,7 +61,7 @@ def is_halted(target: objects.Target) -> bool:
 def _per_application_targets(target: objects.Target) -> list[objects.Target]:
     """Return the target as each application sees it, or else the target itself."""
     views = [
-        msgspec.structs.replace(by_application.target_of(target, one.name), applications=(one,))
+        msgspec.structs.replace(by_application.target_for_application(target, one.name), applications=(one,))
         for one in target.applications
     ]
     return views or [target]
@@ -77,7 +77,7 @@ def holds_back(target: objects.Target) -> bool:
         is_staged = target.early is not None or any(
             one.revision == prepared.revision for one in settings.pending or ()
         )
-    return settings.hold.is_halt and not is_staged
+    return settings.hold.is_held_by_halted_rollout and not is_staged
 
 
 def applications(
@@ -117,7 +117,7 @@ def reissued_restart_policy(target: objects.Target) -> objects.RestartPolicy | N
 def with_return_conditions(
     settings: objects.RestartPolicy | None,
     lost: objects.Target,
-    restored: objects.Pointer,
+    restored: objects.RevisionPointer,
     document: model.Document,
     admissions: Mapping[names.ServerId, mirror.SignedAdmission],
 ) -> objects.RestartPolicy | None:
@@ -132,25 +132,29 @@ def with_return_conditions(
 def _add_return_conditions(
     settings: objects.RestartPolicy | None,
     lost: objects.Target,
-    restored: objects.Pointer,
+    restored: objects.RevisionPointer,
     document: model.Document,
     admissions: Mapping[names.ServerId, mirror.SignedAdmission],
 ) -> objects.RestartPolicy | None:
     is_replaced = lost.active.digest != restored.digest and lost.active.revision > restored.revision
     keeps = (*_keeps_of_lost_changes(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
-    keep = max(keeps, key=lambda one: one.replicas, default=objects.Keep())
+    keep = max(keeps, key=lambda one: one.replicas, default=objects.MinReadyReplicas())
     settings_or_new = settings or objects.RestartPolicy("", pending=())
     if not keep.replicas or settings_or_new.pending is None:  # release 0.3.0 has one `keep` for all restarts
         return settings
     servers = set(document.servers)
     if lost.early is not None and not is_replaced:
         members = (signed.content for signed in admissions.values())
-        servers &= {one.name for one in members if effective.is_early(lost, one.server_id, one.site)}
+        servers &= {
+            one.name
+            for one in members
+            if effective.is_reached_by_staged_rollout(lost, one.server_id, one.site)
+        }
     is_overdue = lost.unconfirmed is not None
-    conditions = objects.Conditions(
+    conditions = objects.RestartConditions(
         "", keep.replicas, keep.per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
     )
-    change = objects.Pending(
+    change = objects.PendingChange(
         _EARLIER_GENERATION,
         conditions,
         withdrawn=True,
@@ -160,7 +164,9 @@ def _add_return_conditions(
     return msgspec.structs.replace(settings_or_new, pending=listed)
 
 
-def _keeps_of_lost_changes(lost: objects.Target, restored: objects.Pointer) -> Iterator[objects.Keep]:
+def _keeps_of_lost_changes(
+    lost: objects.Target, restored: objects.RevisionPointer
+) -> Iterator[objects.MinReadyReplicas]:
     """Yield the `keep` of each change that the target `lost` has begun, and that the restored revision lacks."""
     if lost.early is not None:
         yield lost.early.keep_on_recovery
@@ -169,4 +175,4 @@ def _keeps_of_lost_changes(lost: objects.Target, restored: objects.Pointer) -> I
     for change in (lost.restart_policy and lost.restart_policy.pending) or ():
         is_begun = change.withdrawn or change.revision <= lost.active.revision
         if change.revision > restored.revision and is_begun:
-            yield objects.Keep(change.conditions.keep, change.conditions.keep_per)
+            yield objects.MinReadyReplicas(change.conditions.keep, change.conditions.keep_per)

@@ -270,7 +270,7 @@ def with_prepared(
 
     target = _replace(
         target,
-        prepared=objects.Pointer(record.revision, record.digest, len(prepared.body)),
+        prepared=objects.RevisionPointer(record.revision, record.digest, len(prepared.body)),
         early=selection(_JOINT, target.early),
         window=_replace(
             target.restart_policy or objects.RestartPolicy(""),

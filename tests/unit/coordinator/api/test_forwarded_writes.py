@@ -119,6 +119,6 @@ def test_a_write_may_take_longer_than_other_requests():
     asks, link = requests.RequestTracker(), names.LinkId(1)
     asks.timeouts_s = {operations.KV_WRITE.name: operations.KV_WRITE.timeout_s}
     for number, verb in enumerate((operations.KV_WRITE.name, operations.SECRET.name)):
-        asks.ask(requests.Owner(None, number), link, verb, "", b"", 0.0)
+        asks.ask(requests.Requester(None, number), link, verb, "", b"", 0.0)
     assert [ended.id for ended in asks.tick(asks.deadline)] == [1]
     assert asks.deadline == limits.KV_FORWARDED_S

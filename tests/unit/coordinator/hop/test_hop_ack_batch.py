@@ -14,8 +14,8 @@ from coordinator.host import clock
 from coordinator.propagation.protocol import events, messages, objects, split_acks, wire
 from coordinator.trust import peers
 
-BEAT = messages.Heartbeat(b"", objects.Numbers(), 7)
-SIGN = messages.Heartbeat(b"sign", objects.Numbers(), 7)
+BEAT = messages.Heartbeat(b"", objects.SerialNumbers(), 7)
+SIGN = messages.Heartbeat(b"sign", objects.SerialNumbers(), 7)
 NO_BEAT = b"\0\0\0\5\x94\x08\xc4\0\xc1"
 NO_ACK = b"\0\0\0\3\x92\x06\xc1"
 
@@ -41,7 +41,7 @@ class Machine:
 
     def handle(self, event: object, _now: float) -> tuple[object, ...]:
         match event:
-            case events.Arrived(number):
+            case events.ChildConnected(number):
                 return (events.Authenticated(number),)
             case events.FrameReceived(number, frame):
                 self.received.append((number, frame))
@@ -252,9 +252,11 @@ def test_acks_of_a_link_that_arrive_at_once_wait_with_the_others():
 
 def test_data_is_split_only_if_it_consists_of_several_whole_acks():
     one = wire.encode(messages.Ack(ack(1)))
-    found = {size: parts for size in range(3 * len(one)) if (parts := wire.acks_in((one * 3)[:size]))}
+    found = {
+        size: parts for size in range(3 * len(one)) if (parts := wire.split_ack_frames((one * 3)[:size]))
+    }
     assert found == {2 * len(one): [one, one]}
-    assert wire.acks_in(one + wire.encode(BEAT)) == wire.acks_in(one + bytes(4) + one) == []
+    assert wire.split_ack_frames(one + wire.encode(BEAT)) == wire.split_ack_frames(one + bytes(4) + one) == []
 
 
 def test_data_that_only_starts_like_an_ack_ends_its_link_and_no_other() -> None:
@@ -345,7 +347,9 @@ def test_in_every_history_each_link_keeps_its_order_and_nothing_overtakes_anothe
                 received(links[which], number)
                 continue
             links[which].data_received(
-                wire.encode(messages.Heartbeat(b"s" if what == "sign" else b"", objects.Numbers(), number))
+                wire.encode(
+                    messages.Heartbeat(b"s" if what == "sign" else b"", objects.SerialNumbers(), number)
+                )
             )
             if what == "sign":
                 assert flat(machine.received)[-1] == sent[number]

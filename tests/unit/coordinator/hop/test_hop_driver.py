@@ -120,7 +120,7 @@ def test_a_body_is_validated_without_blocking_the_loop() -> None:
         return machine.received
 
     refusal = events.Refusal("invalid_document", "not here")
-    assert anyio.run(validate) == [events.Validated(names.Digest("d"), refusal)]
+    assert anyio.run(validate) == [events.ValidationResult(names.Digest("d"), refusal)]
 
 
 def test_a_check_that_raises_stops_the_tier() -> None:
@@ -141,10 +141,10 @@ def test_a_check_that_raises_stops_the_tier() -> None:
 @pytest.mark.parametrize(
     ("number", "spare", "received", "failed"),
     [
-        (errno.ENOSPC, True, [events.Stored(1, "no space left")], False),
-        (errno.EDQUOT, True, [events.Stored(1, "no space left")], False),
-        (errno.EMFILE, True, [events.Stored(1, "no space left", "no_descriptors")], False),
-        (errno.ENOMEM, True, [events.Stored(1, "no space left", "no_memory")], False),
+        (errno.ENOSPC, True, [events.StoreResult(1, "no space left")], False),
+        (errno.EDQUOT, True, [events.StoreResult(1, "no space left")], False),
+        (errno.EMFILE, True, [events.StoreResult(1, "no space left", "no_descriptors")], False),
+        (errno.ENOMEM, True, [events.StoreResult(1, "no space left", "no_memory")], False),
         (errno.EIO, True, [], True),
         (errno.ENOSPC, False, [], True),
     ],

@@ -66,7 +66,7 @@ def body(number: int) -> tuple[names.Digest, bytes]:
 
 
 def target(revision: int) -> bytes:
-    pointer = objects.Pointer(revision, body(revision)[0])
+    pointer = objects.RevisionPointer(revision, body(revision)[0])
     content = objects.Target(1, revision, pointer, None, names.RolloutId("r"), 1)
     return SIGNER.sign("target", objects.encode(content))
 
@@ -151,7 +151,7 @@ def digest_of(data: bytes) -> names.Digest:
 def store_change(cache: ledger.ConfigCache, number: int, *, also: dict[str, bytes] | None = None) -> None:
     """Store the next large document as it arrives from a parent that has the previous one."""
     old, new = large(number - 1), large(number)
-    pointer = objects.Pointer(number, digest_of(new))
+    pointer = objects.RevisionPointer(number, digest_of(new))
     content = objects.Target(1, number, pointer, None, names.RolloutId("r"), 1)
     changed = {"target": SIGNER.sign("target", objects.encode(content)), "record": b"r%d" % number}
     frame, base = (encoding.encode(new, old), digest_of(old)) if number > 1 else (b"", "")
@@ -210,7 +210,7 @@ def test_a_body_that_returns_as_a_delta_against_its_own_successor_is_intact(
     before = b""
     for revision, number in enumerate(numbers, start=1):
         new = large(number)
-        pointer = objects.Pointer(revision, digest_of(new))
+        pointer = objects.RevisionPointer(revision, digest_of(new))
         content = objects.Target(1, revision, pointer, None, names.RolloutId("r"), 1)
         changed = {"target": SIGNER.sign("target", objects.encode(content)), "record": b"r"}
         came = (encoding.encode(new, before), digest_of(before)) if before and before != new else (b"", "")

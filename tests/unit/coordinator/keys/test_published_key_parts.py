@@ -214,12 +214,12 @@ def test_a_site_with_a_longer_heartbeat_is_confirmed_less_often(heartbeat_s, con
 
 @pytest.mark.parametrize("sites", [1, 2, 3, 11])
 def test_one_signature_covers_the_head_of_each_site_and_no_other_head(sites):
-    heads = [messages.Head((1, 5, 1, number), f"s{number}", {}) for number in range(sites)]
+    heads = [messages.SiteKeyDigests((1, 5, 1, number), f"s{number}", {}) for number in range(sites)]
     signed = batch_signature.sign(heads, SIGNER.sign)
     assert [batch_signature.verify(raw, KEYRING) for raw in signed] == heads
     proofs = [messages.SIGNED_HEAD.decode(raw) for raw in signed]
     assert len({proof.root for proof in proofs}) == 1
-    newer = msgspec.msgpack.encode(messages.Head((1, 6, 1, 0), "s0", {}))
+    newer = msgspec.msgpack.encode(messages.SiteKeyDigests((1, 6, 1, 0), "s0", {}))
     for change in (
         {"head": newer},
         {"path": [*proofs[0].path, bytes(32)]},

@@ -47,8 +47,8 @@ def carry_out_decision(
     contact_s: float = 0.0,
     lease_s: float = 0.0,
 ) -> protocol.InstanceReport:
-    decision = protocol.Decision(REDIS, mode, "10.2.0.12", lease_s)
-    decisions = protocol.Decisions(ID, 1, orders.Number(), contact_s, (decision,))
+    decision = protocol.ModeDecision(REDIS, mode, "10.2.0.12", lease_s)
+    decisions = protocol.Decisions(ID, 1, orders.CommandSequenceNumber(), contact_s, (decision,))
     (answer,) = active_roles.apply_legacy_decisions(
         settings.ServerDirectoryLayout(nodes.parent), workers, decisions
     ).roles
@@ -133,10 +133,10 @@ def test_decisions_count_once_in_order_for_one_run_of_one_server() -> None:
     keyring: Any = Keyring()
 
     def raw(count: int, boot: int = 7) -> bytes:
-        number = orders.Number(1, 1, count)
+        number = orders.CommandSequenceNumber(1, 1, count)
         return msgspec.msgpack.encode(protocol.Decisions(ID, boot, number, 0.0, ()))
 
-    taken = orders.Orders(ID)
+    taken = orders.OrderVerifier(ID)
     assert taken.accept(raw(2), protocol.KIND, protocol.Decisions, keyring, 7).number.count == 2
     for late in (raw(2), raw(1), raw(3, boot=6)):
         with pytest.raises(errors.ConflictError):

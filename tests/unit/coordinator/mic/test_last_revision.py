@@ -39,7 +39,7 @@ async def package_of(system, identity):
     code, response = await system.at.handle_request(
         operations.SITE_REVISION.name, messages.ChildKind.IC, carried
     )
-    return code or msgspec.json.decode(response, type=revision_package.Piece).data
+    return code or msgspec.json.decode(response, type=revision_package.PackageResponse).data
 
 
 def unpacked(system, package):

@@ -197,11 +197,23 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
     async with world.running() as (served, tree):
         admission = served.ctx.state.content.admissions[mic_world.FIRST]
         hello = messages.Hello(
-            1, mic_world.CLUSTER, messages.ChildKind.WS, "ws1", 1, objects.Numbers(), "", admission.raw, None
+            1,
+            mic_world.CLUSTER,
+            messages.ChildKind.WS,
+            "ws1",
+            1,
+            objects.SerialNumbers(),
+            "",
+            admission.raw,
+            None,
         )
         call = msgspec.msgpack.encode(base.Call(world.token.text, "10.9.9.9", "", b"{}"))
         for link, ends in ((names.LinkId(51), True), (names.LinkId(52), False)):
-            tree.feed(events.Arrived(link, mic_world.FIRST, events.Proof(admission.content.key_digest)))
+            tree.feed(
+                events.ChildConnected(
+                    link, mic_world.FIRST, events.PeerAuthInfo(admission.content.key_digest)
+                )
+            )
             tree.feed(events.FrameReceived(link, hello))
             tree.feed(events.FrameReceived(link, messages.Ask(1, Verb.MIGRATION, "", True, call)))
             if ends:

@@ -452,7 +452,7 @@ def test_a_child_that_shows_a_newer_target_stops_all_changes_also_after_a_restar
     async def main() -> None:
         world = mic_world.World()
         served, tree = await world.open()
-        pointer = objects.Pointer(revision, served.ctx.state.content.digest)
+        pointer = objects.RevisionPointer(revision, served.ctx.state.content.digest)
         newer = objects.Target(1, 9, pointer, None, names.RolloutId("x"), 1)
         tree.connect(mic_world.FIRST)
         offer = messages.Offer((served.ctx.sign(objects.Kind.TARGET, newer),), None)

@@ -46,7 +46,7 @@ class Machine:
         code, data = await served.handle_request(join_messages.JOIN, permissions.JOIN_ENDPOINT, carried)
         if code:
             return code, msgspec.json.decode(data, type=base.Problem)
-        sealed = msgspec.json.decode(data, type=join_messages.Sealed)
+        sealed = msgspec.json.decode(data, type=join_messages.AuthenticatedGrant)
         expected = join_lines.grant_proof(self.line, mic_world.CLUSTER, self.public, sealed.grant)
         assert join_lines.proofs_equal(expected, sealed.proof)
         return "", join_messages.decode_grant(sealed.grant)
@@ -55,7 +55,7 @@ class Machine:
         form = serialization.PrivateFormat.PKCS8
         pem = self.key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
         public, signature = join_lines.sign_leave(pem, mic_world.CLUSTER, server_id)
-        body = join_messages.encode(join_messages.Leave(server_id, public, signature, rehearse))
+        body = join_messages.encode(join_messages.LeaveRequest(server_id, public, signature, rehearse))
         return join_messages.encode(join_messages.RelayedRequest("n1", body))
 
 
@@ -378,7 +378,9 @@ def test_an_expelled_server_is_out_and_its_name_is_free() -> None:
         content = served.ctx.state.content
         assert grant.server_id in content.trust.content.revoked
         assert content.admissions[grant.server_id].content.state is State.EXPELLED
-        assert not served.ctx.master.publisher.by_peer(grant.server_id, messages.ChildKind.SHELL)
+        assert not served.ctx.master.publisher.newest_child_on_server(
+            grant.server_id, messages.ChildKind.SHELL
+        )
         again = servers.Expel(server=grant.server_id)
         assert (await world.ask(served, Verb.EXPEL, again))[0] == ""
         assert (await world.ask(served, Verb.EXPEL, servers.Expel(server="n1")))[0] == "not_found"
@@ -423,11 +425,11 @@ def test_a_server_leaves_by_its_own_word_alone() -> None:
         code, _ = await served.handle_request(join_messages.LEAVE, over, machine.leave(grant.server_id))
         assert code == ""
         assert served.ctx.state.content.admissions[grant.server_id].content.state is State.EXPELLED
-        assert served.ctx.master.publisher.by_peer(grant.server_id, over), (
+        assert served.ctx.master.publisher.newest_child_on_server(grant.server_id, over), (
             "it is answered before its link ends"
         )
         served.ctx.publish_postponed()
-        assert not served.ctx.master.publisher.by_peer(grant.server_id, over)
+        assert not served.ctx.master.publisher.newest_child_on_server(grant.server_id, over)
         code, _ = await served.handle_request(join_messages.LEAVE, over, machine.leave(grant.server_id))
         assert code == ""
 

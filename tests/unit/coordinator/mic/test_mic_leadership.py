@@ -298,8 +298,8 @@ def test_a_wait_for_an_unresponsive_store_ends_with_the_leadership(
 def test_a_standby_says_bye_to_whoever_speaks() -> None:
     machine = standby.Standby()
     link = names.LinkId(1)
-    assert machine.handle(events.Arrived(link, names.ServerId("x")), 1.0) == ()
-    hello = messages.Heartbeat(b"", objects.Numbers(), 0)
+    assert machine.handle(events.ChildConnected(link, names.ServerId("x")), 1.0) == ()
+    hello = messages.Heartbeat(b"", objects.SerialNumbers(), 0)
     sent, closed = machine.handle(events.FrameReceived(link, hello), 1.0)
     assert isinstance(sent, events.Send)
     assert isinstance(sent.frame, messages.Bye)

@@ -30,7 +30,7 @@ IC = names.LinkId(77)
 def holding(served: service.Mic, server: names.ServerId, epoch: int) -> messages.AckState:
     """What it says once it holds everything, and a certificate of the newest CA."""
     content = served.ctx.state.content
-    holds = objects.Numbers(
+    holds = objects.SerialNumbers(
         content.numbers.target, content.trust.content.serial, content.admissions[server].content.serial
     )
     return messages.AckState(
@@ -60,9 +60,11 @@ class Site:
         admission = self._served.ctx.state.content.admissions[mic_world.FIRST]
         kind = messages.ChildKind.IC
         hello = messages.Hello(
-            1, mic_world.CLUSTER, kind, "icc1", 1, objects.Numbers(), "", admission.raw, None
+            1, mic_world.CLUSTER, kind, "icc1", 1, objects.SerialNumbers(), "", admission.raw, None
         )
-        self._tree.feed(events.Arrived(IC, mic_world.FIRST, events.Proof(admission.content.key_digest)))
+        self._tree.feed(
+            events.ChildConnected(IC, mic_world.FIRST, events.PeerAuthInfo(admission.content.key_digest))
+        )
         self._tree.feed(events.FrameReceived(IC, hello))
 
     def tell(self, *rows: messages.Row, full: bool = False) -> None:

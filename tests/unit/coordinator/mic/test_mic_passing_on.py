@@ -32,12 +32,14 @@ async def test_it_ends_once_the_ics_that_it_had_have_come_back_and_taken_the_doc
             messages.ChildKind.IC,
             "icn1",
             1,
-            objects.Numbers(),
+            objects.SerialNumbers(),
             base,
             admission.raw,
             None,
         )
-        arrived = events.Arrived(names.LinkId(link), server, events.Proof(admission.content.key_digest))
+        arrived = events.ChildConnected(
+            names.LinkId(link), server, events.PeerAuthInfo(admission.content.key_digest)
+        )
         for event in (arrived, events.FrameReceived(names.LinkId(link), hello)):
             passing.machine.handle(event, world.clock.now)
 

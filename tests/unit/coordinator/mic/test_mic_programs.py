@@ -159,7 +159,7 @@ async def test_a_restart_is_audited_and_ordered_by_a_signature_that_counts_once(
     world, served, tree = await placed()
     n1 = next(one for one in tree.links if one != mic_world.FIRST)
     keyring = signing.Keyring(mic_world.CLUSTER, served.ctx.state.content.trust.content)
-    followed = orders.Orders(n1)
+    followed = orders.OrderVerifier(n1)
     for _ in range(2):
         code, found = await world.ask(served, Verb.RESTART, programs.Restart("web1"))
         assert (code, found) == ("", {"role": "web1", "server": "n1"})
@@ -169,9 +169,11 @@ async def test_a_restart_is_audited_and_ordered_by_a_signature_that_counts_once(
             followed.accept(raw, orders.KIND, orders.Order, keyring, 1)
     for server, boot in ((mic_world.FIRST, 1), (n1, 2)):
         with pytest.raises(errors.ConflictError):
-            orders.Orders(server).accept(raw, orders.KIND, orders.Order, keyring, boot)
+            orders.OrderVerifier(server).accept(raw, orders.KIND, orders.Order, keyring, boot)
     with pytest.raises(errors.SignatureError):
-        orders.Orders(n1).accept(raw[:-1] + bytes([raw[-1] ^ 1]), orders.KIND, orders.Order, keyring, 1)
+        orders.OrderVerifier(n1).accept(
+            raw[:-1] + bytes([raw[-1] ^ 1]), orders.KIND, orders.Order, keyring, 1
+        )
     code, found = await world.ask(served, Verb.AUDIT)
     assert [one["detail"] for one in found["entries"]][:2] == ["restart of web1 on n1"] * 2
 

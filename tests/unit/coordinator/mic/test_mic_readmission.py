@@ -17,9 +17,9 @@ LINK = names.LinkId(900)
 def shows(served: service.Mic, tree: mic_world.Tree, admission: objects.Admission) -> None:
     """Link the server of this admission, which it shows in its hello."""
     raw = served.ctx.sign(objects.Kind.ADMISSION, admission)
-    numbers = objects.Numbers(admission=admission.serial)
+    numbers = objects.SerialNumbers(admission=admission.serial)
     hello = messages.Hello(1, mic_world.CLUSTER, messages.ChildKind.SHELL, "", 1, numbers, "", raw, None)
-    tree.feed(events.Arrived(LINK, admission.server_id, events.Proof(admission.key_digest)))
+    tree.feed(events.ChildConnected(LINK, admission.server_id, events.PeerAuthInfo(admission.key_digest)))
     tree.feed(events.FrameReceived(LINK, hello))
 
 

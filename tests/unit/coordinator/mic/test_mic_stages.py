@@ -362,7 +362,11 @@ async def test_only_the_failed_role_of_a_canary_is_listed_as_failed() -> None:
         def canaries() -> list[str]:
             chain.report()
             target, site = chain.mic.ctx.state.content.target.content, names.SiteName("b001")
-            return [name for name, server in chain.ids.items() if effective.is_early(target, server, site)]
+            return [
+                name
+                for name, server in chain.ids.items()
+                if effective.is_reached_by_staged_rollout(target, server, site)
+            ]
 
         text = simulated_chain.source(1).replace('version: "1"', 'version: "2"')
         await chain.apply(text, stages=("1", "rest"))

@@ -160,7 +160,7 @@ async def test_a_revoked_server_is_out_for_ever_and_its_name_is_free() -> None:
 def says(served: service.Mic, tree: mic_world.Tree, server: names.ServerId, epoch: int) -> None:
     """Its ServerShell holds everything, and a certificate of the newest CA."""
     content = served.ctx.state.content
-    holds = objects.Numbers(
+    holds = objects.SerialNumbers(
         content.numbers.target, content.trust.content.serial, content.admissions[server].content.serial
     )
     state = messages.AckState(
@@ -308,7 +308,7 @@ async def test_two_machines_with_one_identity_stand_in_status() -> None:
         for _ in range(32):  # one of them was stopped: it clears by itself, within a minute
             world.clock.now += 2.0
             tree.feed(events.Tick())
-            beat = messages.Heartbeat(b"", objects.Numbers(), 0)
+            beat = messages.Heartbeat(b"", objects.SerialNumbers(), 0)
             tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], beat))
         tree.ack(mic_world.FIRST)
         _, calm = await world.ask(served, base.Verb.STATUS, request)

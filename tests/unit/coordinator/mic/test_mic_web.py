@@ -15,10 +15,10 @@ from tests.support import mic_world
 
 def child(kind: messages.ChildKind, name: str, server: str) -> children.Child:
     hello = messages.Hello(
-        1, mic_world.CLUSTER, kind, names.RoleName(name), 1, objects.Numbers(), "", b"", None
+        1, mic_world.CLUSTER, kind, names.RoleName(name), 1, objects.SerialNumbers(), "", b"", None
     )
     admit = publisher.Admit(publisher.Scope.NOTHING, names.ServerName(server))
-    return children.Child(names.LinkId(1), mic_world.FIRST, hello, admit, objects.Numbers(), 0.0, None)
+    return children.Child(names.LinkId(1), mic_world.FIRST, hello, admit, objects.SerialNumbers(), 0.0, None)
 
 
 @pytest.mark.parametrize(

@@ -242,12 +242,12 @@ async def test_the_list_does_not_grow_while_a_branch_stays_offline(chain):
 
 def test_the_list_stays_small_with_a_thousand_sites():
     sites = [[f"b{site:04}-{number}" for number in range(10)] for site in range(1000)]
-    ordered, nightly = [server for site in sites for server in site], objects.Conditions(NIGHT, 1)
+    ordered, nightly = [server for site in sites for server in site], objects.RestartConditions(NIGHT, 1)
     release = pending.PendingChange(
-        objects.Pending(1, nightly), frozenset(random.Random(0).sample(ordered, 5000))
+        objects.PendingChange(1, nightly), frozenset(random.Random(0).sample(ordered, 5000))
     )
     rotations = [
-        pending.PendingChange(objects.Pending(2 + n, nightly), frozenset(site[:2]))
+        pending.PendingChange(objects.PendingChange(2 + n, nightly), frozenset(site[:2]))
         for n, site in enumerate(sites)
     ]
     changes = pending.compact_changes([release, *rotations])

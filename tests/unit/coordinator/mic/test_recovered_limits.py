@@ -59,7 +59,7 @@ async def test_canaries_go_back_with_the_keep_of_their_rollout(chain):
         None, chain.target, chain.target.active, state.document, state.content.admissions
     )
     owed = {name: restarts.conditions(window, state.document.servers, name, 0, 2) for name in ("a1", "b1")}
-    assert owed == {"a1": objects.Conditions("", 3, "site", restarts.REVERT), "b1": None}
+    assert owed == {"a1": objects.RestartConditions("", 3, "site", restarts.REVERT), "b1": None}
 
 
 async def paused_without_record(chain):

@@ -120,8 +120,8 @@ def test_a_target_describes_exactly_the_released_servers(count, sites, rng):
     servers = members(count, sites=sites)
     released = {member.id for member in rng.sample(servers, rng.randrange(count + 1))}
     early = cohorts.encode_early_servers(NEW, released, {member.id: member.site for member in servers})
-    new = objects.Pointer(43, "new")
-    target = objects.Target(1, 7, objects.Pointer(42, "old"), new, "r", 1, early)
+    new = objects.RevisionPointer(43, "new")
+    target = objects.Target(1, 7, objects.RevisionPointer(42, "old"), new, "r", 1, early)
     assert {
         member.id for member in servers if effective.running_revision(target, member.id, member.site) == new
     } == released

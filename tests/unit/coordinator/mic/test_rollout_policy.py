@@ -10,7 +10,7 @@ from coordinator.apitypes import stages
 from coordinator.config import maintenance_windows, model
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind, Situation
-from coordinator.propagation.protocol.objects import Keep
+from coordinator.propagation.protocol.objects import MinReadyReplicas
 from tests.support import branches
 
 NIGHT, SUNDAY = "22:00-05:00", "Sun 02:00-06:00"
@@ -164,11 +164,11 @@ def test_the_kind_decides_what_happens_to_waiting_changes(
 @pytest.mark.parametrize(
     ("kind", "section", "situation", "options", "name", "setting"),
     [
-        (Kind.ROLLBACK, {"keep": 2}, Situation(undone=Keep(3, "system")), {}, "keep", (3, "kind")),
-        (Kind.ABORT, None, Situation(undone=Keep(3, "system")), {}, "keep_per", ("system", "kind")),
-        (Kind.ROLLBACK, None, Situation(undone=Keep(3)), {"stages": ("1",)}, "keep", (3, "kind")),
-        (Kind.ROLLBACK, None, Situation(undone=Keep(3)), {"keep": 0}, "keep", (0, "option")),
-        (Kind.ROLLBACK, None, Situation(undone=Keep(3)), {"at_once": True}, "keep", (0, "option")),
+        (Kind.ROLLBACK, {"keep": 2}, Situation(undone=MinReadyReplicas(3, "system")), {}, "keep", (3, "kind")),
+        (Kind.ABORT, None, Situation(undone=MinReadyReplicas(3, "system")), {}, "keep_per", ("system", "kind")),
+        (Kind.ROLLBACK, None, Situation(undone=MinReadyReplicas(3)), {"stages": ("1",)}, "keep", (3, "kind")),
+        (Kind.ROLLBACK, None, Situation(undone=MinReadyReplicas(3)), {"keep": 0}, "keep", (0, "option")),
+        (Kind.ROLLBACK, None, Situation(undone=MinReadyReplicas(3)), {"at_once": True}, "keep", (0, "option")),
         (Kind.APPLY, {"keep": 0}, Situation(), {"urgent": True}, "keep", (0, "document")),
         (Kind.APPLY, None, Situation(), {"by": "site"}, "keep_per", ("site", "default")),
         (Kind.UPGRADE_ROLLBACK, {"keep": 0}, Situation(), {}, "keep", (1, "kind")),

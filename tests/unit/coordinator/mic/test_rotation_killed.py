@@ -54,7 +54,7 @@ async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
     """What MIC does by itself, again and again, with everybody there."""
     await rotate_keys.sign_with_current_key(served.ctx)
     content = served.ctx.state.content
-    holds = objects.Numbers(
+    holds = objects.SerialNumbers(
         content.numbers.target,
         content.trust.content.serial,
         content.admissions[mic_world.FIRST].content.serial,

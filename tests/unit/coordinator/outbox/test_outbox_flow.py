@@ -100,12 +100,15 @@ def test_every_entry_enters_once_and_in_order_although_room_shrinks_and_sessions
             after = session.position("t", messages.Position(RUN, number))
             batches.append(
                 session.send(
-                    backlog.Backlog(), session.slice("t", after, RUN, entries[after.number :], now), None, now
+                    backlog.Backlog(),
+                    session.next_entry_slice("t", after, RUN, entries[after.number :], now),
+                    None,
+                    now,
                 )
             )
         elif chance < 0.7 and batches:
             if (batch := batches.popleft()).entries:
-                accepted, cursors = receiving.accept(receipt(0).outboxes["t"], batch.entries)
+                accepted, cursors = receiving.select_new_entries(receipt(0).outboxes["t"], batch.entries)
                 stored += (position.number for position, _value in accepted)
             receipts.append(receipt(batch.index))
         elif receipts:
@@ -126,5 +129,9 @@ def test_a_bounded_number_of_groups_tells_the_age_of_the_oldest_entry():
         groups = arrivals.add_group(groups, 1, minute)
     assert len(groups) == arrivals.GROUPS
     for left in (600, 300, 1):
-        assert 0 <= 600 - left - arrivals.remaining(groups, left, 600)[0][0] <= 2 * 600 / arrivals.GROUPS
-    assert arrivals.remaining([], 2, 17.0) == [(17.0, 2)]
+        assert (
+            0
+            <= 600 - left - arrivals.groups_of_newest_entries(groups, left, 600)[0][0]
+            <= 2 * 600 / arrivals.GROUPS
+        )
+    assert arrivals.groups_of_newest_entries([], 2, 17.0) == [(17.0, 2)]

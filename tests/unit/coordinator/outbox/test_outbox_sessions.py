@@ -45,7 +45,7 @@ class Server:
     def signed(self, numbers=(), report=None, remaining=None, signer="", template=SALES, run=RUN):
         after = messages.Position(run, numbers[0] - 1 if numbers else 0)
         entries = (
-            messages.Slice(template, after, run, [(number, bytes(1000)) for number in numbers])
+            messages.EntryRange(template, after, run, [(number, bytes(1000)) for number in numbers])
             if numbers
             else None
         )

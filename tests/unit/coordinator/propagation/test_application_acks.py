@@ -44,8 +44,8 @@ def test_the_stored_ack_keeps_the_revision_and_the_wait_of_each_application():
     waiting = ack(3, code=messages.WINDOW_CLOSED, roles=roles, awaited_revision=5, wait_reason="window")
     whole = by_application.combine_acks({"default": ack(5), "shop": waiting})
     stored = last_seen._shorten_ack(whole, messages.PROTOCOL)
-    assert by_application.ack_of(stored, ["shop"]) == msgspec.structs.replace(waiting, roles=())
-    assert by_application.ack_of(stored, ["signs"]) == ack(5)
+    assert by_application.ack_for_applications(stored, ["shop"]) == msgspec.structs.replace(waiting, roles=())
+    assert by_application.ack_for_applications(stored, ["signs"]) == ack(5)
 
 
 def test_each_role_is_read_from_the_revision_of_its_application():

@@ -34,22 +34,24 @@ def booted(claim, boot):
     ],
 )
 def test_the_rank_of_a_machine_decides_whether_it_replaces_a_connected_one(held, new, is_replaced):
-    assert seniority.Seniority().replaces(SERVER, held, new) is is_replaced
+    assert seniority.IdentityArbiter().new_machine_wins(SERVER, held, new) is is_replaced
 
 
 def test_of_two_identical_machines_the_one_that_was_connected_first_stays():
-    rule, twin = seniority.Seniority(), booted(ORIGINAL, "twin")
-    assert rule.replaces(SERVER, ORIGINAL, twin)
-    assert rule.replaces(SERVER, twin, ORIGINAL)
-    assert not rule.replaces(SERVER, ORIGINAL, twin)
+    rule, twin = seniority.IdentityArbiter(), booted(ORIGINAL, "twin")
+    assert rule.new_machine_wins(SERVER, ORIGINAL, twin)
+    assert rule.new_machine_wins(SERVER, twin, ORIGINAL)
+    assert not rule.new_machine_wins(SERVER, ORIGINAL, twin)
 
 
 def greet(parent, claim, now):
     """Return the reasons for which the parent rejects the machine."""
     parent.links += 1
     link, shell = names.LinkId(parent.links), messages.ChildKind.SHELL
-    hello = messages.Hello(1, children.CLUSTER, shell, "", 1, objects.Numbers(), "", b"", None, claim=claim)
-    parent.publisher.handle(events.Arrived(link, SERVER, events.NO_PROOF), now)
+    hello = messages.Hello(
+        1, children.CLUSTER, shell, "", 1, objects.SerialNumbers(), "", b"", None, claim=claim
+    )
+    parent.publisher.handle(events.ChildConnected(link, SERVER, events.NO_PROOF), now)
     outputs = parent.publisher.handle(events.FrameReceived(link, hello), now)
     frames = [one.frame for one in outputs if isinstance(one, events.Send)]
     return [frame.reason for frame in frames if isinstance(frame, messages.Bye)]
@@ -60,10 +62,12 @@ def test_a_parent_rejects_a_copy_once_the_original_has_responded():
     greet(parent, ORIGINAL, 0.0)
     assert greet(parent, COPY, 1.0) == [publisher.CONTESTED]
     parent.publisher.handle(
-        events.FrameReceived(names.LinkId(1), messages.Heartbeat(b"", objects.Numbers(), 0)), 1.5
+        events.FrameReceived(names.LinkId(1), messages.Heartbeat(b"", objects.SerialNumbers(), 0)), 1.5
     )
     assert greet(parent, COPY, 2.0) == [seniority.REJECTED]
-    assert [child.warning for child in parent.publisher.children.values()] == [seniority.copy_warning(COPY)]
+    assert [child.warning for child in parent.publisher.children.values()] == [
+        seniority.duplicate_machine_warning(COPY)
+    ]
     assert parent.linked() == [1]
 
 
@@ -77,16 +81,19 @@ def test_a_moved_disk_connects_when_the_connection_of_its_dead_machine_has_timed
 
 
 def test_the_coordinator_ignores_a_copy_at_another_parent_until_the_original_disconnects():
-    table, (first, second) = machines.Machines(), map(names.LinkId, (1, 2))
+    table, (first, second) = machines.ConnectedMachines(), map(names.LinkId, (1, 2))
     assert table.record_connect(second, SERVER, COPY, 0.0) == []
     assert table.record_connect(first, SERVER, ORIGINAL, 1.0) == [second]
-    assert (table.is_copy(SERVER, COPY), table.is_copy(SERVER, ORIGINAL)) == (True, False)
-    assert table.take_successors(2.0) == table.take_copies(2.0) == []
-    assert table.take_copies(1.0 + machines.PROOF_S) == [((second, SERVER), COPY)]
+    assert (table.is_duplicate_machine(SERVER, COPY), table.is_duplicate_machine(SERVER, ORIGINAL)) == (
+        True,
+        False,
+    )
+    assert table.promote_ignored_machines(2.0) == table.take_duplicates_to_reject(2.0) == []
+    assert table.take_duplicates_to_reject(1.0 + machines.PROOF_S) == [((second, SERVER), COPY)]
     table.retain(first)
-    assert table.take_successors(20.0) == [second]
+    assert table.promote_ignored_machines(20.0) == [second]
     assert not table.ignored
-    assert not table.is_copy(SERVER, COPY)
+    assert not table.is_duplicate_machine(SERVER, COPY)
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,10 @@ def record(holder, lease_s=30.0, **fields):
     return replace(settled, **{"started": True, "alone": True, **fields})
 
 
-HANDOVER, LAST = departures.Departure((FIRST,)), departures.Departure((FIRST,), is_last=True)
+HANDOVER, LAST = (
+    departures.RevisionPrerequisite((FIRST,)),
+    departures.RevisionPrerequisite((FIRST,), is_last=True),
+)
 
 
 @pytest.mark.parametrize(
@@ -59,7 +62,7 @@ def test_a_revision_that_keeps_the_set_or_removes_all_of_it_never_waits():
 
 
 def test_a_shop_follows_an_instance_that_its_own_revision_does_not_have():
-    announced = record(SECOND).announcement()
+    announced = record(SECOND).announced_holder()
     active = {
         NAME: active_references.ActiveInstance(
             announced.server, announced.role, announced.address, announced.roles
@@ -119,5 +122,5 @@ def test_the_document_shows_a_missing_synced_command_that_an_older_agent_does_no
     view = evidence.View(
         {one: evidence.ObservedInstance(report[one], True, True, False, 30.0) for one in report}
     )
-    view = protection.with_unchecked(view, expanded)
+    view = protection.mark_missing_sync_commands(view, expanded)
     assert protection.describe(record(FIRST, synced=(SECOND,)), view, "b001").state == state

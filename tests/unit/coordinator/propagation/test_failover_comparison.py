@@ -16,7 +16,7 @@ from tests.support import source_documents
 R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")
 MARKER = standby.Marker("a", 3)
 RECORD = records.Record(
-    "group:g", holder=R1, fence=1, alone=True, started=True, synced=(R2,), copies=(records.Copy(R1, "", MARKER),),
+    "group:g", holder=R1, fence=1, alone=True, started=True, synced=(R2,), copies=(records.DataCopy(R1, "", MARKER),),
     settings=records.Settings((records.Member(R1, "10.2.0.11"), records.Member(R2, "10.2.0.12")), lease_s=15.0),
 )  # fmt: skip
 ACTIVE = activity.InstanceReport("r1", activity.ACTIVE, size_bytes=1000, marker=MARKER)
@@ -39,7 +39,8 @@ UNCHECKED = activity.InstanceReport("r2", activity.STANDBY, 0.5, unchecked=True)
 )
 def test_a_standby_without_the_synced_command_must_show_data(own, holder, is_synced):
     assert (
-        comparison.checked_standby(replace(UNCHECKED, **own), holder, is_listed=False).is_synced == is_synced
+        comparison.with_verified_sync_state(replace(UNCHECKED, **own), holder, is_listed=False).is_synced
+        == is_synced
     )
 
 
@@ -77,7 +78,8 @@ def test_a_holder_whose_data_has_regressed_is_compared_with_its_standby(
     )
     record = RECORD if is_listed else replace(RECORD, synced=())
     verdicts = [
-        comparison.evaluate_holder(record, report, others, waited_s) for waited_s in (0, comparison.WAIT_S)
+        comparison.evaluate_regressed_holder(record, report, others, waited_s)
+        for waited_s in (0, comparison.WAIT_S)
     ]
     assert verdicts == [at_first, in_the_end]
 
@@ -128,7 +130,7 @@ def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(p
     role = source_documents.roles()["b001-pg"]
     storage = active_roles.storage(replace(role, params={"standby": ["wait"], **params}), expects_files=False)
     reported = replace(UNCHECKED, declares_data=storage.declares_data)
-    assert comparison.checked_standby(reported, ACTIVE, is_listed=False).is_synced == takes_over
+    assert comparison.with_verified_sync_state(reported, ACTIVE, is_listed=False).is_synced == takes_over
     one = participant("n1", "n2", reported)
     one.observe(one.orders(0.0), (ACTIVE,), 0.0)
     assert "much smaller" in protection.describe(RECORD, one.view(0.0), "north").reason
@@ -138,4 +140,4 @@ def test_in_mode_0_5_the_size_of_files_holds_every_unchecked_standby_back():
     role = replace(source_documents.roles()["b001-pg"], params={"standby": ["wait"]})
     storage = active_roles.storage(role, expects_files=False, is_mode_0_5=True)
     reported = replace(UNCHECKED, declares_data=storage.declares_data)
-    assert not comparison.checked_standby(reported, ACTIVE, is_listed=False).is_synced
+    assert not comparison.with_verified_sync_state(reported, ACTIVE, is_listed=False).is_synced

@@ -32,7 +32,7 @@ class Pair:
         self.now, self.is_cut = now, False
         self.timers, self.beats, self.closed_at = {}, {}, {}
         (dial,) = self.child.set_parents((events.Parent("n1", "socket", 0),), now)
-        self.feed(self.parent, events.Arrived(LINK, "process 1"))
+        self.feed(self.parent, events.ChildConnected(LINK, "process 1"))
         self.feed(self.child, events.Opened(dial.dial, LINK, "process 2"))
 
     def feed(self, end, event):
@@ -80,9 +80,9 @@ def test_both_ends_keep_sending_on_a_cut_line_and_close_it_within_a_second_of_th
 def test_a_heartbeat_that_has_travelled_with_a_poll_is_not_sent_again():
     pair = Pair(100.0)
     pair.run(10.5)
-    assert pair.parent.beat_early(LINK, 110.5) == ()
-    assert [send.shares_packet for send in pair.parent.beat_early(LINK, 111.75)] == [True]
-    assert pair.parent.beat_early(LINK, 111.76) == ()
+    assert pair.parent.send_heartbeat_early(LINK, 110.5) == ()
+    assert [send.shares_packet for send in pair.parent.send_heartbeat_early(LINK, 111.75)] == [True]
+    assert pair.parent.send_heartbeat_early(LINK, 111.76) == ()
     pair.run(4)
     assert pair.beats[pair.parent] == [114.0]
 
@@ -107,14 +107,14 @@ def answer(number, *, last=True):
 def test_a_relay_sends_the_responses_and_its_heartbeat_together_when_the_last_server_has_responded():
     polls, beat = (
         failover_polls.ResponseBatcher(),
-        events.Send((LINK,), messages.Heartbeat(b"", objects.Numbers(), 0)),
+        events.Send((LINK,), messages.Heartbeat(b"", objects.SerialNumbers(), 0)),
     )
     for number in (1, 2):
         polls.expect(LINK, number, 100.0)
     assert polls.forward(beat) == polls.forward(answer(2)) == []
     assert polls.forward(answer(3)) == [answer(3)]  # another request may have a secret, and is not compressed
     assert polls.forward(answer(1)) == [
-        failover_polls.mark_shared(one) for one in (beat, answer(2), answer(1))
+        failover_polls.mark_for_shared_packet(one) for one in (beat, answer(2), answer(1))
     ]
     assert polls.deadline is None
 
@@ -125,7 +125,7 @@ def test_a_silent_server_delays_the_other_responses_only_until_the_deadline():
         polls.expect(LINK, number, 100.0)
     assert polls.forward(answer(1)) == []
     assert polls.deadline == 100.0 + failover_polls.GATHER_S
-    assert polls.release() == [failover_polls.mark_shared(answer(1))]
+    assert polls.release() == [failover_polls.mark_for_shared_packet(answer(1))]
     assert polls.forward(answer(2)) == [answer(2)]
 
 
@@ -139,19 +139,21 @@ def test_the_parts_of_a_large_response_keep_their_order():
 def test_a_shared_poll_is_valid_once_for_each_agent_that_it_names():
     signer = signing.Signer(CLUSTER, bytes(32))
     body = signing.TrustBody(1, 1, (signing.SigningKey(signer.key_id, signer.public),), ())
-    poll = activity.Decisions("a", 3, orders.Number(1, 1, 1), 0.0, (), reports=b"", others=(("b", 7),))
+    poll = activity.Decisions(
+        "a", 3, orders.CommandSequenceNumber(1, 1, 1), 0.0, (), reports=b"", others=(("b", 7),)
+    )
     raw = signer.sign(activity.KIND, msgspec.msgpack.encode(poll))
 
     def accept(agent, boot):
         return agent.accept(raw, activity.KIND, activity.Decisions, signing.Keyring(CLUSTER, body), boot)
 
-    first, second = orders.Orders("a"), orders.Orders("b")
+    first, second = orders.OrderVerifier("a"), orders.OrderVerifier("b")
     assert accept(first, 3) == accept(second, 7) == poll
     for agent, boot in (
         (second, 7),
-        (orders.Orders("b"), 8),
-        (orders.Orders("b"), 3),
-        (orders.Orders("c"), 7),
+        (orders.OrderVerifier("b"), 8),
+        (orders.OrderVerifier("b"), 3),
+        (orders.OrderVerifier("c"), 7),
     ):
         with pytest.raises(errors.ConflictError):
             accept(agent, boot)

@@ -10,16 +10,16 @@ def artifact(number):
 
 
 def items(number):
-    return needs.Items(
+    return needs.ArtifactsAndSecrets(
         {"shop": (artifact(number),)}, frozenset({secret_references.Reference("db", f"pin{number}")})
     )
 
 
 def test_every_revision_that_may_run_is_fetched_and_older_parameters_are_kept():
-    previous, active, prepared = (objects.Pointer(number, f"d{number}") for number in (4, 5, 6))
+    previous, active, prepared = (objects.RevisionPointer(number, f"d{number}") for number in (4, 5, 6))
     target = objects.Target(1, 1, active, prepared, "r5", 1, unconfirmed=objects.Unconfirmed(previous, 60.0))
     documents = {f"d{number}": items(number) for number in (1, 3, 4, 5)}
-    fallback = needs.Fallback("process", {"artifacts": {"app": str(artifact(2))}})
+    fallback = needs.LastGoodParams("process", {"artifacts": {"app": str(artifact(2))}})
     job = messages.RoleAck("report", messages.Level.READY, messages.Outcome.OK, artifacts=(str(artifact(1)),))
 
     needed = needs.of_server(target, "d3", documents, [fallback], [job])

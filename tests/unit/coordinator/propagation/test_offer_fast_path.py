@@ -29,8 +29,8 @@ FAULTS = {
     "target": (
         {"seq": 1},
         {"generation": 0},
-        {"prepared": objects.Pointer(999, "e" * 64, 5)},
-        {"unconfirmed": objects.Unconfirmed(objects.Pointer(1, "e" * 64, 5), 60.0)},
+        {"prepared": objects.RevisionPointer(999, "e" * 64, 5)},
+        {"unconfirmed": objects.Unconfirmed(objects.RevisionPointer(1, "e" * 64, 5), 60.0)},
     ),
 }
 
@@ -57,7 +57,9 @@ def offer(rng, revision, bodies, base):
     bodies.add(digest, body)
     record = disturbed("record", objects.Record(1, revision, "", digest, len(body), "admin", "", 0.0))
     signed = mirror.SignedRecord(SIGNER.sign("record", objects.encode(record)), record)
-    target = disturbed("target", objects.Target(1, revision, objects.Pointer(revision, digest), None, "r", 1))
+    target = disturbed(
+        "target", objects.Target(1, revision, objects.RevisionPointer(revision, digest), None, "r", 1)
+    )
     raws = (signed.raw, signed_revision.sign_target(SIGNER, target, signed).raw)
     return messages.Offer(raws, disturbed("chunk", bodies.inline(digest, base)))
 

@@ -23,7 +23,7 @@ class Child:
         )
         me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "hello1", names.ServerId("n1"))
         self.machine = subscriber.Subscriber(me, taking, 1)
-        self.numbers = objects.Numbers(names.Serial(1, theirs) if theirs else names.NO_SERIAL)
+        self.numbers = objects.SerialNumbers(names.Serial(1, theirs) if theirs else names.NO_SERIAL)
         self.links = 0
         self.polled_at: dict[str, float] = {}
         """The time of the first request to each address."""
@@ -35,7 +35,7 @@ class Child:
             link = names.LinkId(self.links)
             self.polled_at.setdefault(dial.parent.address, now)
             self.machine.handle(events.Opened(dial.dial, link, peer, events.NO_PROOF), now)
-            numbers = objects.Numbers() if dial.parent == IC else self.numbers
+            numbers = objects.SerialNumbers() if dial.parent == IC else self.numbers
             welcome = messages.Welcome(messages.GREETING, CLUSTER, 0, numbers, b"", b"")
             self.machine.handle(events.FrameReceived(link, welcome), now)
 
@@ -45,7 +45,7 @@ class Child:
         while now < until:
             now += 1.0
             assert self.machine.link is not None
-            beat = messages.Heartbeat(b"", objects.Numbers(), 0)
+            beat = messages.Heartbeat(b"", objects.SerialNumbers(), 0)
             for event in (events.FrameReceived(self.machine.link, beat), events.Tick()):
                 self._carry_out(self.machine.handle(event, now), names.ServerId("elsewhere"), now)
 

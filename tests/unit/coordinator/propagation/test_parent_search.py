@@ -22,7 +22,7 @@ def dialled(parents: tuple[events.Parent, ...], *, answers: tuple[events.Parent,
             attempt = search.by_dial(dial.dial)
             assert attempt is not None
             found.append(dial.parent)
-            (search.on_welcome if dial.parent in answers else search.forget)(attempt, now)
+            (search.on_welcome if dial.parent in answers else search.remove_attempt)(attempt, now)
     return found
 
 
@@ -60,7 +60,7 @@ def test_streams_follow_the_parent_and_avoid_a_relay_without_a_line():
     first, second, coordinator = (events.Parent(name, name, 1) for name in ("first", "second", "coordinator"))
 
     def order(*choice):
-        groups = parent_search.for_streams((first, second), (coordinator,), *choice)
+        groups = parent_search.order_stream_parents((first, second), (coordinator,), *choice)
         return [[address for address, _port in group] for group in groups]
 
     assert order(second) == [["second", "first"], ["coordinator"]]

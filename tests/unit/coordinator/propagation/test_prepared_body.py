@@ -47,12 +47,12 @@ class Tier:
         assert self.verifier.content.record is not None
         return messages.Offer((self.verifier.content.record.raw, *raws), None)
 
-    def pointer(self, text: str, revision: int) -> objects.Pointer:
+    def pointer(self, text: str, revision: int) -> objects.RevisionPointer:
         data = body(text)
         self.parent.add(encoding.digest_of(data), data)
-        return objects.Pointer(revision, encoding.digest_of(data), len(data))
+        return objects.RevisionPointer(revision, encoding.digest_of(data), len(data))
 
-    def activates(self, pointer: objects.Pointer) -> messages.Offer:
+    def activates(self, pointer: objects.RevisionPointer) -> messages.Offer:
         record = objects.Record(1, pointer.revision, "", pointer.digest, pointer.size_bytes, "a", "", 0.0)
         self.target = msgspec.structs.replace(
             self.target, seq=self.target.seq + 1, active=pointer, prepared=None
@@ -102,7 +102,7 @@ def test_a_late_body_is_not_mistaken_for_that_of_a_newer_prepared_revision() -> 
     tier.settle(outputs)
     assert (tier.verifier.holding.digest, tier.verifier.holding.stage) == (
         second.digest,
-        prepared_body.Stage.HELD,
+        prepared_body.DownloadStage.HELD,
     )
     assert second.digest in tier.verifier.bodies
     assert second.digest in tier.disk
@@ -114,7 +114,7 @@ def test_a_cached_body_is_on_the_disk() -> None:
     tier.takes(tier.moves(prepared=first))
     tier.takes(tier.activates(first))
     tier.takes(tier.moves(rollout=names.RolloutId("again")))
-    tier.takes(tier.activates(objects.Pointer(3, MADE.digest, len(MADE.body))))
+    tier.takes(tier.activates(objects.RevisionPointer(3, MADE.digest, len(MADE.body))))
     assert tier.verifier.content.digest == MADE.digest
     assert MADE.digest in tier.disk
 
@@ -130,7 +130,7 @@ def test_a_chunk_that_never_fits_is_requested_by_the_heartbeat_and_not_at_once()
     assert pulls == [1, 0, 0, 0, 0]
     assert tier.verifier.retry_stalled(PARENT) == ()
     tier.settle(tier.verifier.retry_stalled(PARENT))
-    assert tier.verifier.holding.stage is prepared_body.Stage.HELD
+    assert tier.verifier.holding.stage is prepared_body.DownloadStage.HELD
 
 
 def holding_status(tier: Tier) -> tuple[str, list[str]]:
@@ -208,7 +208,9 @@ def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
 
 def test_an_oversized_body_and_a_mismatching_body_are_reported() -> None:
     tier = Tier()
-    tier.takes(tier.moves(prepared=objects.Pointer(2, names.Digest("a" * 64), limits.DOCUMENT_BYTES + 1)))
+    tier.takes(
+        tier.moves(prepared=objects.RevisionPointer(2, names.Digest("a" * 64), limits.DOCUMENT_BYTES + 1))
+    )
     assert holding_status(tier) == ("refused", ["too_large"])
     tier.verifier.allow_refetch()
     assert holding_status(tier) == ("refused", ["too_large"])

@@ -16,7 +16,7 @@ SCOPES = {
 }
 
 
-def admit(_peer: names.ServerId, hello: messages.Hello, _proof: events.Proof) -> publisher.Admit:
+def admit(_peer: names.ServerId, hello: messages.Hello, _proof: events.PeerAuthInfo) -> publisher.Admit:
     return publisher.Admit(SCOPES[hello.kind], names.ServerName("s1"))
 
 
@@ -35,12 +35,14 @@ class Parent:
         kind: messages.ChildKind,
         name: str,
         now: float = 0.0,
-        proof: events.Proof = events.NO_PROOF,
+        proof: events.PeerAuthInfo = events.NO_PROOF,
     ) -> tuple[publisher.Output, ...]:
         self.links += 1
         link = names.LinkId(self.links)
-        hello = messages.Hello(messages.GREETING, CLUSTER, kind, name, 1, objects.Numbers(), "", b"", None)
-        self.publisher.handle(events.Arrived(link, names.ServerId(peer), proof), now)
+        hello = messages.Hello(
+            messages.GREETING, CLUSTER, kind, name, 1, objects.SerialNumbers(), "", b"", None
+        )
+        self.publisher.handle(events.ChildConnected(link, names.ServerId(peer), proof), now)
         return self.publisher.handle(events.FrameReceived(link, hello), now)
 
     def linked(self) -> list[int]:
@@ -68,13 +70,13 @@ def test_the_route_to_a_child_decides_how_a_body_is_encoded() -> None:
     for number, (kind, local) in enumerate(
         [(messages.ChildKind.SHELL, True), (messages.ChildKind.SHELL, False), (messages.ChildKind.IC, True)]
     ):
-        parent.greet(f"s{number}", kind, "", proof=events.Proof(local=local))
+        parent.greet(f"s{number}", kind, "", proof=events.PeerAuthInfo(local=local))
     children = parent.publisher.children.values()
     assert [missing_objects.is_local(child) for child in children] == [True, False, False]
 
 
 def warnings(outputs: tuple[publisher.Output, ...]) -> list[str]:
-    return [one.phrase for one in outputs if isinstance(one, events.Note)]
+    return [one.phrase for one in outputs if isinstance(one, events.LogEntry)]
 
 
 def test_two_machines_with_one_identity_are_reported_at_intervals() -> None:
@@ -131,7 +133,7 @@ def test_a_parent_that_closes_without_a_greeting_is_reported_as_refusing() -> No
     one = subscriber.Subscriber(me, taking, 1)
     (first,) = one.set_parents((events.Parent(names.ServerName("c1"), "10.0.0.1", 7401),), 0.0)
     assert isinstance(first, events.Dial)
-    shown = events.Proof("digest")
+    shown = events.PeerAuthInfo("digest")
     one.handle(events.Opened(first.dial, names.LinkId(1), names.ServerId("c1"), shown), 1.0)
     one.handle(events.Disconnected(names.LinkId(1), "closed by the peer"), 1.1)
     assert one.turned_away == f"10.0.0.1:7401: {subscriber.UNGREETED}"

@@ -66,7 +66,7 @@ def test_anything_missing_from_the_protocol_table_is_never_sent_to_an_older_peer
 
 
 def test_each_link_gets_the_form_of_its_own_protocol() -> None:
-    beat = messages.Heartbeat(b"", objects.Numbers(), 0)
+    beat = messages.Heartbeat(b"", objects.SerialNumbers(), 0)
     assert list(versions.frames_by_protocol((OLD, NEW), beat, {})) == [((OLD, NEW), beat)]
     assert sorted(versions.frames_by_protocol((OLD, NEW), beat, {OLD: FIRST})) == [
         ((OLD,), beat),
@@ -116,8 +116,8 @@ def test_the_hello_is_valid_in_protocol_1() -> None:
     reported = handshake.hello(me, 1, mirror.Content(trust), STATE)
     assert reported.protocol <= 2, "what a program of protocol 1 accepts"
     assert (reported.speaks, bool(reported.program)) == (messages.PROTOCOL, True)
-    assert versions.refusal(reported) == ""
-    assert "supported: 1 to" in versions.refusal(msgspec.structs.replace(reported, speaks=0))
+    assert versions.incompatibility_reason(reported) == ""
+    assert "supported: 1 to" in versions.incompatibility_reason(msgspec.structs.replace(reported, speaks=0))
     assert versions.negotiate(messages.PROTOCOL + 5) == messages.PROTOCOL
 
 

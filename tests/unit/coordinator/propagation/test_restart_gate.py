@@ -8,19 +8,19 @@ import pytest
 from coordinator import names
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import messages, objects, restarts
-from coordinator.propagation.restart_gate import Go, Health, Reason, Situation, may_restart
+from coordinator.propagation.restart_gate import Health, Reason, RestartAllowed, Situation, may_restart
 
 NOON = dt.datetime(2026, 1, 10, 12, tzinfo=dt.UTC).timestamp()
 HOUR = 3600
 
 
 def restart(server="a1", **conditions):
-    owed = objects.Conditions(**{"keep": 1, **conditions})
+    owed = objects.RestartConditions(**{"keep": 1, **conditions})
     return restart_gate.Restart(server, server[0], owed, ((f"shop{server}", "shop"),))
 
 
 def budget(**servers):
-    return restart_gate.Budget(
+    return restart_gate.DisruptionBudget(
         restart_gate.Replica(f"shop{server}", "shop", server, server[0], Health(health))
         for server, health in servers.items()
     )
@@ -42,7 +42,7 @@ def test_the_first_condition_that_is_not_met_is_the_reason():
         reasons.append(may_restart(restart(period="22:00-05:00"), Situation(**facts)).reason)
         del facts[name]
     assert reasons == [reason for reason in Reason if reason not in {Reason.DATA, Reason.CONFLICT}]
-    assert may_restart(restart(period="22:00-05:00"), Situation()) == Go()
+    assert may_restart(restart(period="22:00-05:00"), Situation()) == RestartAllowed()
 
 
 @pytest.mark.parametrize(("server", "cited"), [("b1", []), ("a2", ["shopa2 on a2 (not installed)"])])
@@ -50,7 +50,9 @@ def test_a_replica_that_was_never_installed_matters_only_to_its_own_site(server,
     planned = restart_gate.Replica(
         f"shop{server}", "shop", server, server[0], Health.OFFLINE, is_installed=False
     )
-    verdict = may_restart(restart(ignores_offline=True), Situation(budget=restart_gate.Budget([planned])))
+    verdict = may_restart(
+        restart(ignores_offline=True), Situation(budget=restart_gate.DisruptionBudget([planned]))
+    )
     assert {str(one) for shortfall in verdict.shortfalls for one in shortfall.missing} == set(cited)
 
 
@@ -69,7 +71,7 @@ def test_a_closed_window_says_when_it_opens(zone, until):
     ],
 )
 def test_a_change_passes_the_conditions_that_it_overrides(conditions, situation):
-    assert may_restart(restart(**conditions), situation) == Go()
+    assert may_restart(restart(**conditions), situation) == RestartAllowed()
 
 
 @pytest.mark.parametrize(
@@ -94,7 +96,9 @@ def test_a_change_passes_the_conditions_that_it_overrides(conditions, situation)
 )
 def test_only_ready_replicas_count_towards_keep(replicas, conditions, expected):
     verdict = may_restart(restart(**conditions), Situation(budget=budget(**{"a1": "ready", **replicas})))
-    assert ("wait" if not isinstance(verdict, Go) else "short" if verdict.shortfalls else "go") == expected
+    assert (
+        "wait" if not isinstance(verdict, RestartAllowed) else "short" if verdict.shortfalls else "go"
+    ) == expected
 
 
 def test_an_offline_replica_of_the_own_site_is_found_among_many_of_other_sites():
@@ -106,9 +110,9 @@ def test_an_offline_replica_of_the_own_site_is_found_among_many_of_other_sites()
 
 def test_two_restarts_cannot_rely_on_each_other():
     shared = budget(a1="ready", a2="ready")
-    shared.spend(restart("a1"))
+    shared.record_allowed_restart(restart("a1"))
     assert may_restart(restart("a2"), Situation(budget=shared)).subject == "shopa1 on a1"
-    assert may_restart(restart("a1"), Situation(budget=shared)) == Go()
+    assert may_restart(restart("a1"), Situation(budget=shared)) == RestartAllowed()
 
 
 def ack(code, detail, **fields):

@@ -40,7 +40,7 @@ def is_permitted(permits, server, now, **rows):
     ids=["ready", "starting", "failed", "another role has failed", "both have failed", "offline"],
 )
 def test_a_replica_may_restart_unless_that_takes_the_last_one_down(other, own, expected):
-    assert is_permitted(restart_permits.Permits(), "a2", 0.0, a1=other, a2=own) is expected
+    assert is_permitted(restart_permits.RestartPermitIssuer(), "a2", 0.0, a1=other, a2=own) is expected
 
 
 @pytest.mark.parametrize(
@@ -53,14 +53,14 @@ def test_a_replica_may_restart_unless_that_takes_the_last_one_down(other, own, e
     ids=["unused", "reverted", "disconnected"],
 )
 def test_a_permit_keeps_the_other_replica_from_restarting_for_a_limited_time(first, blocks_s):
-    permits = restart_permits.Permits()
+    permits = restart_permits.RestartPermitIssuer()
     assert is_permitted(permits, "a1", 0.0, a1=row(), a2=row())
     assert not is_permitted(permits, "a2", blocks_s - 1, a1=first, a2=row())
     assert is_permitted(permits, "a2", blocks_s, a1=first, a2=row())
 
 
 def test_a_server_that_went_offline_after_its_restart_no_longer_holds_its_permit():
-    permits = restart_permits.Permits()
+    permits = restart_permits.RestartPermitIssuer()
     assert is_permitted(permits, "a1", 0.0, a1=row(), a2=row())
     assert is_permitted(permits, "a2", 10.0, a1=row(5, linked=False), a2=row())
 
@@ -69,7 +69,8 @@ def test_an_offline_replica_is_waited_for_if_the_server_asks_for_that():
     request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), awaits_offline=True)
     rows = {"a1": row(linked=False), "a2": row()}
     assert (
-        restart_permits.Permits().decide("a2", request, EXPANDED, rows.get, 0.0) == "shopa1 on a1 (offline)"
+        restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0)
+        == "shopa1 on a1 (offline)"
     )
 
 
@@ -81,11 +82,11 @@ def test_a_server_waits_for_the_earlier_turn_only_while_it_is_expected(revision,
     request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), has_waited, after=("a1",))
     first = row(revision)
     rows = {"a1": replace(first, ack=replace(first.ack, wait_reason=reason)), "a2": row()}
-    assert restart_permits.Permits().decide("a2", request, EXPANDED, rows.get, 0.0) == awaited
+    assert restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0) == awaited
 
 
 def test_a_relay_that_has_just_started_waits_for_the_other_servers_to_connect():
-    permits = restart_permits.Permits()
+    permits = restart_permits.RestartPermitIssuer()
     assert not is_permitted(permits, "a2", 100.0, a2=row())
     assert is_permitted(permits, "a2", 100.0 + restart_permits.CONNECT_S, a2=row())
 
@@ -100,7 +101,10 @@ def test_a_moved_replica_counts_once_its_new_server_runs_the_revision(
     request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), has_waited, rearranged=("a1",))
     target = row(revision)
     rows = {"a1": replace(target, ack=replace(target.ack, wait_reason=reason)), "a2": row()}
-    assert bool(restart_permits.Permits().decide("a2", request, EXPANDED, rows.get, 0.0)) is is_denied
+    assert (
+        bool(restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0))
+        is is_denied
+    )
 
 
 def test_each_application_has_its_own_permits_and_its_own_progress():
@@ -108,7 +112,7 @@ def test_each_application_has_its_own_permits_and_its_own_progress():
         request = restart_permits.Request(5, "", 1, ((f"shop{server}", "shop"),), application=application)
         return permits.decide(server, request, EXPANDED, rows.get, 0.0)
 
-    permits = restart_permits.Permits()
+    permits = restart_permits.RestartPermitIssuer()
     assert decide("a1", "shop", a1=row(), a2=row()) == ""
     assert decide("a2", "signs", a1=row(), a2=row()) == ""
     assert decide("a2", "shop", a1=row(), a2=row()) == "shopa1 on a1"

@@ -22,9 +22,9 @@ def metered_parent(kind=IC, speaks=messages.PROTOCOL):
     parent.metered.intervals_s = {names.ServerName("s1"): 30}
     cluster = test_propagation_children.CLUSTER
     hello = messages.Hello(
-        messages.GREETING, cluster, kind, "ic1", 1, objects.Numbers(), "", b"", None, speaks
+        messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, speaks
     )
-    parent.handle(events.Arrived(LINK, names.ServerId("one")), 0.0)
+    parent.handle(events.ChildConnected(LINK, names.ServerId("one")), 0.0)
     parent.handle(events.FrameReceived(LINK, hello), 0.0)
     return parent
 
@@ -33,7 +33,7 @@ def announcements(parent, seconds):
     """Return the intervals that the parent announces, second by second, to a child that keeps sending."""
     announced = {}
     for second in seconds:
-        parent.handle(events.Receiving(LINK), float(second))
+        parent.handle(events.SlowFrameArriving(LINK), float(second))
         for beat in frames(parent.handle(events.Tick(), float(second))):
             announced[second] = beat.told
     return announced
@@ -87,7 +87,7 @@ def test_a_child_waits_for_a_slow_frame_without_asking_for_it_again():
     child = test_parent_polling.Child("elsewhere", theirs=0).machine
     sent = []
     for second in range(1, 21):
-        child.handle(events.Receiving(LINK), float(second))
+        child.handle(events.SlowFrameArriving(LINK), float(second))
         sent += frames(child.handle(events.Tick(), float(second)))
     assert child.link == LINK
     assert sent == [messages.Offer((), None)] * 10

@@ -32,7 +32,9 @@ def linked(
     (dialled,) = [one for one in outputs if isinstance(one, events.Dial)]
     outputs += asker.handle(events.Opened(dialled.dial, LINK, mic_world.FIRST), 0.1)
     own = held.admissions[mic_world.FIRST].raw
-    welcome = messages.Welcome(messages.GREETING, mic_world.CLUSTER, 5, objects.Numbers(), own, speaks=speaks)
+    welcome = messages.Welcome(
+        messages.GREETING, mic_world.CLUSTER, 5, objects.SerialNumbers(), own, speaks=speaks
+    )
     outputs += asker.handle(events.FrameReceived(LINK, welcome), 0.2)
     return asker, outputs
 
@@ -41,7 +43,7 @@ def test_a_link_of_asks_offers_nothing_upwards_though_its_server_has_a_configura
     _, outputs = linked(content())
     frames = [one.frame for one in outputs if isinstance(one, events.Send)]
     assert [type(frame) for frame in frames] == [messages.Hello]
-    assert any(isinstance(one, subscriber.Up) for one in outputs)
+    assert any(isinstance(one, subscriber.ParentConnected) for one in outputs)
 
 
 def test_an_ask_without_a_link_ends_at_once() -> None:

@@ -29,10 +29,10 @@ def test_newest_signed_position_of_each_recent_term_is_kept() -> None:
     assert signs.verify_and_record(sign(10), KEYRING)
     assert not signs.verify_and_record(sign(9), KEYRING)
     assert signs.verify_and_record(sign(12), KEYRING)
-    assert signs.raws == (sign(12),)
+    assert signs.signed_heartbeats == (sign(12),)
     for term in range(4, 20):
         assert signs.verify_and_record(sign(1, term), KEYRING)
-    assert len(signs.raws) == store_signs.KEPT
+    assert len(signs.signed_heartbeats) == store_signs.KEPT
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ async def test_writes_stop_if_a_server_recorded_a_position_that_the_store_lacks(
             assert not mic.recovery
             point = objects.StorePoint("group", index, 3)
             fresh = objects.CoordinatorHeartbeat(1, 1, 1, names.Serial(1, 1), names.Serial(1, 1), 0.0, point)
-            beat = messages.Heartbeat(mic.ctx.sign(objects.Kind.FRESH, fresh), objects.Numbers(), 0)
+            beat = messages.Heartbeat(mic.ctx.sign(objects.Kind.FRESH, fresh), objects.SerialNumbers(), 0)
             tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], beat))
         await mic_world.until(lambda: mic.recovery)
         tasks.cancel_scope.cancel()

@@ -89,12 +89,12 @@ class Machine:
                     self.left += 1
                     if self.lost:
                         return requests.LOST, b""
-                return "", msgspec.json.encode(join_messages.Left("n1", True, names.Version(1, 2)))
+                return "", msgspec.json.encode(join_messages.LeaveResponse("n1", True, names.Version(1, 2)))
             case _:
                 raise AssertionError(verb)
         return "", b""
 
-    def leave(self) -> join_messages.Left:
+    def leave(self) -> join_messages.LeaveResponse:
         """The command, as a person says it."""
         reported = leave_system.dry_run(self.layout)
         leave_system.leave(self.layout, lambda _text: None)

@@ -43,7 +43,9 @@ def document(shop="1", signs="1", *, declared=("shop", "signs"), ports=PORTS, se
 
 def owed(revision, application, period=WINDOW, *, withdrawn=False):
     """Return a pending change of n1."""
-    change = objects.Pending(revision, objects.Conditions(period), withdrawn, application=application)
+    change = objects.PendingChange(
+        revision, objects.RestartConditions(period), withdrawn, application=application
+    )
     return msgspec.structs.replace(restarts.with_servers(change, ["n1"], ["n1"]), others=("n1",))
 
 
@@ -78,7 +80,7 @@ class Server:
         record = objects.Record(1, revision, "", digest, len(body), "admin", "", cluster.WALL)
         declared = model.decode(body).applications
         target = objects.Target(
-            1, seq, objects.Pointer(revision, digest), prepared, names.RolloutId("r"), 1,
+            1, seq, objects.RevisionPointer(revision, digest), prepared, names.RolloutId("r"), 1,
             window=objects.RestartPolicy("", pending=tuple(pending)) if pending else None,
             applications=tuple(
                 objects.Application(name, EARLY if name in early else None, HALT if name in self.holds else None)
@@ -90,7 +92,7 @@ class Server:
 
     def receive(self, revision, body, *pending, staged=None, early=()):
         """Receive a target and its documents. `staged` is the number and the document of the prepared revision."""
-        pointer = staged and objects.Pointer(staged[0], model.digest(staged[1]), len(staged[1]))
+        pointer = staged and objects.RevisionPointer(staged[0], model.digest(staged[1]), len(staged[1]))
         signed = self._signed(revision, body, pending, pointer, early)
         self._take(tuple(one.raw for one in signed), body)
         if staged:
@@ -134,7 +136,7 @@ class Server:
                 case hop.Store():
                     self.bodies = {key: body for key, body in self.bodies.items() if key in output.keep}
                     self.bodies.update([output.body] if output.body else [])
-                    self.feed(hop.Stored(output.ticket))
+                    self.feed(hop.StoreResult(output.ticket))
                     self._stored = self.shell.content
                 case events.SaveRunning(kept):
                     self.kept = msgspec.msgpack.decode(msgspec.msgpack.encode(kept), type=type(kept))
@@ -159,7 +161,7 @@ class Server:
         )
         self.workers[link] = worker, process
         self.feed(events.NodeStarted(name, process))
-        self.feed(hop.Arrived(link, names.ServerId(f"process {link}")))
+        self.feed(hop.ChildConnected(link, names.ServerId(f"process {link}")))
         worker.begin(self.now)
         self._from_worker(link, worker.handle(hop.Opened(1, link, names.ServerId("process 1")), self.now))
 
@@ -188,7 +190,7 @@ class Server:
 
     def ack(self, *applications):
         ack = self.shell.subscriber.ack
-        return by_application.ack_of(ack, applications) if applications else ack
+        return by_application.ack_for_applications(ack, applications) if applications else ack
 
     @property
     def revisions(self):

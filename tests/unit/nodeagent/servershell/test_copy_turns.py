@@ -32,7 +32,7 @@ def document(shop, *, first_port=9000, note=""):
 
 def with_keep(revision, keep):
     owed = application_server.owed(revision, "", "")
-    return msgspec.structs.replace(owed, conditions=objects.Conditions("", keep))
+    return msgspec.structs.replace(owed, conditions=objects.RestartConditions("", keep))
 
 
 class Server(application_server.Server):

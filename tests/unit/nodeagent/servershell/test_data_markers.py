@@ -28,7 +28,7 @@ class Instance:
         self.layout, self.directory, self.marking = (
             settings.ServerDirectoryLayout(root),
             root / "data",
-            copies.Marking(),
+            copies.MarkerScheduler(),
         )
         self.state = self.layout.state / "r1"
         for folder in (self.state / "files", self.layout.nodes / "node", self.directory):
@@ -51,7 +51,7 @@ class Instance:
 
 
 def recorded(marker: standby.Marker, holder: standby.Instance = R1) -> records.Record:
-    return replace(UNMARKED, holder=holder, copies=(records.Copy(R1, "id1", marker),))
+    return replace(UNMARKED, holder=holder, copies=(records.DataCopy(R1, "id1", marker),))
 
 
 def test_a_running_instance_gets_a_marker_that_advances_with_time(tmp_path: pathlib.Path) -> None:

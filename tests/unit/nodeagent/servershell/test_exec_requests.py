@@ -21,7 +21,7 @@ from nodeagent.servershell.requests import exec_requests, exec_stream
 from nodeagent.supervision import launcher
 
 pytestmark = pytest.mark.anyio
-HEAD = ("id", 1, orders.Number())
+HEAD = ("id", 1, orders.CommandSequenceNumber())
 CONSENT = exec_policy.SiteExecPermissions(str(os.geteuid()), upload=True)
 
 
@@ -39,12 +39,12 @@ class Server:
 
     async def start(self, *command, ticket="", timeout_s=60, terminal=None, **more):
         ticket = ticket or await self.requests.issue_ticket(None)
-        await self.requests.start(exec_orders.Start(*HEAD, ticket, command, timeout_s, terminal, **more))
+        await self.requests.start(exec_orders.RunCommand(*HEAD, ticket, command, timeout_s, terminal, **more))
         return ticket
 
     async def open(self, path, role="backup"):
         ticket = await self.requests.issue_ticket(None)
-        await self.requests.open(exec_orders.Open(*HEAD, ticket, role, path))
+        await self.requests.open(exec_orders.OpenFile(*HEAD, ticket, role, path))
         return ticket
 
     async def put(self, path, content, role="backup", **more):
@@ -56,7 +56,7 @@ class Server:
 
     async def connect(self, port, **more):
         ticket = await self.requests.issue_ticket(None)
-        await self.requests.connect(exec_orders.Connect(*HEAD, ticket, port, **more))
+        await self.requests.connect(exec_orders.ConnectToLocalPort(*HEAD, ticket, port, **more))
         return ticket
 
     async def write(self, ticket, data, *, is_last=True):
@@ -75,7 +75,7 @@ class Server:
 
     async def read(self, ticket, offset=0):
         return await self.requests.read(
-            exec_orders.Read(*HEAD, ticket, offset, 4096 if offset < 65536 else 65536, 30)
+            exec_orders.ReadOutput(*HEAD, ticket, offset, 4096 if offset < 65536 else 65536, 30)
         )
 
     async def finish(self, ticket, data=b""):
@@ -162,7 +162,9 @@ async def test_a_terminal_has_the_callers_size_and_gets_repeated_keystrokes_once
     )
     await server.read(ticket)
     for keys in (b"ab", b"abc\n"):
-        assert await server.requests.input(exec_orders.Input(*HEAD, ticket, 0, keys, terminal)) == len(keys)
+        assert await server.requests.input(
+            exec_orders.TerminalInput(*HEAD, ticket, 0, keys, terminal)
+        ) == len(keys)
     assert (await server.finish(ticket))[0].endswith(b"[abc]\r\n40 100\r\n")
 
 
@@ -209,7 +211,7 @@ async def test_a_command_waits_for_its_reader(server):
     piece = await server.read(await server.start("yes", is_unlimited=True, timeout_s=0.3), offset=0)
     (ticket,) = server.requests._sessions
     while piece.outcome is None:
-        piece = await server.requests.read(exec_orders.Read(*HEAD, ticket, 0, 0, 30))
+        piece = await server.requests.read(exec_orders.ReadOutput(*HEAD, ticket, 0, 0, 30))
     assert piece.size <= exec_stream.BUFFER_BYTES + 2 * exec_stream.READ_BYTES
 
 
@@ -351,7 +353,7 @@ async def test_input_that_was_accepted_is_delivered_after_the_caller_has_gone(se
     data = DATA[: exec_stream.BUFFER_BYTES - 1]
     with listener.accept()[0] as program, program.makefile("rb") as received:
         await server.requests.write(exec_orders.Write(*HEAD, ticket, 0, data, is_last=True))
-        await server.requests.read(exec_orders.Read(*HEAD, ticket, 0, 0, stop=True))
+        await server.requests.read(exec_orders.ReadOutput(*HEAD, ticket, 0, 0, stop=True))
         assert await anyio.to_thread.run_sync(received.read) == data
 
 

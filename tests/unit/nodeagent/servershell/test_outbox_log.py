@@ -159,8 +159,12 @@ def deliver(outbox, cursors):
     values = []
     outbox.confirm(cursors)
     while (found := outbox.read(messages.START))[1]:
-        part = messages.Slice(SALES, messages.START, found[0], [(one.number, one.value) for one in found[1]])
-        accepted, cursors = receiving.accept(messages.Outbox(cursors, messages.Capacity(10**9), 40), part)
+        part = messages.EntryRange(
+            SALES, messages.START, found[0], [(one.number, one.value) for one in found[1]]
+        )
+        accepted, cursors = receiving.select_new_entries(
+            messages.Outbox(cursors, messages.Capacity(10**9), 40), part
+        )
         values += (value for _position, value in accepted)
         outbox.confirm(cursors)
     return values, cursors

@@ -12,8 +12,8 @@ from nodeagent.servershell import shell
 from nodeagent.servershell.checks import prepare_check, rehearsal
 
 pytestmark = pytest.mark.anyio
-FIRST = objects.Pointer(1, names.Digest("1" * 64), 5)
-SECOND = objects.Pointer(2, names.Digest("2" * 64), 5)
+FIRST = objects.RevisionPointer(1, names.Digest("1" * 64), 5)
+SECOND = objects.RevisionPointer(2, names.Digest("2" * 64), 5)
 PROBLEM = prepared_body.Problem("db", "port", "taken")
 
 

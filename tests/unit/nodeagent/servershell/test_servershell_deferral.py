@@ -256,8 +256,10 @@ def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replic
     own = objects.Admission(1, 1, "id-a1", "", objects.AdmissionState.PLACED, "a1", "a", ())
     old, new = (expansion.expand(branches.document(version)) for version in ("v1", "v2"))
     window = objects.RestartPolicy("22:00-05:00", keep=1, hold=objects.HeldServers(True, (), for_replicas))
-    switch = planning.Switch(own, objects.Pointer(5, "digest"), old, new)
-    schedule = planning.schedule(window, objects.Conditions(window.period, 1), switch, is_cut_off=is_cut_off)
+    switch = planning.Switch(own, objects.RevisionPointer(5, "digest"), old, new)
+    schedule = planning.schedule(
+        window, objects.RestartConditions(window.period, 1), switch, is_cut_off=is_cut_off
+    )
     assert schedule.is_held is not (for_replicas and is_cut_off)
 
 

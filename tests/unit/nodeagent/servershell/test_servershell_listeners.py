@@ -114,5 +114,5 @@ def test_the_machine_says_when_its_addresses_may_have_changed() -> None:
     other = made.admission("n1", 99, cluster.STATE.PARKED, "")
     (store,) = shell.accept_objects((other.raw,), 2.0)
     assert isinstance(store, events.Store)
-    assert shell_events.ContentChanged() in shell.handle(events.Stored(store.ticket), 2.0)
+    assert shell_events.ContentChanged() in shell.handle(events.StoreResult(store.ticket), 2.0)
     assert shell_events.ContentChanged() not in shell.handle(events.Tick(), 3.0)

@@ -49,7 +49,7 @@ class Acting:
     def act(self, outputs: Iterable[object]) -> None:
         for output in outputs:
             if isinstance(output, events.Store):
-                self.act(self._machine.handle(events.Stored(output.ticket), 0.0))
+                self.act(self._machine.handle(events.StoreResult(output.ticket), 0.0))
 
 
 class Stand:
@@ -185,7 +185,7 @@ async def test_a_crash_at_any_write_leaves_the_old_identity_or_the_new_one(
             with anyio.fail_after(mic_world.DEADLINE_S):
                 await gone.wait()
     found = authority.Identity.load(stand.disk)
-    assert stand.admission.names_key(found.key_digest)
+    assert stand.admission.accepts_key(found.key_digest)
     waiting = stand.disk.read(authority.NEXT_KEY_FILE)
     writes = -1
     async with stand.running(new_key=cut == 0 or None) as own:

@@ -9,12 +9,12 @@ from coordinator.propagation.protocol import effective, objects
 from nodeagent.servershell.restarts import revert_timer
 from tests.simulation import disk
 
-PREVIOUS = objects.Pointer(4, names.Digest("a" * 64), 10)
+PREVIOUS = objects.RevisionPointer(4, names.Digest("a" * 64), 10)
 
 
 def target(revision: int = 5, seconds: float | None = 60.0, seq: int = 1) -> objects.Target:
     unconfirmed = None if seconds is None else objects.Unconfirmed(PREVIOUS, seconds)
-    pointer = objects.Pointer(revision, names.Digest("b" * 64))
+    pointer = objects.RevisionPointer(revision, names.Digest("b" * 64))
     return objects.Target(1, seq, pointer, None, names.RolloutId("r"), 1, None, unconfirmed)
 
 

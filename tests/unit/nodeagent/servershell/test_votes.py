@@ -84,7 +84,9 @@ async def test_an_older_coordinator_is_obeyed_unless_the_site_votes(
     own.on_coordinator_reports("n2", [report(replace(RECORD, settings=replace(SETTINGS, voters=voters)))])
     await own.advance()
     await own.apply_legacy_decisions(
-        activity.Decisions("id2", 1, orders.Number(), 0.0, (activity.Decision("r2", "active"),))
+        activity.Decisions(
+            "id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),)
+        )
     )
     await server(tmp_path).advance()
     assert mode(tmp_path) == expected
@@ -99,7 +101,9 @@ async def test_votes_that_have_missed_a_run_do_not_overrule_a_coordinator_of_0_2
         own = server(tmp_path, run=run)
         await own.advance()
     await own.apply_legacy_decisions(
-        activity.Decisions("id2", 1, orders.Number(), 0.0, (activity.Decision("r2", "active"),))
+        activity.Decisions(
+            "id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),)
+        )
     )
     await own.advance()
     assert (mode(tmp_path) == "active") is is_obeyed

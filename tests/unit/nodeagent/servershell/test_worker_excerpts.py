@@ -23,7 +23,7 @@ class Pair:
         )
         self.worker = follower.Follower(identity, reads_document=lambda _type: reads_document)
         self.shell.handle(shell_events.NodeStarted(cluster.NODE, PROCESS), 1.0)
-        self.shell.handle(events.Arrived(LINK, names.ServerId("process 100")), 1.0)
+        self.shell.handle(events.ChildConnected(LINK, names.ServerId("process 100")), 1.0)
         self.worker.begin(1.0)
         self.received, self.configured, self.notes, self.lost = [], [], [], ()
         self._from_worker(self.worker.handle(events.Opened(1, LINK, names.ServerId("process 1")), 1.0))
