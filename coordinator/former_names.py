@@ -1140,11 +1140,11 @@ BY_MODULE: dict[str, str] = {
     "coordinator.propagation.transfer.prefix_digest": "walk=hash_incrementally",
     "coordinator.pydantic_params": "read=convert_to_model",
     "coordinator.runtime.authority_keys": "newest=load_newest pin=refresh_pinned_keys rotated=start_rotation",
-    "coordinator.runtime.credentials": "LOOK_S=POLL_INTERVAL_S Papers=Credentials follow=watch pass_on=update_upstream",
+    "coordinator.runtime.credentials": "LOOK_S=POLL_INTERVAL_S Papers=Credentials follow=watch pass_on=update_client_credentials",
     "coordinator.runtime.former_addresses": "of=from_document",
     "coordinator.runtime.leader_seen": (
-        "LeaderSeen.free=record_lease_free LeaderSeen.held=record_lease_held "
-        "LeaderSeen.serving=record_leading OfficeSeen=LeaderSeen"
+        "LastLeaderTime.free=record_lease_free LastLeaderTime.held=record_lease_held "
+        "LastLeaderTime.serving=record_leading OfficeSeen=LastLeaderTime"
     ),
     "coordinator.runtime.local_rollback": "Undone=RollbackResult",
     "coordinator.runtime.relay.relay_artifacts": "AtRelay=RelayArtifacts RelayArtifacts.depot=artifact_cache",
@@ -1158,7 +1158,7 @@ BY_MODULE: dict[str, str] = {
         "AtCoordinator=CoordinatorArtifacts CoordinatorArtifacts.depot=artifact_cache "
         "CoordinatorArtifacts.keep=run_sync_loop"
     ),
-    "coordinator.runtime.roles.etcd_listener": "Closing=Closable",
+    "coordinator.runtime.roles.etcd_listener": "Closing=Closable preload=import_in_advance",
     "coordinator.runtime.roles.etcd_relay": "Active=LeaderLocator Relay=LeaderProxy served=etcd_endpoints",
     "coordinator.runtime.roles.mic": "LOOK_S=POLL_INTERVAL_S MOVES_LOOK_S=MOVES_READ_TIMEOUT_S",
     "coordinator.runtime.roles.mic_addresses": "MicAddresses.configured=update_from_document MicAddresses.include=ensure_known",
@@ -1168,37 +1168,42 @@ BY_MODULE: dict[str, str] = {
         "StoreMove.is_late=has_missed_move StoreMove.last_document=interim_publisher "
         "StoreMove.make=create_member StoreMove.opened=register_store StoreMove.over=mark_complete "
         "StoreMove.place=install_member StoreMove.stays=is_in_next_group StoreMove.tidy=remove_old_group "
-        "StoreMove.waits_for=pending_members"
+        "StoreMove.waits_for=members_still_copying"
     ),
     "coordinator.runtime.roles.ws": "LOOK_S=RENEWAL_CHECK_S",
     "coordinator.runtime.roles.ws_certificate": (
-        "CertKeyPair.fresh=is_fresh CertKeyPair.holds=is_valid_at CertKeyPair.span=validity "
-        "Certificate=CertificateManager CertificateManager.due=needs_renewal "
+        "CertKeyPair.fresh=is_in_first_half_of_life CertKeyPair.holds=is_valid_at "
+        "CertKeyPair.span=validity Certificate=CertificateManager CertificateManager.due=needs_renewal "
         "CertificateManager.here=issue_locally CertificateManager.kept=load_saved Pair=CertKeyPair "
         "accepted=accepted_document"
     ),
-    "coordinator.runtime.server_commands.bootstrap": "First=FirstServerOptions Made=BootstrapResult checked=validate_document",
-    "coordinator.runtime.server_commands.key_backup": "restore_by=restore_with_variants",
+    "coordinator.runtime.server_commands.bootstrap": (
+        "First=FirstServerOptions Made=BootstrapResult check_address=check_address_and_ports "
+        "checked=validate_document"
+    ),
+    "coordinator.runtime.server_commands.key_backup": "restore_by=restore_trying_passphrases",
     "coordinator.runtime.server_commands.recovery_options": "confirmed=confirm_recovery listen=listen_option say=print_progress",
     "coordinator.runtime.server_commands.rollback_local": "LOOK_S=POLL_INTERVAL_S Level=WaitLevel",
     "coordinator.runtime.server_state": (
         "Home=ServerState ServerState.ground=driver_env ServerState.me=subscriber_identity "
-        "Untouched=ReadOnlyDisk check=check_readable farewell=disconnect_children find=load_for_role "
-        "refused=to_role_error shelf_of=body_cache_with"
+        "Untouched=ReadOnlyDisk check=check_readable coordinators=coordinator_addresses "
+        "farewell=disconnect_children find=load_for_role refused=to_role_error shelf_of=body_cache_with"
     ),
     "coordinator.runtime.store.artifact_copy": "ArtifactCopy.expect=set_expected ArtifactCopy.trouble=problem LOOK_S=POLL_INTERVAL_S",
     "coordinator.runtime.store.control_socket": "Answer=ControlResponse Ask=ControlRequest Served=Handlers ask=send_request",
     "coordinator.runtime.store.copies": (
-        "Copies=CopyServer CopyServer.answer_knocks=accept_probes CopyServer.cut=disconnect_all "
-        "CopyServer.deaf=stop_probe_listener CopyServer.taking=progress_of "
-        "CopySource.moved=wait_for_change External=ExternalStore Gives=CopySource "
+        "Artifacts=ArtifactList Copies=CopyServer CopyServer.answer_knocks=accept_probes "
+        "CopyServer.cut=disconnect_all CopyServer.deaf=stop_probe_listener CopyServer.taking=progress_of "
+        "CopySource.moved=wait_for_change External=EtcdStoreNotice Gives=CopySource "
         "HEARD_S=REPORT_MAX_AGE_S Late=LateJoin Refused=CopyRefused Said=CopyProgress "
         "Taking=ReceivedProgress refusal=denial_reason"
     ),
-    "coordinator.runtime.store.engine": "wanted=access_from_options",
+    "coordinator.runtime.store.engine": (
+        "Settings=EtcdSettingsFile load=load_etcd_settings save=save_etcd_settings wanted=access_from_options"
+    ),
     "coordinator.runtime.store.etcd": (
         "EtcdAt=EtcdCommands begin=replace_store check_ours=check_prefix_owner done=run_with_store "
-        "share=set_coordinators stored=read_state"
+        "find=store_commands_for share=set_coordinators stored=read_state"
     ),
     "coordinator.runtime.store.files": "Image=MemberImage held=lock_directory",
     "coordinator.runtime.store.fleet_query": (
@@ -1206,27 +1211,34 @@ BY_MODULE: dict[str, str] = {
         "ask=query_servers"
     ),
     "coordinator.runtime.store.handover": (
-        "LOOK_S=POLL_INTERVAL_S StoreEnv.next=staging_directory begin=stage_member "
-        "keep_authority=save_authority placed=has_mic_role servers_of=resolve_server_ids"
+        "HandOver=HandoverContent LOOK_S=POLL_INTERVAL_S StoreEnv.next=staging_directory "
+        "begin=stage_member keep_authority=save_authority placed=has_mic_role "
+        "serve=serve_until_role_assigned servers_of=resolve_server_ids"
     ),
-    "coordinator.runtime.store.inspect": "StoreAt=StoreCommands inspected=report_lines make_room=prepare_new_file",
-    "coordinator.runtime.store.member_setup": "LOOK_S=POLL_INTERVAL_S finish=finish_handover group_of=group_settings next_to=staging_directory",
+    "coordinator.runtime.store.inspect": "StoreAt=StoreCommands find=store_commands_for inspected=report_lines make_room=prepare_new_file",
+    "coordinator.runtime.store.listening": "listen=collect_site_reports",
+    "coordinator.runtime.store.member_setup": (
+        "LOOK_S=POLL_INTERVAL_S finish=finish_interrupted_handover group_of=group_settings "
+        "next_to=staging_directory rename=rename_durably"
+    ),
     "coordinator.runtime.store.next_group": (
-        "Ended=SealedGroup SealedGroup.moved=wait_for_change alone=lock_directory before=load_previous "
-        "begin_late=stage_late_member create=create_and_install forget=remove_previous "
-        "is_late=has_staged_replacement late=late_member_directory make=stage_member place=install_member "
-        "place_late=install_late_member placed=has_mic_role seat_of=member_on_server"
+        "Ended=SealedGroup SealedGroup.moved=wait_for_change alone=lock_directory "
+        "before=load_previous_group begin_late=stage_late_member create=create_and_install_member "
+        "forget=remove_previous_group is_late=has_staged_replacement late=late_member_directory "
+        "make=stage_member place=install_member place_late=install_late_member placed=has_mic_role "
+        "seat_of=member_on_server"
     ),
     "coordinator.runtime.store.receive": "LOOK_S=POLL_INTERVAL_S Order=CopyOrder Receiving=StoreReceiver SAID=PROBLEM_FILE",
     "coordinator.runtime.store.recovery": (
         "ConfigSource.order=sort_key Found=SearchResult Listening=ListenOptions Running=RunningConfig "
-        "SearchResult.choosing=with_revision SearchResult.missing=missing_admissions "
-        "SearchResult.newest=newest_target SearchResult.recovered=recovered_serials Source=ConfigSource "
-        "Stored=StoredState history_revision=history_revisions look=find_newest_config"
+        "SearchResult.choosing=with_revision SearchResult.is_moved=has_new_address "
+        "SearchResult.missing=missing_admissions SearchResult.newest=newest_target "
+        "SearchResult.recovered=recovered_serials Source=ConfigSource Stored=StoredState "
+        "history_revision=history_revisions look=find_newest_config"
     ),
     "coordinator.runtime.store.shared_level": (
-        "LOOK_S=POLL_INTERVAL_S UpgradeTimer.over=is_due Wait=UpgradeTimer behind=blocking_servers "
-        "keep_raising=run_upgrade_loop"
+        "LOOK_S=POLL_INTERVAL_S UpgradeTimer.over=is_due Wait=UpgradeTimer "
+        "behind=servers_blocking_upgrade keep_raising=run_upgrade_loop raise_now=raise_level_if_unblocked"
     ),
     "coordinator.runtime.store.snapshots": "keep_saving=save_periodically",
     "coordinator.store.backends.etcd.administration": (

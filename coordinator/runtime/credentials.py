@@ -101,7 +101,7 @@ def read(layout: settings.ServerDirectoryLayout) -> Credentials:
     return Credentials(identity, trust, stored.get(mirror.ADMISSION_PREFIX + identity.server_id, b""))
 
 
-def update_upstream(link: mic_client.Upstream, held: Credentials) -> None:
+def update_client_credentials(link: mic_client.Upstream, held: Credentials) -> None:
     """Update the credentials of `link`, the client through which a role talks to the coordinator. `held` contains
     the server's current trust bundle and membership record. If the server's previous certificate had expired or
     came from an older CA, the client also reconnects.

@@ -20,7 +20,7 @@ lease of a dead leader would have expired within this time.
 """
 
 
-class LeaderSeen:
+class LastLeaderTime:
     """Remembers the last time at which a coordinator was known to be the leader, in memory and in a file."""
 
     def __init__(self, path: pathlib.Path, clock: effects.Clock) -> None:

@@ -153,7 +153,7 @@ def with_current_certificate(
     return msgspec.structs.replace(home, identity=identity, own=own)
 
 
-def coordinators(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
+def coordinator_addresses(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
     """Return the coordinator addresses in the configuration document `body`. If the document lists no coordinator,
     return the parent addresses in the server's membership record.
     """

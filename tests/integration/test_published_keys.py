@@ -372,7 +372,7 @@ def test_a_snapshot_with_published_keys_needs_a_recovery_instead_of_a_restore(sy
     snapshot, directory = system.world.root / "snapshot", system.world.directory("c1")
     system.run("store", "snapshot", "-o", str(snapshot), "--dir", str(directory))
     with pytest.raises(tiercast.RefusedError):
-        list(inspect.find(settings.ServerDirectoryLayout(directory)).restore(snapshot))
+        list(inspect.store_commands_for(settings.ServerDirectoryLayout(directory)).restore(snapshot))
 
 
 def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system):

@@ -309,7 +309,7 @@ _JSON: dict[str, Any] = {
     "identity file": authority._BundleFile,
     "joined at": tuple[tuple[str, int], ...],
     "high-water mark": high_water_mark.Mark,
-    "store.json": engine.Settings,
+    "store.json": engine.EtcdSettingsFile,
     "etcd guard": etcd_keys.Guard,
     "etcd mark": history_marks.WriteCounter,
     "saved plan": plan_file.SavedPlan,

@@ -98,7 +98,7 @@ def main(base: pathlib.Path, name: str, *, early: bool) -> None:
         recovery.create_from_snapshot(
             held, identity, ours.Random(), copying.initial_snapshot(ours.CLUSTER, ended)
         )
-    member_setup.rename(part, made)
+    member_setup.rename_durably(part, made)
 
 
 if __name__ == "__main__":

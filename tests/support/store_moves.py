@@ -128,7 +128,7 @@ class Group(groups.Group):
         self._plan(plan.identities)
         self._copies(())
         for name in following:
-            member_setup.rename(self.base / f"{name}.next", self.base / name)
+            member_setup.rename_durably(self.base / f"{name}.next", self.base / name)
         await asyncio.to_thread(os.sync)
         await self.start()
 

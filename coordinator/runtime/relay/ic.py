@@ -139,11 +139,13 @@ class IcRole:
         context = self._context
         try:
             cache = ledger.ConfigCache(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
-            content, body_cache = _load_mirror(self._local_state, cache)
+            content, body_cache = _load_and_update_cache(self._local_state, cache)
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, "") from problem
         me = self._local_state.subscriber_identity(messages.ChildKind.IC, context)
-        self._relay = state_machine.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
+        self._relay = state_machine.Relay(
+            me, content, body_cache, _accept_any_document, floor=cache.load().accepted
+        )
         self._relay.from_bundle = self._bundle_forwarder.answer
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._local_state.driver_env(context), self._perform, cache)
@@ -155,7 +157,7 @@ class IcRole:
         if content.target is not None:
             await self._listen()
         else:
-            context.background(self._listen_later)
+            context.background(self._listen_when_configured)
 
     def _content(self) -> mirror.Content:
         return self._local_state.content if self._relay is None else self._relay.content
@@ -270,7 +272,7 @@ class IcRole:
             return
         self._driver.act(self._relay.request_coordinator(number, verb, data, self._context.clock.monotonic()))
 
-    async def _listen_later(self) -> None:
+    async def _listen_when_configured(self) -> None:
         """Wait until the relay has a configuration to serve, and then start listening. Keep retrying while the port
         is in use.
         """
@@ -341,7 +343,7 @@ class IcRole:
             )
             return
         self._keys.follow(body)
-        parents = server_state.coordinators(self._local_state, body)
+        parents = server_state.coordinator_addresses(self._local_state, body)
         if parents:
             self._driver.act(self._relay.set_parents(parents, self._context.clock.monotonic()))
 
@@ -415,14 +417,14 @@ def _has_room(directory: str) -> bool:
     return True
 
 
-def _any_document(_body: bytes) -> object_verifier.Refusal | None:
+def _accept_any_document(_body: bytes) -> object_verifier.Refusal | None:
     """Accept a document without checking whether this version can read it. The relay only needs a valid signature
     and digest, because the site's servers may run a newer version than the relay.
     """
     return None
 
 
-def _load_mirror(
+def _load_and_update_cache(
     local_state: server_state.ServerState, cache: ledger.ConfigCache
 ) -> tuple[mirror.Content, encoding.BodyCache]:
     """Load and verify the relay's cached configuration. If the local server has accepted newer signed objects, add

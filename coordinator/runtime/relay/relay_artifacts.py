@@ -54,7 +54,7 @@ class RelayArtifacts:
         return client.site == self._context.site or (own is not None and client.site == own.content.site)
 
     def _route(self) -> download.ArtifactSources:
-        coordinators = server_state.coordinators(self._local_state, self._context.view().body)
+        coordinators = server_state.coordinator_addresses(self._local_state, self._context.view().body)
         order = parent_search.order_stream_parents(coordinators, (), self._parent())
         return download.ArtifactSources(
             artifact_services.own_admission(self._content(), self._local_state), *order, is_relay=True
@@ -97,12 +97,14 @@ class RelayArtifacts:
             if digest in self._pinned:
                 pinned[digest] = self._pinned[digest]
             elif body and (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
-                pinned[digest] = await anyio.to_thread.run_sync(_pinned_in, body, self._context.site)
+                pinned[digest] = await anyio.to_thread.run_sync(
+                    _artifact_digests_in, body, self._context.site
+                )
         self._pinned = pinned
         return set().union(*pinned.values())
 
 
-def _pinned_in(body: bytes, site: names.SiteName) -> set[str]:
+def _artifact_digests_in(body: bytes, site: names.SiteName) -> set[str]:
     try:
         return artifact_services.pinned_digests(site_reader.read(body, site_reader.NO_SERVER, site), site)
     except (

@@ -64,7 +64,7 @@ class RelayEtcd:
         certificate = ws_certificate.CertificateManager(self._context, self._local_state, upward)
         self._pair = certificate.load_saved()
         while self._pair is None:
-            await self._renew(certificate, RETRY_S)
+            await self._renew_certificate_and_wait(certificate, RETRY_S)
         await keys.copy.loaded.wait()
         identity = self._local_state.identity
         reads = replica_reads.ReplicaReader(
@@ -86,7 +86,7 @@ class RelayEtcd:
                     self._report("port_taken", error.message)
                     await anyio.sleep(RENEWAL_CHECK_S)
             while True:
-                await self._renew(certificate, RENEWAL_CHECK_S)
+                await self._renew_certificate_and_wait(certificate, RENEWAL_CHECK_S)
         finally:
             with anyio.CancelScope(shield=True):
                 await server.close()
@@ -95,7 +95,9 @@ class RelayEtcd:
         self.problem = role.Report(role.Health.DEGRADED, code, detail)
         self._context.changed()
 
-    async def _renew(self, certificate: ws_certificate.CertificateManager, pause_s: float) -> None:
+    async def _renew_certificate_and_wait(
+        self, certificate: ws_certificate.CertificateManager, pause_s: float
+    ) -> None:
         """Obtain a certificate for the etcd port if there is none or if renewal is due. Then sleep for `pause_s`
         seconds, unless the first certificate has just been obtained.
         """

@@ -44,7 +44,7 @@ class RelayKeys:
             store_after_s=0.0 if keeps_history else STORE_AFTER_S,
         )
         self.service = service.Service(
-            service.Source(content, self._accepts, self._current_snapshot), home.own, context.clock
+            service.Source(content, self._may_receive_keys, self._current_snapshot), home.own, context.clock
         )
         self.follower = follower.Follower(
             self.copy,
@@ -85,7 +85,7 @@ class RelayKeys:
         if not published_keys.prefixes_for_site(expanded.document, self._site):
             self.follower.follow(None)
             return
-        self._coordinators = server_state.coordinators(self._local_state, body)
+        self._coordinators = server_state.coordinator_addresses(self._local_state, body)
         self._other_relays = tuple(
             events.Parent(relay.server, relay.address, relay.port)
             for relay in topology.site_relays(expanded, own.content.name)
@@ -98,7 +98,7 @@ class RelayKeys:
         cut_off = self._coordinators if current is None else ()
         return parent_search.order_stream_parents(self._coordinators, self._other_relays, current, cut_off)
 
-    def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
+    def _may_receive_keys(self, member: objects.Admission, is_relay: bool) -> bool:
         is_other_relay = any(relay.server == member.name for relay in self._other_relays)
         return member.site == self._site and (is_other_relay or not is_relay)
 

@@ -175,7 +175,7 @@ class Relay:
         unanswered, awaited = self._unanswered, len(self._unanswered)
         if self._expected:
             for server, ack in counted:
-                if self._is_finished(server, ack):
+                if self._has_finished_rollout(server, ack):
                     unanswered.discard(server)
         elif unanswered:
             version = self.content.version
@@ -385,7 +385,7 @@ class Relay:
         admission = self.content.admissions.get(server)
         return names.SiteName("") if admission is None else admission.content.site
 
-    def _is_finished(self, server: names.ServerId, ack: messages.AckState) -> bool:
+    def _has_finished_rollout(self, server: names.ServerId, ack: messages.AckState) -> bool:
         """Return whether this ack shows that the server is finished with the current rollout, so that the relay
         need not wait for another ack.
         """
@@ -407,17 +407,17 @@ class Relay:
                 if kind is messages.ChildKind.SHELL and peer in self.content.admissions:
                     self.table.record_refusal(peer, reason[: limits.DETAIL_CHARACTERS], now)
             case publisher.ChildUp(link):
-                self._child_up(self.publisher.children[link], now)
+                self._on_child_connected(self.publisher.children[link], now)
             case publisher.ChildDown(child):
                 self.verifier.on_disconnect(child.link)  # the child may have been sending newer objects
                 self._unanswered.discard(child.peer)
                 self.table.record_disconnect(child.peer, now)
 
-    def _child_up(self, child: publisher.Child, now: float) -> None:
+    def _on_child_connected(self, child: publisher.Child, now: float) -> None:
         self.table.record_connect(child.peer, child.ack, now, child.warning)
         if child.hello.claim is not None:
             self.table.record_claim(child.peer, child.hello.claim)
-        if child.ack is None or not self._is_finished(child.peer, child.ack):
+        if child.ack is None or not self._has_finished_rollout(child.peer, child.ack):
             self._unanswered.add(child.peer)
 
     def _flush(self, now: float) -> tuple[Output, ...]:

@@ -60,23 +60,26 @@ class CoordinatorArtifacts:
         self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.DownloadTerms] = {}
         self._terms_document: expansion.Expanded | None = None
         self.artifact_cache = artifact_services.create(
-            context, home, settings.ServerDirectoryLayout(context.server_directory).artifacts, self._route
+            context,
+            home,
+            settings.ServerDirectoryLayout(context.server_directory).artifacts,
+            self._download_route,
         )
         policy = service.Policy(
             self._newest_content,
-            self._terms,
+            self._cached_download_terms,
             serves_unassigned=lambda one: moving.progress_of(one) is not None,
-            serves_site=self._serves_site,
-            rank=self._rank,
+            serves_site=self._site_may_download,
+            rank=self._download_priority,
             uplink_bytes_per_s=self._uplink_bytes_per_s,
             uplink=lambda: None if (ctx := leader()) is None else ctx.component(pacing.Uplink),
             lines=lambda: None if (ctx := leader()) is None else ctx.component(site_lines.SiteBudgets),
             is_urgent=self._is_urgent,
         )
         self.service = service.Service(self.artifact_cache, policy)
-        moving.artifacts = self._intact_artifacts
+        moving.artifacts = self._artifacts_to_copy
 
-    def _intact_artifacts(self) -> tuple[tuple[str, str], ...]:
+    def _artifacts_to_copy(self) -> tuple[tuple[str, str], ...]:
         """Return the digests and names of the artifacts that a new coordinator server must copy from this server
         during a store move.
         """
@@ -102,7 +105,7 @@ class CoordinatorArtifacts:
         document = self._document()
         return () if document is None else topology.master_site_coordinators(document)
 
-    def _route(self) -> download.ArtifactSources:
+    def _download_route(self) -> download.ArtifactSources:
         ctx = self._leader()
         others = [
             (one.address, one.port) for one in self._coordinators() if one.server != self._context.server
@@ -114,16 +117,16 @@ class CoordinatorArtifacts:
             others,
         )
 
-    def _terms(self, client: objects.Admission) -> service.DownloadTerms:
+    def _cached_download_terms(self, client: objects.Admission) -> service.DownloadTerms:
         """Every chunk asks, so the terms are kept for as long as the document stays the same."""
         document, key = self._document(client.site), (client.name, client.site)
         if document is not self._terms_document:
             self._terms_document, self._client_terms = document, {}
         if key not in self._client_terms:
-            self._client_terms[key] = self._terms_in(document, client)
+            self._client_terms[key] = self._compute_download_terms(document, client)
         return self._client_terms[key]
 
-    def _terms_in(
+    def _compute_download_terms(
         self, document: expansion.Expanded | None, client: objects.Admission
     ) -> service.DownloadTerms:
         is_remote = client.site != self._context.site
@@ -144,7 +147,7 @@ class CoordinatorArtifacts:
             )
         return self._uplink[1]
 
-    def _rank(self, client: objects.Admission, digest: str) -> admission.Rank:
+    def _download_priority(self, client: objects.Admission, digest: str) -> admission.Rank:
         """Return how soon a site needs an artifact. A standby does not follow rollouts, and treats all sites alike."""
         ctx = self._leader()
         return admission.Rank() if ctx is None else urgency.rank(ctx, client.site, digest)
@@ -153,7 +156,7 @@ class CoordinatorArtifacts:
         ctx = self._leader()
         return ctx is not None and await urgency.is_urgent(ctx, client.site, digest)
 
-    async def _serves_site(self, client: objects.Admission, digest: str) -> bool:
+    async def _site_may_download(self, client: objects.Admission, digest: str) -> bool:
         """Return whether a site may download an artifact. A standby knows only the revision that it runs."""
         if (ctx := self._leader()) is not None:
             return await site_access.may_download(ctx, client.site, digest)

@@ -52,11 +52,11 @@ class DcRole:
             raise server_state.to_role_error(problem, "") from problem
         me = self._local_state.subscriber_identity(messages.ChildKind.DC, context)
         self._link = mic_client.Upstream(me, self._local_state.content, self._local_state.driver_env(context))
-        self._link.start(server_state.coordinators(self._local_state, context.view().body))
+        self._link.start(server_state.coordinator_addresses(self._local_state, context.view().body))
         context.background(self._watch)
         context.background(self._sync_roster)
         layout = settings.ServerDirectoryLayout(context.server_directory)
-        learn = functools.partial(credentials.update_upstream, self._link)
+        learn = functools.partial(credentials.update_client_credentials, self._link)
         context.background(functools.partial(credentials.watch, self._local_state, layout, learn))
 
     async def _watch(self) -> None:
@@ -75,7 +75,7 @@ class DcRole:
                 code, data = await self._link.ask(operations.ROSTER.name, b"")
                 if code:
                     _LOG.info("cannot fetch the domain roster", code=code)
-                elif _is_unchanged(data, saved_roster):
+                elif _is_roster_unchanged(data, saved_roster):
                     retry_delay_s = COPY_S
                 else:
                     await anyio.to_thread.run_sync(state_disk.write, FILE, data)
@@ -91,7 +91,7 @@ class DcRole:
 
     async def configured(self, view: role.View) -> None:
         if self._link is not None:
-            self._link.follow(server_state.coordinators(self._local_state, view.body))
+            self._link.follow(server_state.coordinator_addresses(self._local_state, view.body))
 
     async def stop(self) -> None:
         if self._link is not None:
@@ -111,7 +111,7 @@ class DcRole:
         return role.Report(health, "no_coordinator", "no coordinator is responding")
 
 
-def _is_unchanged(data: bytes, saved_roster: bytes) -> bool:
+def _is_roster_unchanged(data: bytes, saved_roster: bytes) -> bool:
     """Return whether saving the fetched roster (the list of domains and accounts) can be skipped. It can be skipped
     if only the timestamp has changed, and the saved roster is less than `AGED_S` older than the fetched one. Raises
     `msgspec.MsgspecError` if the data cannot be decoded.

@@ -27,7 +27,7 @@ class Closable(Protocol):
     async def close(self) -> None: ...
 
 
-def preload(params: core_params.MicParams) -> None:
+def import_in_advance(params: core_params.MicParams) -> None:
     """Import the etcd API listener in advance, before the store is opened. A later import would delay a takeover
     and make the store member look unresponsive. If a required package is missing, `listen` reports the error later.
     """

@@ -107,7 +107,7 @@ class LeaderProxy:
                 with self._scope:
                     listener = await anyio.create_tcp_listener(local_host=address, local_port=number)
                     async with listener, anyio.create_task_group() as tasks:
-                        tasks.start_soon(self._follow_leader)
+                        tasks.start_soon(self._drop_stale_leader_connections)
                         await listener.serve(self._handle_client, connections)
                 self._successor = endpoints.Endpoint(address, number)
                 self._over.set()
@@ -130,7 +130,7 @@ class LeaderProxy:
         with anyio.move_on_after(CLOSED_S):  # it may never have begun
             await self._over.wait()
 
-    async def _follow_leader(self) -> None:
+    async def _drop_stale_leader_connections(self) -> None:
         """Keep checking which coordinator is the leader, and close every forwarded connection that leads to a
         different coordinator.
         """

@@ -94,7 +94,7 @@ class MicRole:
         """The server's state at start-up. The server's id does not change afterwards."""
         self._authority: authority.Authority
         self._running: _LeaderServices | None = None
-        self._leader_seen: leader_seen.LeaderSeen
+        self._leader_seen: leader_seen.LastLeaderTime
         self._store: engine.MicStore | None = None
         self._driver: driver.Driver | None = None
         self._former: former_addresses.FormerAddresses | None = None
@@ -129,7 +129,7 @@ class MicRole:
         view = context.view()
         self._mics.update_from_document(view.body)
         seen_path = pathlib.Path(context.state_directory, leader_seen.NAME)
-        self._leader_seen = leader_seen.LeaderSeen(seen_path, context.clock)
+        self._leader_seen = leader_seen.LastLeaderTime(seen_path, context.clock)
         endpoint = f"{context.address}:{params.port}"
         try:
             local_state = server_state.load_for_role(context)
@@ -141,14 +141,14 @@ class MicRole:
                 context, local_state, self._request_context, self._move.copies
             )
             context.background(functools.partial(credentials.watch, local_state, layout))
-            etcd_listener.preload(params)
+            etcd_listener.import_in_advance(params)
             with anyio.fail_after(limits.READY_TIMEOUT_S / 2):
                 await self._open()
             await self._campaign()
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, endpoint) from problem
         context.background(self._run_leadership_loop)
-        context.background(self._record_leadership)
+        context.background(self._keep_recording_leader_time)
         context.background(self._run_store_tasks)
 
     async def _open(self) -> None:
@@ -439,7 +439,7 @@ class MicRole:
         key_publisher = publishing.Publisher(served.ctx, local_state.own)
         outboxes = outbox_service.Service(served.ctx, local_state.own)
         served.ctx.component(site_lines.SiteBudgets).connections = functools.partial(
-            _connections, served.ctx, leader_driver, key_publisher
+            _site_transports, served.ctx, leader_driver, key_publisher
         )
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
         self._direct = of_leader[direct_server.SERVICE] = direct_listener.create(
@@ -484,7 +484,7 @@ class MicRole:
         content = self._local_state.content if self._running is None else self._running.mic.ctx.state.content
         return enrollment.PresentedIdentity(self._local_state.own.identity, content.trust.content.roots)
 
-    async def _rotate(self, verb: str) -> rotate_keys.RotationProgress:
+    async def _handle_key_rotation(self, verb: str) -> rotate_keys.RotationProgress:
         """Start a CA or key rotation, or return its progress, for a control-socket request. Raises
         `NoCoordinatorError` if this coordinator is a standby.
         """
@@ -504,7 +504,7 @@ class MicRole:
         """
         return await local_rollback.rollback(self._leader_context(), request)
 
-    async def _rollout(self, request: base.WaitRollout) -> base.RolloutView:
+    async def _get_rollout_state(self, request: base.WaitRollout) -> base.RolloutView:
         """Return the state of a rollout for a control-socket request. Raises `NoCoordinatorError` if this
         coordinator is a standby.
         """
@@ -516,7 +516,7 @@ class MicRole:
         """
         if not (await store.status()).shared:
             return await store.raise_level()
-        return await shared_level.raise_now(self._leader_context(), store.raise_level)
+        return await shared_level.raise_level_if_unblocked(self._leader_context(), store.raise_level)
 
     async def _prepare_store_move(self, wanted: dict[names.ServerName, str]) -> tuple[str, ...]:
         """Handle a control-socket request to prepare a store move. `wanted` lists the new members. Return what the
@@ -581,7 +581,7 @@ class MicRole:
                 self._context.changed()
                 await self._stop_listening(problem.message)
 
-    async def _record_leadership(self) -> None:
+    async def _keep_recording_leader_time(self) -> None:
         while True:
             if self._running is not None:
                 self._leader_seen.record_leading()
@@ -592,8 +592,8 @@ class MicRole:
         keeps running.
         """
         served = control_socket.Handlers(
-            store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._rotate,
-            self._reset_password, self._rollback, self._rollout, functools.partial(self._raise_level, store), self._prepare_store_move,
+            store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._handle_key_rotation,
+            self._reset_password, self._rollback, self._get_rollout_state, functools.partial(self._raise_level, store), self._prepare_store_move,
         )  # fmt: skip
         path = settings.ServerDirectoryLayout(self._context.server_directory).socket(control_socket.NAME)
         try:
@@ -655,7 +655,7 @@ def _load_local_state(local_state: server_state.ServerState, context: role.Conte
     return startup.LocalState(mark, first, accepted, local_state.body)
 
 
-def _connections(
+def _site_transports(
     ctx: request_context.RequestContext, links: driver.Driver, keys: publishing.Publisher, site: str
 ) -> list[site_lines.Transport]:
     """Return the connections that carry a site's configuration, requests and published keys."""

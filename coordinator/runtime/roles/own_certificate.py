@@ -48,7 +48,9 @@ class OwnCertificate:
             )
             if pair != self._seen:
                 self._read = _LoadedCertificate(
-                    _names(pair[0]), certificates.validity(pair[0])[1], tls.https_context(*pair)
+                    _certificate_host_names(pair[0]),
+                    certificates.validity(pair[0])[1],
+                    tls.https_context(*pair),
                 )
                 self._seen = pair
         except _UNUSABLE as error:
@@ -73,7 +75,7 @@ class OwnCertificate:
             connection.context = certificate.context
 
 
-def _names(pem: bytes) -> frozenset[str]:
+def _certificate_host_names(pem: bytes) -> frozenset[str]:
     result = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(
         x509.SubjectAlternativeName
     )

@@ -78,19 +78,21 @@ class StoreMove:
         encrypted_keys = store.local(keys.encrypted_ca_keys_key(server))
         return copies.LateJoin(store.member_ids, b"" if encrypted_keys is None else encrypted_keys.value)
 
-    async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.ExternalStore:
+    async def _etcd_settings_message(
+        self, store: engine.MicStore, server: names.ServerId
+    ) -> copies.EtcdStoreNotice:
         """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
         `NotFoundError` if either is missing. Store errors are propagated.
         """
         etcd_access, encrypted_keys = (
-            engine.load(self._local_state.root),
+            engine.load_etcd_settings(self._local_state.root),
             await store.get(keys.encrypted_ca_keys_key(server)),
         )
         if etcd_access is None or encrypted_keys is None:
             raise errors.NotFoundError(
                 "the store has no encrypted copy of the CA and signing keys for the new coordinator server"
             )
-        return copies.ExternalStore(etcd_access, encrypted_keys.value)
+        return copies.EtcdStoreNotice(etcd_access, encrypted_keys.value)
 
     @property
     def has_missed_move(self) -> bool:
@@ -114,7 +116,7 @@ class StoreMove:
         return item is not None and moves.MOVE.decode(item.value).has_begun(store.member_ids)
 
     @property
-    def _me(self) -> names.ServerId:
+    def _own_server_id(self) -> names.ServerId:
         return self._local_state.identity.server_id
 
     def register_store(self, store: engine.MicStore) -> None:
@@ -123,9 +125,12 @@ class StoreMove:
         """
         self._store = store if isinstance(store, raft.RaftStore) else None
         if self._store is None:
-            self.copies.reads, self.copies.external = store.get, functools.partial(self._external, store)
+            self.copies.reads, self.copies.external = (
+                store.get,
+                functools.partial(self._etcd_settings_message, store),
+            )
         if self._ended is None and self._store is not None:
-            self._ended = next_group.load_previous(
+            self._ended = next_group.load_previous_group(
                 self._layout, self._local_state.identity.cluster, store.member
             )
 
@@ -135,7 +140,7 @@ class StoreMove:
         while store is not None and self._store is store and self._ended is not None:
             await anyio.sleep(TIDY_S)
             if not store.next_members and store.local(keys.MOVE) is None:
-                await anyio.to_thread.run_sync(next_group.remove_previous, self._layout, store.member)
+                await anyio.to_thread.run_sync(next_group.remove_previous_group, self._layout, store.member)
                 self._ended = None
 
     async def seal_group(self) -> bool:
@@ -170,7 +175,8 @@ class StoreMove:
     def is_in_next_group(self) -> bool:
         """Return whether this server is a member of the new Raft group to which the store is moving."""
         return (
-            self._ended is not None and next_group.member_on_server(self._ended.members, self._me) is not None
+            self._ended is not None
+            and next_group.member_on_server(self._ended.members, self._own_server_id) is not None
         )
 
     def create_member(self, random: effects.Random) -> None:
@@ -179,7 +185,7 @@ class StoreMove:
         """
         assert self._ended is not None
         cluster, ended = self._local_state.identity.cluster, self._ended.source().state
-        next_group.stage_member(self._layout, cluster, self._me, ended, random)
+        next_group.stage_member(self._layout, cluster, self._own_server_id, ended, random)
 
     @contextlib.asynccontextmanager
     async def lock_directory(self) -> AsyncIterator[None]:
@@ -197,15 +203,17 @@ class StoreMove:
         be closed. The call blocks, and raises `OSError` on failure.
         """
         assert self._ended is not None
-        next_group.install_member(self._layout, self._me, self._ended.source().state)
+        next_group.install_member(self._layout, self._own_server_id, self._ended.source().state)
 
-    def pending_members(self) -> tuple[names.ServerId, ...]:
+    def members_still_copying(self) -> tuple[names.ServerId, ...]:
         """Return the new members that have not yet reported a complete copy of the store. Return an empty tuple if
         the new Raft group can start.
         """
         servers = [member_id.server for member_id in self._next_members()]
         missing = tuple(
-            server for server in servers if server != self._me and not self._has_complete_copy(server)
+            server
+            for server in servers
+            if server != self._own_server_id and not self._has_complete_copy(server)
         )
         if 2 * (len(servers) - len(missing)) <= len(servers):
             self._since = 0.0
@@ -238,15 +246,17 @@ class StoreMove:
         """
         if now is not None and not self._over:
             return now
-        alone = self._ended is None or {member_id.server for member_id in self._next_members()} == {self._me}
-        self.waits = not self._over and not alone and bool(self.pending_members())
+        alone = self._ended is None or {member_id.server for member_id in self._next_members()} == {
+            self._own_server_id
+        }
+        self.waits = not self._over and not alone and bool(self.members_still_copying())
         if self._over or alone or self.waits:
             return None
         reads = typing.cast("port.Store", self._ended)  # `load` only reads
         stored_state = await state.load(reads, self._local_state.identity.cluster)
         assert stored_state is not None, "a store cannot be moved before it has a document"
         return passing_on.HandoverServer(
-            self._local_state.identity.cluster, self._me, stored_state, self._clock
+            self._local_state.identity.cluster, self._own_server_id, stored_state, self._clock
         )
 
     def report(self) -> role.Report:
@@ -254,7 +264,7 @@ class StoreMove:
         moved, to other servers.
         """
         detail = "the store was handed over to other members, and the old Raft group has been shut down"
-        missing = self.pending_members()
+        missing = self.members_still_copying()
         if missing:
             server_names = ", ".join(self._name(server) for server in missing)
             detail = f"the store is moving; the copy of the store is not complete yet on {server_names}"

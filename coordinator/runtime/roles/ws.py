@@ -76,13 +76,13 @@ class WsRole:
         self._link = link = mic_client.Upstream(
             me, self._local_state.content, self._local_state.driver_env(context)
         )
-        link.start(server_state.coordinators(self._local_state, context.view().body))
+        link.start(server_state.coordinator_addresses(self._local_state, context.view().body))
         self._certificate = ws_certificate.CertificateManager(context, self._local_state, link)
         pair = self._certificate.load_saved() or self._certificate.issue_locally()
         if pair is not None:
             await self._listen(pair)
         context.background(self._watch)
-        context.background(self._check_long_polls)
+        context.background(self._monitor_long_poll_load)
         context.background(self._keep_certificate_current)
         layout = settings.ServerDirectoryLayout(context.server_directory)
         context.background(
@@ -91,7 +91,7 @@ class WsRole:
 
     def _on_credentials(self, current: credentials.Credentials) -> None:
         assert self._link is not None
-        credentials.update_upstream(self._link, current)
+        credentials.update_client_credentials(self._link, current)
         self._renewal_trigger.set()
 
     async def _listen(self, pair: ws_certificate.CertKeyPair) -> None:
@@ -149,7 +149,7 @@ class WsRole:
         assert self._link is not None
         raise await self._link.driver.failed
 
-    async def _check_long_polls(self) -> None:
+    async def _monitor_long_poll_load(self) -> None:
         while True:
             await ticks.sleep_until_tick(LONG_POLL_CHECK_S)
             crowded = "" if self._runner is None else self._runner.app[server.FORWARDER].warning()
@@ -219,7 +219,7 @@ class WsRole:
 
     async def configured(self, view: role.View) -> None:
         if self._link is not None:
-            self._link.follow(server_state.coordinators(self._local_state, view.body))
+            self._link.follow(server_state.coordinator_addresses(self._local_state, view.body))
         if self._former is not None:
             await self._former.follow(runtime_former.from_document(self._context, view.body))
 

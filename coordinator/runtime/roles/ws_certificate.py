@@ -57,7 +57,7 @@ class CertKeyPair(msgspec.Struct, frozen=True):
             alt_names.get_values_for_type(x509.IPAddress)
         )
 
-    def is_fresh(self, wall: float) -> bool:
+    def is_in_first_half_of_life(self, wall: float) -> bool:
         """Return whether the certificate is in the first half of its lifetime."""
         begin, end = self.validity
         return begin <= wall < (begin + end) / 2
@@ -179,7 +179,7 @@ class CertificateManager:
         )
         return (
             not is_from_current_ca
-            or not pair.is_fresh(self._context.clock.wall())
+            or not pair.is_in_first_half_of_life(self._context.clock.wall())
             or not pair.covers(self.addresses, self._public_names)
         )
 

@@ -63,14 +63,14 @@ def restore(
             f"{request.file} is not a regular file",
             hint="copy the archive to a file, because it is read twice",
         )
-    manifest, stored, missing = _verify(request, say)
+    manifest, stored, missing = _read_and_verify_archive(request, say)
     created = dt.datetime.fromtimestamp(manifest.created, dt.UTC)
     show(
         f"archive   server {manifest.server}, revision {manifest.version.revision}, {created:%Y-%m-%d %H:%M:%S} UTC"
     )
     if missing:
         show(f"missing   the content of the artifacts {wording.listing(one.name for one in missing)}")
-    with _exclusive(root), staging.stage_files(root) as stage:
+    with _restore_lock(root), staging.stage_files(root) as stage:
         # What increments share is unknown until they are unpacked, and each import checks the free space again.
         sizes = [0, *(one.size_bytes for one in manifest.artifacts)]
         store.check_space(
@@ -80,7 +80,9 @@ def restore(
         env = handover.StoreEnv(
             settings.ServerDirectoryLayout(stage.root), clock.SystemClock(), clock.SystemRandom()
         )
-        listening = recovery.ListenOptions(request.listen_s, functools.partial(_own_address, request.address))
+        listening = recovery.ListenOptions(
+            request.listen_s, functools.partial(_restored_server_address, request.address)
+        )
         found = confirm(recovery.search(env, stored, (), say, listening))
         _unpack_artifacts(request, store.Store(env.layout.artifacts), say)
         adoption.adopt(env, found)
@@ -88,7 +90,7 @@ def restore(
     show(f"restored  {root} with {found.version} and {artifacts}")
 
 
-def _verify(
+def _read_and_verify_archive(
     request: Request, say: Say
 ) -> tuple[backup_archive.Manifest, recovery.StoredState, tuple[backup_archive.Artifact, ...]]:
     """Read the whole archive. Return its manifest, its store, and the artifacts whose content it lacks."""
@@ -135,7 +137,7 @@ def _progress(activity: str, say: Say) -> sources.Progress:
 
 
 @contextlib.contextmanager
-def _exclusive(root: pathlib.Path) -> Iterator[None]:
+def _restore_lock(root: pathlib.Path) -> Iterator[None]:
     """Keep a second restore from clearing the directory while this one runs."""
     existed = root.exists()
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -153,13 +155,13 @@ def _exclusive(root: pathlib.Path) -> Iterator[None]:
                 root.rmdir()
 
 
-def _own_address(given: str, server: model.Server) -> str:
+def _restored_server_address(given: str, server: model.Server) -> str:
     """Return the address that the restored server gets. If the other sites use the server's public name, the server
     can take this machine's only address without being given that address.
     """
     address, own = given or expansion.control_address(server), machine_addresses.ipv4()
     try:
-        bootstrap.check_address(address)
+        bootstrap.check_address_and_ports(address)
     except errors.UsageError as error:
         if given:
             raise
@@ -169,5 +171,5 @@ def _own_address(given: str, server: model.Server) -> str:
                 hint="give this machine that address, or choose a new address with --address",
             ) from None
         address = own[0]
-        bootstrap.check_address(address)
+        bootstrap.check_address_and_ports(address)
     return address

@@ -60,7 +60,7 @@ def initialise(
     """
     layout.check()
     staging.require_empty_directory(layout.root)
-    check_address(wanted.address)
+    check_address_and_ports(wanted.address)
     with staging.stage_files(layout.root) as root:
         wall = clock.wall()
         cluster = names.ClusterId(random.token(CLUSTER_BYTES))
@@ -76,13 +76,15 @@ def initialise(
         root.write(authority.TRUST_FILE, seed.trust)
         root.write(authority.JOINED_FILE, b"[]")
         root.write(bootstrap.FILE, bootstrap.encode(seed))
-        engine.save(root, etcd)
-        _first_ledger(root, seed, cluster)
+        engine.save_etcd_settings(root, etcd)
+        _write_initial_config_cache(root, seed, cluster)
         identity.save(root)
     return BootstrapResult(cluster, server_id, keys.ca_pem, token)
 
 
-def _first_ledger(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId) -> None:
+def _write_initial_config_cache(
+    root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId
+) -> None:
     content = bootstrap.verify_seed(seed, cluster)
     cache = ledger.ConfigCache(disk.DirectoryDisk(root.root / "ledger"))
     cache.store(mirror.to_ledger(content), (content.digest, seed.body), ())
@@ -99,7 +101,7 @@ def basic_document(wanted: FirstServerOptions) -> model.Document:
     )
 
 
-def check_address(address: str) -> None:
+def check_address_and_ports(address: str) -> None:
     """Raise `UsageError` if the address is not local, or `InUseError` if one of the required ports is in use."""
     for port in (limits.PORT_SHELL, limits.PORT_MIC, limits.PORT_WS):
         family = socket.AF_INET6 if ":" in address else socket.AF_INET

@@ -110,7 +110,7 @@ def init(  # noqa: PLR0913 one parameter per option
     from coordinator.runtime.store import engine  # noqa: PLC0415
 
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
-    name, address = _name(name), _address(address)
+    name, address = _server_name_or_default(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
     wanted = bootstrap.FirstServerOptions(
         name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn
@@ -135,11 +135,11 @@ def init(  # noqa: PLR0913 one parameter per option
     click.echo(f"saved the one-time secret and the CA in {path} (context {context or name})", err=True)
     click.echo(f"this machine is the server {name} of the site {site}, with the address {address}", err=True)
     if now:
-        _start(layout, path, context or name)
+        _install_and_wait(layout, path, context or name)
     _print_next_steps(layout, is_running=now)
 
 
-def _name(given: str | None) -> str:
+def _server_name_or_default(given: str | None) -> str:
     from coordinator.runtime.server_commands import init_defaults  # noqa: PLC0415 as above
 
     return init_defaults.name(socket.gethostname()) if given is None else given
@@ -159,7 +159,7 @@ def _address(given: str | None) -> str:
     return address
 
 
-def _start(layout: settings.ServerDirectoryLayout, path: pathlib.Path, context: str) -> None:
+def _install_and_wait(layout: settings.ServerDirectoryLayout, path: pathlib.Path, context: str) -> None:
     """Run `tiercast server install --now`, and wait until the coordinator responds."""
     from coordinator.client import api_client, https, retry  # noqa: PLC0415 as above
     from coordinator.host import clock, contexts  # noqa: PLC0415

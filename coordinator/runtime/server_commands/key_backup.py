@@ -89,7 +89,7 @@ def write_identity(root: effects.Disk, files: Mapping[str, bytes]) -> None:
         raise errors.DamagedError("the backup contains keys from two different systems")
 
 
-def restore_with_variants(
+def restore_trying_passphrases(
     layout: settings.ServerDirectoryLayout, file: bytes, readings: Sequence[str]
 ) -> Backup:
     """Create the server's directory from a key backup. `readings` lists the possible variants of the passphrase,

@@ -23,7 +23,7 @@ def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
     return settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
 
 
-def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
+def _read_passphrase_variants(file: str | None, *, new: bool) -> tuple[str, ...]:
     """Read the passphrase. For an existing backup, add the variants that release 0.1.0 may have used."""
     variants = passphrase_option.read(file, sys.stdin.buffer, new=new)
     if new:
@@ -51,7 +51,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
     from coordinator.host import clock  # noqa: PLC0415 heavy, and only these commands need it
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415
 
-    (passphrase,) = _passphrases(passphrase_file, new=True)
+    (passphrase,) = _read_passphrase_variants(passphrase_file, new=True)
     if odd := secret_input.whitespace_warning(passphrase):
         click.echo(f"check the passphrase: {odd}", err=True)
     backup = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
@@ -81,8 +81,8 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415 as above
 
     layout = _layout(directory)
-    backup = key_backup.restore_with_variants(
-        layout, file.read_bytes(), _passphrases(passphrase_file, new=False)
+    backup = key_backup.restore_trying_passphrases(
+        layout, file.read_bytes(), _read_passphrase_variants(passphrase_file, new=False)
     )
     click.echo(f"restored  {layout.root}  cluster {backup.cluster}  server {backup.server_id}")
     click.echo("next:", err=True)

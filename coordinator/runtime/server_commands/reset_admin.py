@@ -36,7 +36,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only this command needs it
 
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
-    password = _password(name, from_stdin=from_stdin)
+    password = _read_new_password(name, from_stdin=from_stdin)
     if odd := secret_input.whitespace_warning(password):
         click.echo(f"check the password: {odd}", err=True)
     path = layout.socket(control_socket.NAME)
@@ -53,7 +53,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     click.echo(f"next: tiercast login {name}", err=True)
 
 
-def _password(name: str, *, from_stdin: bool) -> str:
+def _read_new_password(name: str, *, from_stdin: bool) -> str:
     """Read the new password from standard input or a prompt. Raises `UsageError` if neither is available."""
     if from_stdin:
         return secret_input.read_stdin(sys.stdin.buffer, new=True)[0]

@@ -67,7 +67,9 @@ def store() -> None:
 def _store(directory: str | None) -> "inspect.StoreCommands":
     from coordinator.runtime.store import etcd  # noqa: PLC0415 heavy, and only these commands need it
 
-    return etcd.find(settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir))
+    return etcd.store_commands_for(
+        settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    )
 
 
 @store.command()
@@ -209,7 +211,7 @@ def join(file: pathlib.Path, directory: str | None) -> None:
     click.echo(
         "serving   until a revision assigns the mic role to this server (safe to interrupt and run again)"
     )
-    version = anyio.run(handover.serve, env)
+    version = anyio.run(handover.serve_until_role_assigned, env)
     click.echo(
         f"assigned  {version} assigns the mic role to this server; the coordinator now takes over the store"
     )

@@ -33,7 +33,7 @@ def rotate_ca(directory: str | None) -> None:
     Every server receives a certificate from the new CA. The old CA is removed once all servers have a new
     certificate.
     """
-    _show(_request_rotation(directory, "rotate-ca"))
+    _print_rotation_progress(_request_rotation(directory, "rotate-ca"))
 
 
 @click.command(name="rotate-keys")
@@ -45,7 +45,7 @@ def rotate_keys(directory: str | None) -> None:
     Everything that the old key signed is signed again with the new key. The old key is removed once all servers
     have received the new signatures.
     """
-    _show(_request_rotation(directory, "rotate-keys"))
+    _print_rotation_progress(_request_rotation(directory, "rotate-keys"))
 
 
 @click.command(name="rotation")
@@ -61,7 +61,7 @@ def rotation(directory: str | None, file: IO[str] | None) -> None:
     """Show which servers still depend on an old CA or signing key."""
     result = _request_rotation(directory, "rotation")
     if file is None:
-        _show(result)
+        _print_rotation_progress(result)
     else:
         file.write(result.newest_ca)
 
@@ -80,7 +80,7 @@ def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.
     return answer.rotation
 
 
-def _show(progress: "servers_rotate_keys.RotationProgress") -> None:
+def _print_rotation_progress(progress: "servers_rotate_keys.RotationProgress") -> None:
     click.echo(f"CAs           {progress.roots} trusted")
     click.echo(f"signing keys  {progress.keys} trusted")
     if progress.roots == 1 and progress.keys == 1:

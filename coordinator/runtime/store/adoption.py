@@ -49,16 +49,16 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
             renewed.identity.replace(local_state.root)
         state = revision_jump.apply_jump(with_puts(result.state, puts), ground.clock.wall())
         if into is None:
-            text = _into_raft(ground, local_state, result, state)
+            text = _create_raft_store(ground, local_state, result, state)
         else:
             text = etcd.replace_store(into, local_state.identity.cluster, state)
-            text += _put_aside(ground)
-        engine.save(local_state.root, into)
+            text += _move_raft_files_aside(ground)
+        engine.save_etcd_settings(local_state.root, into)
         _write_local_cache(ground, local_state, result, {put.key: put.value for put in puts})
         return text
 
 
-def _into_raft(
+def _create_raft_store(
     env: handover.StoreEnv,
     local_state: server_state.ServerState,
     result: recovery.SearchResult,
@@ -69,19 +69,19 @@ def _into_raft(
     handover.stage_member(
         env, local_state.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state))
     )
-    text = _put_aside(env)
-    member_setup.rename(env.staging_directory, env.layout.store)
+    text = _move_raft_files_aside(env)
+    member_setup.rename_durably(env.staging_directory, env.layout.store)
     return text
 
 
-def _put_aside(env: handover.StoreEnv) -> str:
+def _move_raft_files_aside(env: handover.StoreEnv) -> str:
     """Move the files of the built-in Raft store aside, if there are any. Return a note that says where they are."""
     if not env.layout.store.exists():
         return ""
     aside = env.layout.root / f"store.before-{env.random.token(membership.TOKEN_BYTES)}"
     with files.lock_directory(env.layout.store) as store_files:
         has_journal = journal.exists(store_files)
-        member_setup.rename(env.layout.store, aside)
+        member_setup.rename_durably(env.layout.store, aside)
     return f"the old store's files are in {aside}" if has_journal else ""
 
 
@@ -119,7 +119,7 @@ def _initial_puts(
 ) -> tuple[commands.Put, ...]:
     signer, wall = _signer(local_state.root, local_state.identity, result), env.clock.wall()
     rollout = names.RolloutId(f"r{result.version.revision}-{env.random.token(ROLLOUT_BYTES)}")
-    record, target = _reissue(result, signer, rollout, wall)
+    record, target = _sign_in_new_generation(result, signer, rollout, wall)
     digest, expanded = record.content.digest, expansion.expand(model.decode(result.body))
     pending = (target.content.restart_policy and target.content.restart_policy.pending) or ()
     own = (one.conditions for one in pending if one.revision == result.best.version.revision)
@@ -149,7 +149,7 @@ def _initial_puts(
     first = local_state.root.read(bootstrap.FILE)
     token = None if first is None or result.state.revision else bootstrap.decode(first).token
     return (
-        commands.put(keys.TRUST, _trust(result, signer, result.version)),
+        commands.put(keys.TRUST, _recovered_trust_bundle(result, signer, result.version)),
         commands.put(keys.TARGET, target.raw),
         commands.put(keys.revision_record_key(result.version.revision), record.raw),
         commands.put(keys.rollout(rollout), records.encode(rollout_record)),
@@ -160,7 +160,7 @@ def _initial_puts(
     )
 
 
-def _reissue(
+def _sign_in_new_generation(
     result: recovery.SearchResult, signer: signing.Signer, rollout: names.RolloutId, wall: float
 ) -> tuple[mirror.SignedRecord, mirror.SignedTarget]:
     """Sign the chosen revision in the new generation.
@@ -171,14 +171,16 @@ def _reissue(
     assert best.content.record is not None
     assert best.content.target is not None
     old_record, old_target = best.content.record.content, best.content.target.content
-    message = _message(best.version, old_record.message)
+    message = _recovery_message(best.version, old_record.message)
     record = msgspec.structs.replace(
         old_record,
         generation=version.generation,
         revision=version.revision,
         digest=model.digest(result.body),
         size_bytes=len(result.body),
-        message=f"{message}; {result.server} moved to {result.address}" if result.is_moved else message,
+        message=f"{message}; {result.server} moved to {result.address}"
+        if result.has_new_address
+        else message,
         issued=wall,
     )
     target = objects.Target(
@@ -263,11 +265,13 @@ def _signer(
     return signer
 
 
-def _message(version: names.Version, former: str) -> str:
+def _recovery_message(version: names.Version, former: str) -> str:
     return f"recovered from {version}: {former}" if former else f"recovered from {version}"
 
 
-def _trust(result: recovery.SearchResult, signer: signing.Signer, version: names.Version) -> bytes:
+def _recovered_trust_bundle(
+    result: recovery.SearchResult, signer: signing.Signer, version: names.Version
+) -> bytes:
     """Return the newest trust bundle that the recovery found. If other sources have revoked further servers or retired
     further keys, the bundle is signed again with those.
     """

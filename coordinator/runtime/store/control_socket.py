@@ -196,11 +196,11 @@ def send_request(path: str, request: ControlRequest, timeout_s: float = ANSWER_S
             "the coordinator closed the connection before it responded", hint="try again"
         ) from error
     if answer.code:
-        raise _error(answer)
+        raise _error_from_response(answer)
     return answer
 
 
-def _error(answer: ControlResponse) -> errors.TiercastError:
+def _error_from_response(answer: ControlResponse) -> errors.TiercastError:
     """Rebuild the error that the coordinator reported."""
     error_types = [kind for kind in vars(errors).values() if isinstance(kind, type)]
     kinds = {kind.code: kind for kind in error_types if issubclass(kind, errors.TiercastError)}

@@ -59,7 +59,7 @@ class CopyRefused(msgspec.Struct, frozen=True, array_like=True, tag=4):
     reason: str
 
 
-class ExternalStore(msgspec.Struct, frozen=True, array_like=True, tag=5):
+class EtcdStoreNotice(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """A message that tells a new coordinator server that the store is in etcd, so there is nothing to copy. The
     message is secret: it contains the etcd credentials, and the authority keys encrypted to that server.
     """
@@ -78,7 +78,7 @@ class LateJoin(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """The authority keys, encrypted to the server. The field is empty if the store has none for that server."""
 
 
-class Artifacts(msgspec.Struct, frozen=True, array_like=True, tag=7):
+class ArtifactList(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """A message that lists the digests and names of the artifacts that a new coordinator server must fetch. The
     message is sent only if there are such artifacts.
     """
@@ -91,9 +91,9 @@ Frame = (
     | copying.StateChunk
     | copying.Entries
     | CopyRefused
-    | ExternalStore
+    | EtcdStoreNotice
     | LateJoin
-    | Artifacts
+    | ArtifactList
 )
 FRAME = msgspec.msgpack.Decoder(Frame)
 _PROGRESS_DECODER = msgspec.msgpack.Decoder(CopyProgress)
@@ -132,11 +132,11 @@ class CopyServer:
         self._gives = gives
         self._probe_listener: probe.Listener | None = None
         self._open: set[anyio.CancelScope] = set()
-        self.late: Callable[[names.ServerId], LateJoin | None] = _never_late
-        self.external: Callable[[names.ServerId], Awaitable[ExternalStore]] | None = None
+        self.late: Callable[[names.ServerId], LateJoin | None] = _no_late_join
+        self.external: Callable[[names.ServerId], Awaitable[EtcdStoreNotice]] | None = None
         self.artifacts: Callable[[], tuple[tuple[str, str], ...]] = tuple
         self.active = False
-        self.reads: Reads = _no_key
+        self.reads: Reads = _read_no_key
         """The function that reads keys from the external store."""
         self._cluster = cluster
         self._own = own
@@ -207,7 +207,7 @@ class CopyServer:
             return
         announced = self.artifacts()
         if announced:
-            await stream.send(_encode(Artifacts(announced)))
+            await stream.send(_encode(ArtifactList(announced)))
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._receive_progress, stream, progress)
@@ -233,7 +233,7 @@ class CopyServer:
             await anyio.sleep(BEAT_S / 4)
             if self.active and (stored := self.artifacts()) != announced:
                 announced = stored
-                await stream.send(_encode(Artifacts(stored)))
+                await stream.send(_encode(ArtifactList(stored)))
 
     async def _receive_progress(self, stream: streams.Stream, progress: CopyProgress) -> None:
         server = stream.peer.server_id
@@ -272,11 +272,11 @@ class CopyServer:
         return await denial_reason(local, self._cluster, peer)
 
 
-async def _no_key(_key: bytes) -> None:
+async def _read_no_key(_key: bytes) -> None:
     """Return None for every key. It is the default for `CopyServer.reads` while no store is open."""
 
 
-def _never_late(_server: names.ServerId) -> None:
+def _no_late_join(_server: names.ServerId) -> None:
     """Return None for every server. It is the default for `CopyServer.late`, and means that no member joins late."""
 
 

@@ -31,7 +31,7 @@ REFUSALS: Final = (
 """The errors that etcd may cause at any time, and that persist until its operator fixes the cause."""
 
 
-class Settings(msgspec.Struct, frozen=True):
+class EtcdSettingsFile(msgspec.Struct, frozen=True):
     """The content of the etcd settings file. It contains secrets."""
 
     format: int
@@ -52,7 +52,7 @@ class MicStore(port.Store, Protocol):
 # --- the settings -----------------------------------------------------------------------------------------------------
 
 
-def load(root: effects.Disk) -> access.Access | None:
+def load_etcd_settings(root: effects.Disk) -> access.Access | None:
     """Return the etcd settings, or None for the built-in Raft. Raises `DamagedError` if the settings file cannot
     be read, and `NewerError` if a newer version wrote it.
     """
@@ -61,7 +61,7 @@ def load(root: effects.Disk) -> access.Access | None:
         return None
     format_number.check(FILE, format_number.read(data, msgspec.json), _FORMAT)
     try:
-        result = msgspec.json.decode(data, type=Settings)
+        result = msgspec.json.decode(data, type=EtcdSettingsFile)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.DamagedError(
             f"{FILE} cannot be read", hint="recreate the file with `tiercast store recover --into`"
@@ -69,14 +69,14 @@ def load(root: effects.Disk) -> access.Access | None:
     return result.etcd
 
 
-def save(root: effects.Disk, used: access.Access | None) -> None:
+def save_etcd_settings(root: effects.Disk, used: access.Access | None) -> None:
     """Write the etcd settings `used` to the server's directory durably. If `used` is None, remove the settings
     file, which selects the built-in Raft backend.
     """
     if used is None:
         root.remove(FILE)
     else:
-        root.write(FILE, msgspec.json.format(msgspec.json.encode(Settings(_FORMAT, used))) + b"\n")
+        root.write(FILE, msgspec.json.format(msgspec.json.encode(EtcdSettingsFile(_FORMAT, used))) + b"\n")
 
 
 def access_from_options(
@@ -147,7 +147,7 @@ async def open_store(
     """Open the coordinator's store. Raises the same errors as `member_setup.open_store`. Errors from etcd are
     raised only when the store is used.
     """
-    etcd_access = load(here.root)
+    etcd_access = load_etcd_settings(here.root)
     if etcd_access is None:
         return await member_setup.open_store(layout.store, here, clock, random)
     from coordinator.store.backends.etcd import store as etcd  # noqa: PLC0415 an HTTP client, for those who need one

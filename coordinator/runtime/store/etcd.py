@@ -77,19 +77,19 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
 
         self._run(act)
         yield f"restored  {inspected.version}, {inspected.keys} keys, to {self.used.address}"
-        yield from self._older_than_issued(inspected.version)
+        yield from self._outdated_version_warning(inspected.version)
 
     def _run(self, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
         return run_with_store(self.used, self.cluster, act)
 
 
-def find(layout: settings.ServerDirectoryLayout) -> inspect.StoreCommands:
+def store_commands_for(layout: settings.ServerDirectoryLayout) -> inspect.StoreCommands:
     """Return the object that runs the `tiercast store` commands for a server, according to the server's store
     backend. Raises `NotFoundError` if the directory is not a server directory, and `DamagedError` if the server's
     files are corrupt.
     """
-    raft_store = inspect.find(layout)
-    etcd_access = engine.load(disk.DirectoryDisk(layout.root))
+    raft_store = inspect.store_commands_for(layout)
+    etcd_access = engine.load_etcd_settings(disk.DirectoryDisk(layout.root))
     return (
         raft_store
         if etcd_access is None

@@ -39,7 +39,7 @@ _FORMAT = 1
 _PART = "store-handover.part"
 
 
-class HandOver(msgspec.Struct, frozen=True, array_like=True):
+class HandoverContent(msgspec.Struct, frozen=True, array_like=True):
     """The content of a handover file: everything that a member of the new Raft group needs to start, including
     private keys.
     """
@@ -58,7 +58,7 @@ class HandOver(msgspec.Struct, frozen=True, array_like=True):
 
 class _File(msgspec.Struct, frozen=True, array_like=True):
     format: int
-    content: HandOver
+    content: HandoverContent
 
 
 class StoreEnv(msgspec.Struct, frozen=True):
@@ -74,7 +74,7 @@ class StoreEnv(msgspec.Struct, frozen=True):
         return member_setup.staging_directory(self.layout.store)
 
 
-def decode(data: bytes) -> HandOver:
+def decode(data: bytes) -> HandoverContent:
     """Decode a handover file. Raises `DamagedError` if the file is invalid, and `NewerError` if a newer version
     wrote it.
     """
@@ -105,7 +105,7 @@ def hand_over(
     of the current members, and `DamagedError` if the store is corrupt.
     """
     local_state = server_state.load(ground.layout, ground.clock)
-    if member_setup.finish_handover(ground.layout.store):
+    if member_setup.finish_interrupted_handover(ground.layout.store):
         yield "done      completed an interrupted handover"
     with files.lock_directory(ground.layout.store) as store_files:
         image = files.read(store_files, local_state.identity.cluster)
@@ -114,10 +114,14 @@ def hand_over(
             "an output file is required, because the other members need that file for `tiercast store join`",
             hint="specify the output file with -o FILE",
         )
-    if set(wanted.items()) == _named_members(image):
+    if set(wanted.items()) == _member_names_and_addresses(image):
         yield "done      the store already has these members"
         return
-    if output is not None and output.exists() and not _written_before(output, image.state.sealed):
+    if (
+        output is not None
+        and output.exists()
+        and not _is_from_interrupted_handover(output, image.state.sealed)
+    ):
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
     part = ground.layout.root / _PART
     part.unlink(missing_ok=True)
@@ -139,10 +143,10 @@ def hand_over(
     if own is not None:
         stage_member(ground, local_state.identity.cluster, own.member, members, data)
     aside = ground.layout.root / f"store.before-{_short_id(image.identity.member)}"
-    member_setup.rename(ground.layout.store, aside)
+    member_setup.rename_durably(ground.layout.store, aside)
     yield f"kept      the old group's files in {aside}"
     if own is not None:
-        member_setup.rename(ground.staging_directory, ground.layout.store)
+        member_setup.rename_durably(ground.staging_directory, ground.layout.store)
     for member in members:
         yield f"member    {member}" + ("  (this)" if own is not None and member == own.member else "")
 
@@ -188,7 +192,7 @@ async def _seal_and_snapshot(
     return members
 
 
-def _named_members(image: files.MemberImage) -> set[tuple[names.ServerName, str]]:
+def _member_names_and_addresses(image: files.MemberImage) -> set[tuple[names.ServerName, str]]:
     """Return the server name and address of each current member that has a membership record."""
     by_id = {admission.content.server_id: admission.content.name for admission in _admissions(image)}
     member_ids = [membership.parse_member(member) for member in image.identity.members]
@@ -211,7 +215,7 @@ def _admissions(image: files.MemberImage) -> list[mirror.SignedAdmission]:
     return [admission for admission in signed if isinstance(admission, mirror.SignedAdmission)]
 
 
-def _written_before(output: pathlib.Path, sealed: tuple[str, ...]) -> bool:
+def _is_from_interrupted_handover(output: pathlib.Path, sealed: tuple[str, ...]) -> bool:
     """Return whether the file `output` was written by an earlier, interrupted attempt at the same handover.
     `sealed` lists the new members.
     """
@@ -264,7 +268,7 @@ def write(
     server has no authority keys, and `OSError` if the file cannot be written.
     """
     own = authority.Authority.load(here.root)
-    content = HandOver(
+    content = HandoverContent(
         here.identity.cluster,
         members,
         data,
@@ -296,7 +300,7 @@ def stage_member(
         )
 
 
-def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
+def join(ground: StoreEnv, content: HandoverContent) -> Iterator[str]:
     """Set up this server's store member from a handover file, and yield the output lines. The call is safe to
     repeat.
 
@@ -311,14 +315,14 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
     )
     if content.cluster != cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
-    _take_authority(local_state, content)
+    _adopt_authority_keys(local_state, content)
     if content.etcd is not None:
-        engine.save(local_state.root, content.etcd)
+        engine.save_etcd_settings(local_state.root, content.etcd)
         yield f"etcd      {content.etcd.address}, for {len(member_ids)} servers"
         return
     if _clear_store_directory(ground, cluster, own.member):
         stage_member(ground, cluster, own.member, content.members, content.snapshot)
-        member_setup.rename(ground.staging_directory, ground.layout.store)
+        member_setup.rename_durably(ground.staging_directory, ground.layout.store)
     yield f"member    {own.member} of {len(member_ids)}"
 
 
@@ -329,7 +333,7 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
     Return True if the new member must still be created, and False if it already exists. Raises `InUseError` if the
     directory holds another group that is not sealed.
     """
-    member_setup.finish_handover(env.layout.store)
+    member_setup.finish_interrupted_handover(env.layout.store)
     if not env.layout.store.exists():
         return True
     with files.lock_directory(env.layout.store) as store_files:
@@ -346,11 +350,13 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
             f"over (member {identity.member})",
             hint=f"if the other Raft group is no longer in use, move {env.layout.store} aside manually",
         )
-    member_setup.rename(env.layout.store, env.layout.root / f"store.before-{_short_id(identity.member)}")
+    member_setup.rename_durably(
+        env.layout.store, env.layout.root / f"store.before-{_short_id(identity.member)}"
+    )
     return True
 
 
-def _take_authority(local_state: server_state.ServerState, content: HandOver) -> None:
+def _adopt_authority_keys(local_state: server_state.ServerState, content: HandoverContent) -> None:
     authority_keys = authority.Authority(
         content.cluster, content.ca_key_pem, content.ca_pem, content.signing_private
     )
@@ -374,7 +380,7 @@ def save_authority(here: server_state.ServerState, given: authority.Authority) -
         given.save(here.root)
 
 
-async def serve(ground: StoreEnv) -> names.Version | None:
+async def serve_until_role_assigned(ground: StoreEnv) -> names.Version | None:
     """Run the store member until a revision assigns the `mic` role to this server. Return the configuration version
     of that revision.
     """
@@ -398,7 +404,9 @@ def has_mic_role(here: server_state.ServerState) -> bool:
     own = here.content.admissions.get(here.identity.server_id)
     if own is None or here.body is None:
         return False
-    return own.content.name in {parent.server for parent in server_state.coordinators(here, here.body)}
+    return own.content.name in {
+        parent.server for parent in server_state.coordinator_addresses(here, here.body)
+    }
 
 
 def _short_id(member: str) -> str:

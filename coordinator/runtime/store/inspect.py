@@ -120,7 +120,7 @@ class StoreCommands(msgspec.Struct, frozen=True):
             identity = journal.Identity(self.cluster, member, (member,))
             recovery.create_from_snapshot(store_files, identity, clock.SystemRandom(), loaded)
         yield f"restored  {inspected.version}, {inspected.keys} keys, one member ({member})"
-        yield from self._older_than_issued(inspected.version)
+        yield from self._outdated_version_warning(inspected.version)
 
     def _load_for_restore(
         self, file: pathlib.Path
@@ -147,7 +147,7 @@ class StoreCommands(msgspec.Struct, frozen=True):
         state = revision_jump.apply_jump(loaded.state, clock.SystemClock().wall())
         return msgspec.structs.replace(loaded, state=state), items, inspected
 
-    def _older_than_issued(self, version: names.Version) -> Iterator[str]:
+    def _outdated_version_warning(self, version: names.Version) -> Iterator[str]:
         """Yield a warning if the restored configuration `version` is outdated, which means that the coordinator has
         already issued a newer one. After such a restore, the coordinator stays read-only until the store is
         recovered.
@@ -182,7 +182,7 @@ def prepare_new_file(file: pathlib.Path) -> None:
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
-def find(layout: settings.ServerDirectoryLayout) -> StoreCommands:
+def store_commands_for(layout: settings.ServerDirectoryLayout) -> StoreCommands:
     """Return the object that runs the `tiercast store` commands for a server's Raft store. Raises `NotFoundError`
     if the directory is not a server directory, and `DamagedError` if the server's identity is corrupt.
     """
@@ -213,7 +213,7 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
     if (space := status.space) is not None:
         yield f"database  {space.file_bytes} of {space.quota_bytes} bytes, of which {space.used_bytes} are in use"
     if status.level:
-        yield f"level     {status.level}{_next_level(status)}"
+        yield f"level     {status.level}{_upgrade_hint(status)}"
     if status.hidden:
         yield f"hidden    {status.hidden}"
     else:
@@ -239,7 +239,7 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
         yield "sealed    this group accepts no more writes; a new group has taken over"
 
 
-def _next_level(status: port.StoreStatus) -> str:
+def _upgrade_hint(status: port.StoreStatus) -> str:
     if status.next_level <= status.level:
         return ""
     return f"; all members support level {status.next_level}: run `tiercast store upgrade` to raise it now"

@@ -21,7 +21,7 @@ PROGRESS_S = 15.0
 Missing = Callable[[roll_call.SiteInventoryCollector], tuple[names.SiteName, ...]]
 
 
-async def listen(  # noqa: PLR0913 the parts of the environment, each by name
+async def collect_site_reports(  # noqa: PLR0913 the parts of the environment, each by name
     home: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,

@@ -38,10 +38,10 @@ async def open_store(
     `DamagedError` or `IdentityError` if the files are corrupt or belong elsewhere, and `NoSpaceError` or
     `OSError` if the disk fails.
     """
-    await anyio.to_thread.run_sync(finish_handover, directory)
+    await anyio.to_thread.run_sync(finish_interrupted_handover, directory)
     first = (
         here.root.read(bootstrap.FILE) is not None
-        and len(server_state.coordinators(here, here.body or b"")) <= 1
+        and len(server_state.coordinator_addresses(here, here.body or b"")) <= 1
     )
     identity = await _identity(directory)
     if identity is None and not first:
@@ -56,7 +56,7 @@ async def open_store(
     )
 
 
-def finish_handover(directory: pathlib.Path) -> bool:
+def finish_interrupted_handover(directory: pathlib.Path) -> bool:
     """Complete a store handover that crashed just before its last step. That step renames the new store to
     `directory`. Return whether a handover was completed.
 
@@ -72,7 +72,7 @@ def finish_handover(directory: pathlib.Path) -> bool:
     finally:
         store_files.close()
     if is_complete:
-        rename(next_directory, directory)
+        rename_durably(next_directory, directory)
     return is_complete
 
 
@@ -83,7 +83,7 @@ def staging_directory(directory: pathlib.Path) -> pathlib.Path:
     return directory.with_name(f"{directory.name}.next")
 
 
-def rename(old: pathlib.Path, new: pathlib.Path) -> None:
+def rename_durably(old: pathlib.Path, new: pathlib.Path) -> None:
     """Rename a directory durably."""
     old.rename(new)
     parent = os.open(new.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -130,11 +130,11 @@ def group_settings(
         {member_id.member: (member_id.address, limits.PORT_RAFT) for member_id in member_ids},
         lambda: here.own.server_context,
         lambda: here.own.client,
-        _peer_identifier(here, {member_id.server: member_id.member for member_id in member_ids}, clock),
+        _make_peer_identifier(here, {member_id.server: member_id.member for member_id in member_ids}, clock),
     )
 
 
-def _peer_identifier(
+def _make_peer_identifier(
     local_state: server_state.ServerState, members: dict[names.ServerId, str], clock: effects.Clock
 ) -> Callable[[bytes], str]:
     local_state.own.trust(local_state.content.trust.content.roots, local_state.content.trust.content.revoked)

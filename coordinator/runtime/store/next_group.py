@@ -98,7 +98,7 @@ def lock_directory(layout: settings.ServerDirectoryLayout, *, wait: bool) -> Ite
         os.close(order)
 
 
-def create_and_install(
+def create_and_install_member(
     layout: settings.ServerDirectoryLayout,
     cluster: names.ClusterId,
     server: names.ServerId,
@@ -112,13 +112,13 @@ def create_and_install(
     and `InUseError` if the coordinator is running on this server. The errors of `stage_member` are propagated.
     """
     with lock_directory(layout, wait=False):
-        member_setup.finish_handover(layout.store)
+        member_setup.finish_interrupted_handover(layout.store)
         own = member_on_server(ended.sealed, server)
         if own is not None and _stored_member(layout) == own.member:
             return
         stage_member(layout, cluster, server, ended, random)
         if layout.store.exists():
-            _check_ended(layout, cluster)
+            _check_group_sealed(layout, cluster)
         install_member(layout, server, ended)
 
 
@@ -153,8 +153,8 @@ def install_member(layout: settings.ServerDirectoryLayout, server: names.ServerI
     if layout.store.exists():
         aside = _previous_directory(layout, own.member)
         shutil.rmtree(aside, ignore_errors=True)
-        member_setup.rename(layout.store, aside)
-    member_setup.rename(member_setup.staging_directory(layout.store), layout.store)
+        member_setup.rename_durably(layout.store, aside)
+    member_setup.rename_durably(member_setup.staging_directory(layout.store), layout.store)
 
 
 def late_member_directory(layout: settings.ServerDirectoryLayout) -> pathlib.Path:
@@ -177,7 +177,7 @@ def stage_late_member(
     try:
         current_member, is_open = _stored_member(layout), False
     except errors.InUseError:
-        current_member, is_open = _running_member(layout), True
+        current_member, is_open = _query_running_member_id(layout), True
     if current_member == identity.member:
         return
     part = layout.root / "store.late.part"
@@ -186,12 +186,12 @@ def stage_late_member(
     with files.lock_directory(part) as store_files:
         catching_up.recreate_member(store_files, identity, random)
     shutil.rmtree(late_member_directory(layout), ignore_errors=True)
-    member_setup.rename(part, late_member_directory(layout))
+    member_setup.rename_durably(part, late_member_directory(layout))
     if not is_open:
         install_late_member(layout)
 
 
-def _running_member(layout: settings.ServerDirectoryLayout) -> str:
+def _query_running_member_id(layout: settings.ServerDirectoryLayout) -> str:
     """Ask the coordinator on this server for the id of the store member that it has open."""
     answer = control_socket.send_request(
         layout.socket(control_socket.NAME), control_socket.ControlRequest("status"), timeout_s=ANSWER_S
@@ -229,8 +229,8 @@ def install_late_member(layout: settings.ServerDirectoryLayout) -> None:
     if layout.store.exists():
         aside = _previous_directory(layout, identity.member)
         shutil.rmtree(aside, ignore_errors=True)
-        member_setup.rename(layout.store, aside)
-    member_setup.rename(late_member_directory(layout), layout.store)
+        member_setup.rename_durably(layout.store, aside)
+    member_setup.rename_durably(late_member_directory(layout), layout.store)
 
 
 def _stored_member(layout: settings.ServerDirectoryLayout) -> str | None:
@@ -243,7 +243,7 @@ def _stored_member(layout: settings.ServerDirectoryLayout) -> str | None:
     return None if identity is None else identity.member
 
 
-def _check_ended(layout: settings.ServerDirectoryLayout, cluster: names.ClusterId) -> None:
+def _check_group_sealed(layout: settings.ServerDirectoryLayout, cluster: names.ClusterId) -> None:
     with files.lock_directory(layout.store) as store_files:
         image = files.read(store_files, cluster)
     if not image.state.sealed:
@@ -261,7 +261,7 @@ def _previous_directory(layout: settings.ServerDirectoryLayout, member: str) -> 
     return layout.root / f"{BEFORE}{member.partition('/')[0]}"
 
 
-def load_previous(
+def load_previous_group(
     layout: settings.ServerDirectoryLayout, cluster: names.ClusterId, member: str
 ) -> SealedGroup | None:
     """Return the final state of the previous Raft group, or None if this server does not have that group's files.
@@ -276,7 +276,7 @@ def load_previous(
     return SealedGroup(source) if image.state.sealed else None
 
 
-def remove_previous(layout: settings.ServerDirectoryLayout, member: str) -> None:
+def remove_previous_group(layout: settings.ServerDirectoryLayout, member: str) -> None:
     """Remove the files of the previous Raft group after a store move. `member` is this server's member of the new
     group.
     """

@@ -82,7 +82,7 @@ class StoreReceiver:
         """Copy the store, and return once a revision assigns the `mic` role to this server."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(credentials.watch, self._here, self._layout)
-            tasks.start_soon(self._check_readiness)
+            tasks.start_soon(self._monitor_space_and_connectivity)
             tasks.start_soon(self._artifacts.run)
             tasks.start_soon(self._copy_loop)
             while not (self._whole and next_group.has_mic_role(self._layout)):  # noqa: ASYNC110 another process writes the ledger
@@ -119,12 +119,12 @@ class StoreReceiver:
         match frame:
             case copies.CopyRefused(reason):
                 raise errors.RefusedError(reason)
-            case copies.Artifacts(stored):
+            case copies.ArtifactList(stored):
                 self._artifacts.set_expected(stored)
-            case copies.ExternalStore():
-                await anyio.to_thread.run_sync(self._take_access, frame)
+            case copies.EtcdStoreNotice():
+                await anyio.to_thread.run_sync(self._save_etcd_access, frame)
             case copies.LateJoin():
-                await anyio.to_thread.run_sync(self._begin_late, frame)
+                await anyio.to_thread.run_sync(self._stage_late_joining_member, frame)
             case _:
                 await self._apply_frame(frame)
         if self._whole:
@@ -166,7 +166,7 @@ class StoreReceiver:
 
     # --- the machine ----------------------------------------------------------------------------------------------
 
-    async def _check_readiness(self) -> None:
+    async def _monitor_space_and_connectivity(self) -> None:
         """Keep checking that this server has enough disk space and can reach the other new members."""
         listening: probe.Listener | None = None
         while not self._whole:
@@ -212,8 +212,8 @@ class StoreReceiver:
         try:
             encrypted_keys = state.keys.get(keys.encrypted_ca_keys_key(identity.server_id))
             if encrypted_keys is not None:
-                self._take_authority(encrypted_keys.value)
-            next_group.create_and_install(
+                self._save_authority_keys(encrypted_keys.value)
+            next_group.create_and_install_member(
                 self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom()
             )
         except errors.InUseError as problem:
@@ -227,7 +227,7 @@ class StoreReceiver:
         self._whole, self._problem = True, ""
         _LOG.info("finished copying the store", revision=state.revision)
 
-    def _begin_late(self, message: copies.LateJoin) -> None:
+    def _stage_late_joining_member(self, message: copies.LateJoin) -> None:
         """Create an empty member of a group that is already running. Raises `OSError` or `DamagedError` if the
         member cannot be created.
         """
@@ -236,17 +236,17 @@ class StoreReceiver:
         if member_id is None:
             raise errors.IdentityError("the store's new Raft group has no member on this server")
         if message.authority:
-            self._take_authority(message.authority)
+            self._save_authority_keys(message.authority)
         identity = journal.Identity(own.cluster, member_id.member, message.members)
         next_group.stage_late_member(self._layout, identity, clock.SystemRandom())
         self._whole, self._problem = True, ""
 
-    def _take_access(self, message: copies.ExternalStore) -> None:
-        self._take_authority(message.authority)
-        engine.save(self._here.root, message.etcd)
+    def _save_etcd_access(self, message: copies.EtcdStoreNotice) -> None:
+        self._save_authority_keys(message.authority)
+        engine.save_etcd_settings(self._here.root, message.etcd)
         self._whole = True
 
-    def _take_authority(self, encrypted_keys: bytes) -> None:
+    def _save_authority_keys(self, encrypted_keys: bytes) -> None:
         own = self._here.own.identity
         opened = authority.Authority.decode(sealing.decrypt(own.key_pem, encrypted_keys, own.server_id))
         handover.save_authority(self._here, opened)

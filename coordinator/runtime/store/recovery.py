@@ -97,7 +97,9 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
 
     def with_revision(self, revision: int) -> "SearchResult":
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
-        best = _best([source for source in self.sources if source.version.revision == revision])
+        best = _newest_usable_source(
+            [source for source in self.sources if source.version.revision == revision]
+        )
         if best is None:
             found = sorted({source.version.revision for source in self.sources} - {0})
             raise errors.NotFoundError(
@@ -137,7 +139,7 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
         )
 
     @property
-    def is_moved(self) -> bool:
+    def has_new_address(self) -> bool:
         return self.body != self.best.body
 
     @property
@@ -160,7 +162,7 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
         """Return the version that the recovered store will have."""
         highest = max(source.content.version.generation for source in self.sources)
         revision = self.best.version.revision
-        if self.is_moved:  # a changed document needs a new revision number
+        if self.has_new_address:  # a changed document needs a new revision number
             revision = 1 + max(
                 *history_revisions(self.state), *(one.version.revision for one in self.sources), 0
             )
@@ -227,7 +229,11 @@ def search(
     """Search for a newer configuration than the one in `stored`. Raises the same errors as `find_newest_config`."""
     progress = _Search(ground, stored.state, say)
     places = [fleet_query.QueryTarget(names.ServerName(""), address) for address in addresses]
-    address = "" if listen is None or _best(progress.sources) is None else progress.own_address(listen)
+    address = (
+        ""
+        if listen is None or _newest_usable_source(progress.sources) is None
+        else progress.own_address(listen)
+    )
     progress.query(places)
     if listen is not None:
         address = address or progress.own_address(listen)
@@ -275,9 +281,9 @@ class _Search:
         self._env, self._print_progress = env, say
         local_state = server_state.load(env.layout, env.clock)
         self.sources = [
-            *_of_state(state, local_state),
-            *_of_ledgers(env, local_state),
-            *_of_seed(local_state),
+            *_sources_from_store(state, local_state),
+            *_sources_from_relay_caches(env, local_state),
+            *_sources_from_seed(local_state),
         ]
         if local_state.content.target is not None:
             self.sources.append(ConfigSource("this server", local_state.content, local_state.body))
@@ -294,7 +300,7 @@ class _Search:
 
     @property
     def best(self) -> ConfigSource:
-        best = _best(self.sources)
+        best = _newest_usable_source(self.sources)
         if best is None:
             raise errors.NotFoundError(
                 "no configuration was found to recover from",
@@ -307,7 +313,7 @@ class _Search:
         env = self._env
         while places := [
             place
-            for place in (*places, *_query_targets(_best(self.sources), self.local_state))
+            for place in (*places, *_query_targets(_newest_usable_source(self.sources), self.local_state))
             if place not in self._queried and place.server not in self.running
         ]:
             self._print_progress(fleet_query.progress_message(places))
@@ -329,9 +335,11 @@ class _Search:
                     self.running[reply.server] = RunningConfig(pointer.digest, content.numbers.target, others)
 
     def own_address(self, listen: ListenOptions) -> str:
-        return listen.address(model.decode(self.best.body or b"").servers[self._coordinator().server])
+        return listen.address(
+            model.decode(self.best.body or b"").servers[self._own_coordinator_role().server]
+        )
 
-    def _coordinator(self) -> topology.Parent:
+    def _own_coordinator_role(self) -> topology.Parent:
         """Return this server's coordinator role according to the newest configuration that has one."""
         for source in sorted(self.sources, key=lambda source: source.sort_key, reverse=True):
             expanded = authorization.ExpandedDocumentCache().read(source.content.digest, source.body)
@@ -345,7 +353,7 @@ class _Search:
 
     def listen(self, address: str, limit_s: float) -> None:
         """Let the sites connect, and add what they hold to the sources."""
-        at, document = self._coordinator(), model.decode(self.best.body or b"")
+        at, document = self._own_coordinator_role(), model.decode(self.best.body or b"")
         if at.address == expansion.control_address(document.servers[self.server]):
             at = msgspec.structs.replace(at, address=address)
         known = _newest_admissions(
@@ -355,11 +363,15 @@ class _Search:
             self.local_state.content, admissions=known | dict(self.local_state.content.admissions)
         )
         listen = functools.partial(
-            listening.listen, at=at, limit_s=limit_s, missing=self._missing_sites, say=self._print_progress
+            listening.collect_site_reports,
+            at=at,
+            limit_s=limit_s,
+            missing=self._missing_sites,
+            say=self._print_progress,
         )
         local_state = msgspec.structs.replace(self.local_state, content=content)
         responses = anyio.run(listen, local_state, self._env.clock, self._env.random)
-        self.sources += _of_offers(responses)
+        self.sources += _sources_from_offers(responses)
         for trust in (content.trust, *responses.trusts.values()):
             self.sources.append(
                 ConfigSource("", mirror.Content(trust, admissions=responses.admissions), None)
@@ -374,15 +386,15 @@ class _Search:
         ]
 
     def _missing_sites(self, responses: roll_call.SiteInventoryCollector) -> tuple[names.SiteName, ...]:
-        sources = [*self.sources, *_of_offers(responses)]
-        best = _best(sources)
+        sources = [*self.sources, *_sources_from_offers(responses)]
+        best = _newest_usable_source(sources)
         assert best is not None
         expanded = authorization.ExpandedDocumentCache().read(best.content.digest, best.body)
         assert expanded is not None
         return unreported_sites(expanded.document, sources, self.server)
 
 
-def _of_offers(responses: roll_call.SiteInventoryCollector) -> list[ConfigSource]:
+def _sources_from_offers(responses: roll_call.SiteInventoryCollector) -> list[ConfigSource]:
     return [
         ConfigSource(
             f"server {one.server}", one.content, responses.offers.bodies.get(one.content.digest), one.server
@@ -402,7 +414,7 @@ def unreported_sites(
     return tuple(sorted({site for server, site in sites.items() if server != own and site not in reported}))
 
 
-def _best(sources: Sequence[ConfigSource]) -> ConfigSource | None:
+def _newest_usable_source(sources: Sequence[ConfigSource]) -> ConfigSource | None:
     usable = [source for source in sources if source.version > names.NO_VERSION]
     return max(usable, key=lambda source: source.sort_key, default=None)
 
@@ -415,7 +427,10 @@ def _confirmed_source(newest: ConfigSource, sources: Sequence[ConfigSource]) -> 
     unconfirmed = newest.content.target.content.unconfirmed
     if unconfirmed is None or unconfirmed.previous.digest == newest.content.digest:
         return newest
-    return _best([one for one in sources if one.content.digest == unconfirmed.previous.digest]) or newest
+    return (
+        _newest_usable_source([one for one in sources if one.content.digest == unconfirmed.previous.digest])
+        or newest
+    )
 
 
 def _with_newest_admission(
@@ -492,7 +507,7 @@ def _read_stored(
                 f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {local_state.identity.cluster})"
             )
         return loaded.state, loaded.header.end, ""
-    etcd_access = engine.load(local_state.root)
+    etcd_access = engine.load_etcd_settings(local_state.root)
     if etcd_access is not None:
         state, reason = etcd.read_state(etcd_access, local_state.identity.cluster)
         return state, log.NOTHING, reason
@@ -505,7 +520,7 @@ def _read_stored(
     return image.state, image.last, ""
 
 
-def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
+def _sources_from_store(state: mvcc.State, local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
     """Return the configuration in the store's `state` as a recovery source. Return an empty tuple if any part of
     the configuration is missing or fails verification.
     """
@@ -531,7 +546,7 @@ def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple
     return (ConfigSource(STORE, content, body),)
 
 
-def _of_seed(local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
+def _sources_from_seed(local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
     """Return the configuration that `init` created, which includes a membership record for this server."""
     data = local_state.root.read(bootstrap.FILE)
     if data is None:
@@ -546,7 +561,9 @@ def _of_seed(local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
     )
 
 
-def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -> Iterator[ConfigSource]:
+def _sources_from_relay_caches(
+    env: handover.StoreEnv, local_state: server_state.ServerState
+) -> Iterator[ConfigSource]:
     """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
     membership records.
     """

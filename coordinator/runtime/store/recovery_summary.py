@@ -31,7 +31,7 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
     if result.refusals:
         yield f"denied    {wording.listing(result.refusals, separator='; ')}"
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
-    if result.is_moved:
+    if result.has_new_address:
         yield f"address   {result.server} moves to {result.address}; change the address in your document too"
         if sites := networks.sites_with_address_overlap(expanded.document, result.server):
             yield (
@@ -43,7 +43,7 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
     ):
         yield f"warning   this revision does not run the coordinator on {result.server}"
     yield from _restart_lines(result, expanded)
-    yield from _loss_lines(result)
+    yield from _data_loss_lines(result)
 
 
 def _source_lines(result: recovery.SearchResult) -> Iterator[str]:
@@ -137,7 +137,7 @@ def _unconfirmed_lines(result: recovery.SearchResult) -> Iterator[str]:
         yield f"revert    revision {revision} was never confirmed; to keep it, choose it with --revision {revision}"
 
 
-def _loss_lines(result: recovery.SearchResult) -> Iterator[str]:
+def _data_loss_lines(result: recovery.SearchResult) -> Iterator[str]:
     if result.state.revision == 0:
         yield (
             "lost      history, drafts, the audit log and all tokens except the first: no store or "
@@ -145,7 +145,7 @@ def _loss_lines(result: recovery.SearchResult) -> Iterator[str]:
         )
     else:
         first = max(recovery.history_revisions(result.state), default=0) + 1
-        last = result.best.version.revision - (0 if result.is_moved else 1)
+        last = result.best.version.revision - (0 if result.has_new_address else 1)
         if first <= last:
             revision_range = f"revision {first}" if first == last else f"revisions {first} to {last}"
             yield f"lost      records of {revision_range}, if there were any"

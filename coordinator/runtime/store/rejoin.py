@@ -33,7 +33,7 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     the coordinator is running.
     """
     local_state = server_state.load(at.layout, at.clock)
-    member_setup.finish_handover(at.layout.store)
+    member_setup.finish_interrupted_handover(at.layout.store)
     identity = _identity(at) if file is None else _identity_from_file(local_state, file)
     if len(identity.members) == 1:
         raise errors.RefusedError(
@@ -47,9 +47,9 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     if at.layout.store.exists():
         aside = at.layout.root / f"store.before-{at.random.token(membership.TOKEN_BYTES)}"
         with files.lock_directory(at.layout.store):
-            member_setup.rename(at.layout.store, aside)
+            member_setup.rename_durably(at.layout.store, aside)
         yield f"kept      the old files in {aside}"
-    member_setup.rename(at.staging_directory, at.layout.store)
+    member_setup.rename_durably(at.staging_directory, at.layout.store)
     yield f"member    {identity.member} of {len(identity.members)}, without a vote until it has caught up"
 
 

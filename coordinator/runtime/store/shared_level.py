@@ -26,7 +26,7 @@ POLL_INTERVAL_S: Final = 60.0
 _LOG = logs.Log("mic")
 
 
-async def blocking_servers(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
+async def servers_blocking_upgrade(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the other coordinator servers that block an upgrade of the store, because they are offline or run an
     older version.
     """
@@ -34,11 +34,13 @@ async def blocking_servers(ctx: context.RequestContext) -> tuple[names.ServerNam
     return tuple(sorted((await plan.store_members(ctx) - {ctx.deps.server}) & offline))
 
 
-async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]) -> int:
+async def raise_level_if_unblocked(
+    ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]
+) -> int:
     """Raise the store's feature level and return the new level. Raises `RefusedError` if another coordinator server
     is offline or runs an older version. Store errors are propagated.
     """
-    if (await ctx.store.status()).shared and (blockers := await blocking_servers(ctx)):
+    if (await ctx.store.status()).shared and (blockers := await servers_blocking_upgrade(ctx)):
         raise errors.RefusedError(
             f"cannot upgrade the store now: {', '.join(blockers)} may be offline or may still run an "
             "older version",
@@ -78,8 +80,11 @@ async def run_upgrade_loop(
         ctx = active()
         if ctx is not None and ctx.store.level < commands.LEVEL:
             try:
-                if wait.is_due(free=not await blocking_servers(ctx), now=ctx.clock.monotonic()):
-                    _LOG.info("raised the store's feature level", level=await raise_now(ctx, raise_level))
+                if wait.is_due(free=not await servers_blocking_upgrade(ctx), now=ctx.clock.monotonic()):
+                    _LOG.info(
+                        "raised the store's feature level",
+                        level=await raise_level_if_unblocked(ctx, raise_level),
+                    )
             except (errors.TiercastError, OSError) as problem:
                 _LOG.warning("cannot raise the store's feature level", reason=redaction.reason(problem))
         await anyio.sleep(POLL_INTERVAL_S)

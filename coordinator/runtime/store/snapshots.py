@@ -55,10 +55,10 @@ async def save(store: Source, directory: pathlib.Path) -> pathlib.Path:
     part = directory / _PART
     await anyio.Path(part).unlink(missing_ok=True)
     revision = await store.snapshot(part)
-    return await anyio.to_thread.run_sync(_publish_and_prune, directory, part, revision)
+    return await anyio.to_thread.run_sync(_finalize_and_prune, directory, part, revision)
 
 
-def _publish_and_prune(directory: pathlib.Path, part: pathlib.Path, revision: int) -> pathlib.Path:
+def _finalize_and_prune(directory: pathlib.Path, part: pathlib.Path, revision: int) -> pathlib.Path:
     name = directory / f"{PREFIX}{revision:016d}"
     part.replace(name)
     for old in sorted(directory.glob(f"{PREFIX}*"))[:-KEPT]:

@@ -60,7 +60,10 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
         b'[2, {"version": [1, 1]}]',
         lambda place: high_water_mark.HighWater(disk.DirectoryDisk(place)),
     ),
-    "store.json": (b'{"format": 2, "engines": []}', lambda place: engine.load(disk.DirectoryDisk(place))),
+    "store.json": (
+        b'{"format": 2, "engines": []}',
+        lambda place: engine.load_etcd_settings(disk.DirectoryDisk(place)),
+    ),
     "saved.plan": (
         b'{"tiercast_plan": 3, "steps": []}',
         lambda place: plan_file.read([str(place / "saved.plan")]),

@@ -67,12 +67,12 @@ def given(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Given:
 
 
 def passphrase_of_a_file(given: Given) -> Any:
-    return keys._passphrases(str(given.file), new=True)
+    return keys._read_passphrase_variants(str(given.file), new=True)
 
 
 def passphrase_by_stdin(given: Given) -> Any:
     given.patched.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given.data)))
-    return keys._passphrases("-", new=True)
+    return keys._read_passphrase_variants("-", new=True)
 
 
 def password_of_reset_admin(given: Given) -> Any:
@@ -299,7 +299,7 @@ def of_version_0_1_0(file: pathlib.Path) -> str:
 def test_what_was_sealed_by_a_file_is_opened_by_that_file(form: str, given: Given) -> None:
     others = {"Latin-1": PASSWORD.encode("latin-1"), "no text": b"\x01\xfe\0\x07 and more than twelve\n"}
     given.file.write_bytes(others.get(form) or SECRET_FORMS[form](PASSWORD + "\n"))
-    readings = keys._passphrases(str(given.file), new=False)
+    readings = keys._read_passphrase_variants(str(given.file), new=False)
     assert of_version_0_1_0(given.file) in readings
     assert readings[0] == PASSWORD or form in others
 
@@ -310,7 +310,7 @@ def test_what_was_sealed_by_a_file_with_a_mark_is_opened_by_typing(form: str, gi
     sealed_by = of_version_0_1_0(given.file)
     assert sealed_by != PASSWORD
     given.file.write_text(PASSWORD)
-    assert sealed_by in keys._passphrases(str(given.file), new=False)
+    assert sealed_by in keys._read_passphrase_variants(str(given.file), new=False)
 
 
 def test_a_password_that_was_set_with_a_mark_still_logs_in_by_its_file(given: Given) -> None:

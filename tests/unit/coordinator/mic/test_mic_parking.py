@@ -197,7 +197,7 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
 def test_a_rotation_that_waits_says_for_whom_and_what_to_do(
     waited: rotate_keys.LaggingServer, expected_text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    trust._show(rotate_keys.RotationProgress(2, 1, (waited,), 1))
+    trust._print_rotation_progress(rotate_keys.RotationProgress(2, 1, (waited,), 1))
     out = capsys.readouterr().out
     assert f"waiting for   {waited.name}\n" in out
     assert expected_text in out

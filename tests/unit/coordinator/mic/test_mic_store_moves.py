@@ -115,6 +115,8 @@ def test_mic_and_the_copy_replace_the_store_one_after_the_other(tmp_path: pathli
         next_group.lock_directory(layout, wait=True),
         pytest.raises(errors.InUseError, match="is replacing its store"),
     ):
-        next_group.create_and_install(layout, names.ClusterId("acme"), names.ServerId("s1"), never, never)
+        next_group.create_and_install_member(
+            layout, names.ClusterId("acme"), names.ServerId("s1"), never, never
+        )
     with next_group.lock_directory(layout, wait=False):
         pass

@@ -37,7 +37,7 @@ def test_a_disk_that_fills_up_during_init_leaves_nothing_behind(
     def full(*_given: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(engine, "save", full)
+    monkeypatch.setattr(engine, "save_etcd_settings", full)
     assert isinstance(made(tmp_path / "c1", tmp_path / "contexts"), OSError)
     assert list(tmp_path.glob("c1*")) == []
 

@@ -9,17 +9,17 @@ from tests.support import terminal
 
 def test_it_is_known_after_a_restart(tmp_path: pathlib.Path) -> None:
     clock = terminal.Clock()
-    seen = leader_seen.LeaderSeen(tmp_path / "f", clock)
+    seen = leader_seen.LastLeaderTime(tmp_path / "f", clock)
     assert seen.until == 0.0
     seen.record_leading()
     clock.now += 100.0
     seen.record_leading()
-    assert abs(leader_seen.LeaderSeen(tmp_path / "f", clock).until - clock.wall()) < 0.001
+    assert abs(leader_seen.LastLeaderTime(tmp_path / "f", clock).until - clock.wall()) < 0.001
 
 
 def test_the_lease_of_a_mic_that_is_gone_counts_for_nothing(tmp_path: pathlib.Path) -> None:
     clock = terminal.Clock()
-    seen = leader_seen.LeaderSeen(tmp_path / "f", clock)
+    seen = leader_seen.LastLeaderTime(tmp_path / "f", clock)
     for _ in range(int(limits.LEASE_TTL_S)):
         seen.record_lease_held()
         clock.now += 1.0
@@ -29,7 +29,7 @@ def test_the_lease_of_a_mic_that_is_gone_counts_for_nothing(tmp_path: pathlib.Pa
 
 def test_one_that_stands_by_knows_it_to_within_the_life_of_a_lease(tmp_path: pathlib.Path) -> None:
     clock = terminal.Clock()
-    seen = leader_seen.LeaderSeen(tmp_path / "f", clock)
+    seen = leader_seen.LastLeaderTime(tmp_path / "f", clock)
     for _ in range(100):
         clock.now += 1.0
         seen.record_lease_held()
@@ -37,6 +37,6 @@ def test_one_that_stands_by_knows_it_to_within_the_life_of_a_lease(tmp_path: pat
 
 
 def test_a_folder_that_cannot_be_written_stops_nobody(tmp_path: pathlib.Path) -> None:
-    seen = leader_seen.LeaderSeen(tmp_path / "nowhere" / "f", terminal.Clock())
+    seen = leader_seen.LastLeaderTime(tmp_path / "nowhere" / "f", terminal.Clock())
     seen.record_leading()
     assert seen.until > 0

@@ -31,19 +31,19 @@ def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monke
         server = await world.enroll(served, "n1")
         for one in (mic_world.FIRST, server):
             await world.store.commit(commands.Txn(success=(commands.put(keys.MEMBERS + one.encode(), b""),)))
-        assert await shared_level.blocking_servers(served.ctx) == ("n1",)
+        assert await shared_level.servers_blocking_upgrade(served.ctx) == ("n1",)
         with pytest.raises(errors.RefusedError, match="n1 may be offline or may still run an older version"):
-            await shared_level.raise_now(served.ctx, raise_level)
+            await shared_level.raise_level_if_unblocked(served.ctx, raise_level)
         tree.connect(server)
         content = served.ctx.state.content
         state = messages.AckState(
             content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1)
         )
         tree.say(server, msgspec.structs.replace(state, speaks=1))
-        assert await shared_level.blocking_servers(served.ctx) == ("n1",)
+        assert await shared_level.servers_blocking_upgrade(served.ctx) == ("n1",)
         tree.say(server, msgspec.structs.replace(state, epoch=names.Epoch(1, 2), speaks=messages.PROTOCOL))
-        assert await shared_level.blocking_servers(served.ctx) == ()
-        assert await shared_level.raise_now(served.ctx, raise_level) == 3
+        assert await shared_level.servers_blocking_upgrade(served.ctx) == ()
+        assert await shared_level.raise_level_if_unblocked(served.ctx, raise_level) == 3
 
     anyio.run(main)
 

@@ -48,16 +48,16 @@ def test_password_is_never_displayed_or_sent_unencrypted_to_another_machine() ->
 
 def test_backend_settings_are_readable_only_by_their_owner(tmp_path: pathlib.Path) -> None:
     root = disk.DirectoryDisk(tmp_path)
-    assert engine.load(root) is None
+    assert engine.load_etcd_settings(root) is None
     used = access.Access(access.parse_address("etcd://127.0.0.1/x"), "", "mic", "s3cret")
-    engine.save(root, used)
-    assert engine.load(root) == used
+    engine.save_etcd_settings(root, used)
+    assert engine.load_etcd_settings(root) == used
     assert (tmp_path / engine.FILE).stat().st_mode & 0o777 == 0o600
     root.write(engine.FILE, b"{")
     with pytest.raises(errors.DamagedError):
-        engine.load(root)
-    engine.save(root, None)
-    assert engine.load(root) is None
+        engine.load_etcd_settings(root)
+    engine.save_etcd_settings(root, None)
+    assert engine.load_etcd_settings(root) is None
 
 
 @hypothesis.given(

@@ -41,7 +41,7 @@ def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recov
 def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() -> None:
     world = mic_world.World()
     survey = found(world, (A,), (B,))
-    raw = adoption._trust(survey, world.authority.signer(), survey.version)
+    raw = adoption._recovered_trust_bundle(survey, world.authority.signer(), survey.version)
     keyring = signing.Keyring.from_trusted_bundle(raw, mic_world.CLUSTER)
     assert keyring.revoked == {A, B}
     assert keyring.body.serial == names.Serial(2, 1)
@@ -50,7 +50,7 @@ def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() 
 def test_complete_trust_object_is_kept_as_it_was_signed() -> None:
     world = mic_world.World()
     survey = found(world, (A,), (A, B))
-    assert adoption._trust(survey, world.authority.signer(), survey.version) == b"raw"
+    assert adoption._recovered_trust_bundle(survey, world.authority.signer(), survey.version) == b"raw"
 
 
 def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
@@ -86,7 +86,7 @@ def test_lost_records_are_reported_only_if_some_may_be_lost(known: int, lost: st
 def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(
     before: str, after: str
 ) -> None:
-    assert adoption._message(names.Version(1, 1), before) == after
+    assert adoption._recovery_message(names.Version(1, 1), before) == after
 
 
 def test_the_output_names_the_queried_servers_and_the_timeout() -> None:
