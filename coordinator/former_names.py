@@ -1241,6 +1241,7 @@ BY_MODULE: dict[str, str] = {
         "behind=servers_blocking_upgrade keep_raising=run_upgrade_loop raise_now=raise_level_if_unblocked"
     ),
     "coordinator.runtime.store.snapshots": "keep_saving=save_periodically",
+    "coordinator.store.backends.etcd.access": "check=validate_credentials",
     "coordinator.store.backends.etcd.administration": (
         "Found=GuardRecord LOOKS=KEYS_PER_READ Opened=StoreHandle StoreHandle.of=from_guard "
         "Whole=BulkStore begin=claim_prefix copied=copy_items find=read_guard in_force=decode_guard "
@@ -1250,17 +1251,21 @@ BY_MODULE: dict[str, str] = {
     "coordinator.store.backends.etcd.broken_connections": "cause=diagnose told_by_tls=explain_tls_failure",
     "coordinator.store.backends.etcd.gateway": "DoneBeforeError=AlreadyAppliedError Gateway.local=call_member Sending=RetryMode",
     "coordinator.store.backends.etcd.history_marks": (
-        "Mark=WriteCounter Marks=WriteTracker WriteCounter.after=incremented_by "
-        "WriteCounter.lacks=is_missing WriteTracker.lost=has_lost_writes"
+        "Mark=WriteCounter Marks=WriteCounterTracker WriteCounter.after=incremented_by "
+        "WriteCounter.lacks=is_missing WriteCounterTracker.lost=has_lost_writes"
     ),
     "coordinator.store.backends.etcd.keys": (
-        "KeyLayout.data=data_key KeyLayout.end=range_end KeyLayout.holders=holders_key "
-        "KeyLayout.holding=holders_prefix KeyLayout.key=store_key KeyLayout.large=chunks_prefix "
+        "KeyLayout.data=to_etcd_key KeyLayout.end=range_end KeyLayout.holders=chunk_users_key "
+        "KeyLayout.holding=chunk_users_prefix KeyLayout.key=to_store_key KeyLayout.large=chunks_prefix "
         "KeyLayout.mark=counter_key KeyLayout.piece=chunk_key KeyLayout.request=request_key "
         "KeyLayout.requests=requests_prefix KeyLayout.session=session_key "
-        "KeyLayout.sessions=sessions_prefix Root=KeyLayout everything=cluster_range guard=guard_key"
+        "KeyLayout.sessions=sessions_prefix Root=KeyLayout everything=cluster_key_range "
+        "format_of=format_version_for_level guard=guard_key"
     ),
-    "coordinator.store.backends.etcd.large_values": "Parted=ChunkedTxn opened=decode_value part=split_txn sealed=encode_value",
+    "coordinator.store.backends.etcd.large_values": (
+        "Parted=ChunkedTxn Reference=ChunkReference opened=decode_value part=move_large_values_to_chunks "
+        "sealed=encode_value"
+    ),
     "coordinator.store.backends.etcd.leases": "check=check_guard empty=delete_attached_keys",
     "coordinator.store.backends.etcd.members": (
         "BrokenOffError=ConnectionClosedError Member.looking=probe_lock Members.ask=request "
@@ -1273,7 +1278,7 @@ BY_MODULE: dict[str, str] = {
         "watch_line=decode_watch_line"
     ),
     "coordinator.store.backends.etcd.reads": (
-        "Reader.item=resolve_item Reader.items=resolve_items Reader.of_prefix=prefix_query Wanted=RangeQuery"
+        "Reader.item=to_key_value Reader.items=to_key_values Reader.of_prefix=prefix_query Wanted=RangeQuery"
     ),
     "coordinator.store.backends.etcd.refusals": "Fate=ErrorOutcome Refused=Classification error=to_error judge=classify",
     "coordinator.store.backends.etcd.store": (
@@ -1282,15 +1287,16 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.store.backends.etcd.transactions": (
         "OtherGuardError=GuardChangedError Ours=DataLocation compared=compare_clause "
-        "deleted=delete_request encoded=encode item=to_key_value known=resolve_skipped nested=fit_nested "
-        "outcome=decode_outcome outermost=fit_outermost put=put_request ranged=range_request "
-        "settled=encode_request_number"
+        "deleted=delete_request encoded=encode item=to_key_value known=handle_skipped_txn "
+        "nested=fit_by_nesting outcome=decode_outcome outermost=fit_into_outer_txn put=put_request "
+        "ranged=range_request settled=encode_request_number"
     ),
     "coordinator.store.backends.etcd.watcher": "LOOK_S=POLL_INTERVAL_S Owner.connected=ensure_connected Owner.forget=unregister_watch",
     "coordinator.store.backends.memory": "MemoryStore.empty=is_empty",
     "coordinator.store.backends.raft.catching_up": (
-        "TOLD=ALARM begin_anew=recreate_member keep=update_marker marked=is_marked owed=lost_log_end "
-        "until_kept=retry_while_exhausted until_whole=wait_until_caught_up"
+        "TOLD=ALARM begin_anew=recreate_member keep=update_marker mark=write_marker marked=is_marked "
+        "owed=lost_log_end unmark=remove_marker until_kept=retry_while_exhausted "
+        "until_whole=wait_until_caught_up"
     ),
     "coordinator.store.backends.raft.client_calls": (
         "AloneCalls=SingleMemberCalls Calls.carry=execute DOUBT_S=UNKNOWN_OUTCOME_S "
@@ -1318,8 +1324,9 @@ BY_MODULE: dict[str, str] = {
         "forget=remove_if_exists"
     ),
     "coordinator.store.backends.raft.disk.journal": (
-        "Journal.note=write_commit_index Journal.replace=record_snapshot Journal.room=has_space "
-        "Journal.spare=has_space_with_margin Recovered=JournalContent identity=read_identity"
+        "Journal.note=write_commit_index Journal.replace=record_snapshot Journal.roll=start_new_file "
+        "Journal.room=has_space Journal.spare=has_space_with_margin Recovered=JournalContent "
+        "identity=read_identity"
     ),
     "coordinator.store.backends.raft.disk.records": "Found=DecodedRecord OFFICE=HARD_STATE damage=find_damage framed=encode_parts",
     "coordinator.store.backends.raft.disk.recovery": (
@@ -1332,7 +1339,7 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.store.backends.raft.disk.transfer": (
         "Incoming=SnapshotReceiver Outgoing=SnapshotSender SnapshotReceiver.keep=save_chunk "
-        "SnapshotSender.piece=read_chunk drop=remove_partial"
+        "SnapshotSender.piece=read_chunk drop=remove_partial finish=rename_received_snapshot"
     ),
     "coordinator.store.backends.raft.feature_levels": (
         "Levels.common=common_level Levels.due=due_upgrade Levels.rises_at=next_upgrade_at "
@@ -1379,9 +1386,9 @@ BY_MODULE: dict[str, str] = {
     "coordinator.store.backends.raft.messages": (
         "Answer=ReadIndexResponse Append=AppendEntries Appended=AppendResponse Ask=ReadIndexRequest "
         "Claim=LogSummary Claimed=LogSummaryReceived Forwarded=ForwardResponse Install=InstallSnapshot "
-        "Installed=InstallResponse KeepPiece=SaveChunk Office=LeaderChanged Readable=ReadReady "
-        "Replaced=SnapshotInstalled SendPiece=SendChunk Space=DiskSpaceChanged Vote=VoteRequest "
-        "Voted=VoteResponse"
+        "Installed=InstallResponse KeepPiece=SaveChunk Office=LeaderChanged Outdated=LostEntriesNotice "
+        "Readable=ReadReady Replaced=SnapshotInstalled SendPiece=SendChunk Space=DiskSpaceChanged "
+        "Vote=VoteRequest Voted=VoteResponse"
     ),
     "coordinator.store.backends.raft.peer_connection": "Host.ended=on_closed Host.greeted=on_greeting Host.received=on_frame Incoming=IncomingConnection",
     "coordinator.store.backends.raft.pending": (
@@ -1398,7 +1405,7 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.store.backends.raft.room": (
         "DiskSpace.admitted=admit_proposals DiskSpace.ask=reserve DiskSpace.asks=needs_reservation "
-        "DiskSpace.fitting=filter_inputs DiskSpace.refusal=no_space_error "
+        "DiskSpace.fitting=filter_inputs DiskSpace.refusal=error_if_no_space "
         "DiskSpace.silence=read_timeout_error LOOK_S=RETRY_INTERVAL_S Room=DiskSpace"
     ),
     "coordinator.store.backends.raft.store": (
@@ -1413,7 +1420,7 @@ BY_MODULE: dict[str, str] = {
         "Transport.received=on_frame"
     ),
     "coordinator.store.backends.replica": "Replica.closed=is_closed Replica.forget=remove_watch refusal=rejection_error",
-    "coordinator.store.backends.silence": "bound=set_timeout",
+    "coordinator.store.backends.silence": "bound=set_dead_peer_timeout",
     "coordinator.store.commands": (
         "absent=compare_absent committed=decode_committed level=required_level risen=already_highest_error"
     ),

@@ -21,7 +21,7 @@ CHUNK_ITEMS: Final = 1024
 FORMAT: Final = 1
 
 
-class _Head(msgspec.Struct, frozen=True, array_like=True, tag=0):
+class _HeaderChunk(msgspec.Struct, frozen=True, array_like=True, tag=0):
     format: int
     revision: int
     compacted: int
@@ -30,19 +30,19 @@ class _Head(msgspec.Struct, frozen=True, array_like=True, tag=0):
     counter: int
 
 
-class _Keys(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class _KeysChunk(msgspec.Struct, frozen=True, array_like=True, tag=1):
     items: tuple[port.KeyValue, ...]
 
 
-class _Leases(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class _LeasesChunk(msgspec.Struct, frozen=True, array_like=True, tag=2):
     items: tuple[tuple[bytes, mvcc.Lease], ...]
 
 
-class _Sessions(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class _SessionsChunk(msgspec.Struct, frozen=True, array_like=True, tag=3):
     items: tuple[tuple[bytes, mvcc.Session], ...]
 
 
-_Chunk = _Head | _Keys | _Leases | _Sessions
+_Chunk = _HeaderChunk | _KeysChunk | _LeasesChunk | _SessionsChunk
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[_Chunk] = msgspec.msgpack.Decoder(_Chunk)
 
@@ -52,7 +52,7 @@ def encode(state: mvcc.State) -> Iterator[bytes]:
     state is immutable.
     """
     yield _ENCODER.encode(
-        _Head(FORMAT, state.revision, state.compacted, state.level, state.sealed, state.counter)
+        _HeaderChunk(FORMAT, state.revision, state.compacted, state.level, state.sealed, state.counter)
     )
     pending: list[port.KeyValue] = []
     size = 0
@@ -60,29 +60,29 @@ def encode(state: mvcc.State) -> Iterator[bytes]:
         pending.append(item)
         size += len(item.value) + len(item.key)
         if size >= CHUNK_BYTES or len(pending) >= CHUNK_ITEMS:
-            yield _ENCODER.encode(_Keys(tuple(pending)))
+            yield _ENCODER.encode(_KeysChunk(tuple(pending)))
             pending, size = [], 0
-    yield _ENCODER.encode(_Keys(tuple(pending)))
-    yield _ENCODER.encode(_Leases(tuple(state.leases.pairs())))
-    yield _ENCODER.encode(_Sessions(tuple(state.sessions.pairs())))
+    yield _ENCODER.encode(_KeysChunk(tuple(pending)))
+    yield _ENCODER.encode(_LeasesChunk(tuple(state.leases.pairs())))
+    yield _ENCODER.encode(_SessionsChunk(tuple(state.sessions.pairs())))
 
 
 def decode(chunks: Iterable[bytes]) -> mvcc.State:
     """Decode the store's state from snapshot chunks. Raises `DamagedError` if a chunk is invalid."""
-    head: _Head | None = None
+    head: _HeaderChunk | None = None
     items: list[port.KeyValue] = []
     leases: list[tuple[bytes, mvcc.Lease]] = []
     sessions: list[tuple[bytes, mvcc.Session]] = []
     try:
         for data in chunks:
             match _DECODER.decode(data):
-                case _Head() as head:
+                case _HeaderChunk() as head:
                     pass
-                case _Keys(more):
+                case _KeysChunk(more):
                     items.extend(more)
-                case _Leases(granted):
+                case _LeasesChunk(granted):
                     leases.extend(granted)
-                case _Sessions(opened):
+                case _SessionsChunk(opened):
                     sessions.extend(opened)
         if head is None or head.format != FORMAT:
             raise errors.DamagedError(
@@ -95,7 +95,7 @@ def decode(chunks: Iterable[bytes]) -> mvcc.State:
 
 
 def _state(
-    head: _Head,
+    head: _HeaderChunk,
     items: list[port.KeyValue],
     leases: list[tuple[bytes, mvcc.Lease]],
     sessions: list[tuple[bytes, mvcc.Session]],

@@ -110,7 +110,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
                 await store.commit(txn)
                 if number == LAST // 2:
                     await store.take_snapshot()
-            store._member.opened.writer.roll()
+            store._member.opened.writer.start_new_file()
             await store.commit(commands.Txn(success=(commands.put(b"/last", b""),)))
 
     with pytest.MonkeyPatch.context() as patch:

@@ -126,11 +126,11 @@ def _store_keys() -> dict[str, Any]:
 def _etcd() -> dict[str, Any]:
     root = etcd_keys.KeyLayout("prefix", "root")
     made = (
-        etcd_keys.guard_key("prefix"), root.all, root.data_key(b"/key"), root.session_key(7), root.request_key(7, 8),
-        root.chunk_key(b"group", 7), root.holders_key(b"group"),
+        etcd_keys.guard_key("prefix"), root.all, root.to_etcd_key(b"/key"), root.session_key(7), root.request_key(7, 8),
+        root.chunk_key(b"group", 7), root.chunk_users_key(b"group"),
     )  # fmt: skip
     put = commands.put(b"key", b"v" * large_values.INLINE_BYTES)
-    parted = large_values.split_txn(
+    parted = large_values.move_large_values_to_chunks(
         commands.Txn(success=(put, commands.put(b"other", b"\0\xff"))), b"12345678"
     )
     return {

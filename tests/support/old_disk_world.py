@@ -76,7 +76,7 @@ class World(raft_world.World):
         confirmed = leader.core.lead.has_quorum(leader.clock - 0.2) and not leader.paused
         own_term = leader.core.log.term_at(leader.core.commit) == leader.core.term
         if confirmed and own_term and node.applied >= leader.core.commit:
-            catching_up.unmark(node.disk)
+            catching_up.remove_marker(node.disk)
             node.give(messages.CaughtUp())
 
     def show(self) -> None:

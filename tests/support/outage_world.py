@@ -66,7 +66,7 @@ class Node(raft_world.Node):
         passed, size = [], 0
         for ticket, data in requests:
             needed = size + len(data) + proposal_queue.ENTRY_BYTES
-            refusal = self.room.no_space_error(data, needed, self.core, self.clock)
+            refusal = self.room.error_if_no_space(data, needed, self.core, self.clock)
             if refusal is None:
                 size = needed
                 passed.append((ticket, data))

@@ -191,7 +191,7 @@ class Node:
         if life != self.life or not self.up or self.core.votes:
             return
         try:
-            catching_up.mark(self.disk, self.core.owed)
+            catching_up.write_marker(self.disk, self.core.owed)
         except OSError:
             self.world.after(catching_up.RETRY_S, lambda: self.remember(life))
 
@@ -235,7 +235,7 @@ class Node:
         terms = self.core.log.term_starts(end.index)
         header = snapshot.Header(snapshot.FORMAT, CLUSTER, end, self.world.names, terms)
         snapshot.write(self.disk, header, snapshot.encode(header, self.state))
-        self.opened.writer.roll()
+        self.opened.writer.start_new_file()
         self.opened.writer.drop_before(end.index)
         snapshot.drop_before(self.disk, end.index)
         self.core.handle(messages.Snapshotted(max(end.index - 3, self.core.log.prev.index)), self.clock)

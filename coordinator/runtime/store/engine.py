@@ -102,7 +102,7 @@ def access_from_options(
         ("", "") if user_file is None else access.parse_user(secret_input.read_file(user_file, new=True)[0])
     )
     cert_pem, key_pem = _client_certificate(cert_file, key_file)
-    return access.check(access.Access(parsed, ca_pem, user, password, cert_pem, key_pem))
+    return access.validate_credentials(access.Access(parsed, ca_pem, user, password, cert_pem, key_pem))
 
 
 def _client_certificate(cert_file: pathlib.Path | None, key_file: pathlib.Path | None) -> tuple[str, str]:

@@ -12,7 +12,7 @@ from coordinator import limits
 _KEEPALIVES: Final = 3
 
 
-def set_timeout(connected: socket.socket) -> None:
+def set_dead_peer_timeout(connected: socket.socket) -> None:
     """Make the socket fail after `limits.SILENT_S` without an acknowledgement, even while the connection is idle.
     Unix sockets are left unchanged.
     """

@@ -63,7 +63,7 @@ def parse_address(text: str) -> Address:
     scheme, hosts, path = endpoints.split_url(text)
     if scheme != SCHEME or any(item in text for item in "@?# "):
         raise errors.UsageError(f"{endpoints.redact_url(text, 200)} is not a valid etcd address", hint=hint)
-    result = tuple(_endpoint(word, hint) for word in hosts.split(","))
+    result = tuple(_parse_endpoint(word, hint) for word in hosts.split(","))
     if len(set(result)) != len(result):
         raise errors.UsageError(f"the etcd address lists an endpoint twice: {hosts[:200]!r}", hint=hint)
     prefix = path.removesuffix("/")
@@ -86,11 +86,11 @@ def parse_user(text: str) -> tuple[str, str]:
     return user, password
 
 
-def check(access: Access) -> Access:
+def validate_credentials(access: Access) -> Access:
     """Validate the credentials and return `access`. Raises `UsageError` if a password would be sent unencrypted
     over a network, or if a client certificate is set without TLS.
     """
-    remote_endpoints = [item for item in access.address.endpoints if not _is_here(item)]
+    remote_endpoints = [item for item in access.address.endpoints if not _is_loopback_endpoint(item)]
     if access.user and not access.ca_pem and remote_endpoints:
         raise errors.UsageError(
             f"the password of {access.user} would be sent unencrypted to {remote_endpoints[0]}",
@@ -119,14 +119,14 @@ def check_version(version: str, endpoint: str) -> None:
         )
 
 
-def _endpoint(word: str, hint: str) -> str:
+def _parse_endpoint(word: str, hint: str) -> str:
     endpoint = endpoints.parse(word, PORT)
     if endpoint is None:
         raise errors.UsageError(f"the etcd endpoint {word[:100]!r} is not a valid host and port", hint=hint)
     return str(endpoint)
 
 
-def _is_here(endpoint: str) -> bool:
+def _is_loopback_endpoint(endpoint: str) -> bool:
     host = endpoint.rpartition(":")[0].strip("[]")
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback

@@ -108,7 +108,7 @@ async def read_guard(through: gateway.Gateway, prefix: str, cluster: names.Clust
     application's keys.
     """
     guard = keys.guard_key(prefix)
-    start, end = keys.cluster_range(prefix)
+    start, end = keys.cluster_key_range(prefix)
     all_of_it = {"request_range": {"key": start, "range_end": end, "limit": 1, "keys_only": True}}
     request = {"success": [transactions.range_request(guard), all_of_it]}
     answer = await through.call(messages.TXN, request, messages.Txn)
@@ -147,7 +147,7 @@ async def claim_prefix(through: gateway.Gateway, prefix: str, guard: keys.Guard)
     """Claim an empty etcd prefix for this cluster by creating the guard key, and return the key's content. If
     another process created the key first, return the content that the other process wrote.
     """
-    start, end = keys.cluster_range(prefix)
+    start, end = keys.cluster_key_range(prefix)
     empty = transactions.compare_clause(start, commands.Target.CREATE, commands.Relation.EQUAL, 0)
     request = {
         "compare": [{**empty, "range_end": end}],
@@ -168,7 +168,7 @@ async def activate_root(
     """
     guard = keys.guard_key(ours.prefix)
     guard_value = msgspec.json.encode(
-        keys.Guard(keys.format_of(level), cluster, ours.root, ours.revision_offset)
+        keys.Guard(keys.format_version_for_level(level), cluster, ours.root, ours.revision_offset)
     )
     unchanged = transactions.compare_clause(
         guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
@@ -255,14 +255,14 @@ async def delete_unused_chunks(through: gateway.Gateway, ours: transactions.Data
     """Delete the chunks of large values that are no longer used. Chunks are left over when their key is deleted or
     overwritten. Errors are ignored, because the next cleanup deletes any remaining chunks.
     """
-    start = ours.keys.holders_prefix
+    start = ours.keys.chunk_users_prefix
     request = {"key": start, "range_end": commands.prefix_end(start)}
     try:
         result = await through.call(messages.RANGE, request, messages.Range)
         for item in result.kvs:
             group = bytes.fromhex(item.key.removeprefix(start).decode())
             if not await _is_referenced(through, ours.keys, group, _HOLDERS.decode(item.value)):
-                await _sweep(through, ours.keys, group, item)
+                await _delete_chunk_group(through, ours.keys, group, item)
     except (errors.TiercastError, msgspec.MsgspecError, ValueError):
         return
 
@@ -273,7 +273,7 @@ async def _is_referenced(
     for position in range(0, len(holders), KEYS_PER_READ):
         request = {
             "success": [
-                transactions.range_request(root.data_key(key))
+                transactions.range_request(root.to_etcd_key(key))
                 for key in holders[position : position + KEYS_PER_READ]
             ]
         }
@@ -281,13 +281,14 @@ async def _is_referenced(
         items = [item for done in answer.responses if done.response_range for item in done.response_range.kvs]
         stored = [large_values.decode_value(item.value) for item in items]
         if any(
-            isinstance(reference, large_values.Reference) and reference.group == group for reference in stored
+            isinstance(reference, large_values.ChunkReference) and reference.group == group
+            for reference in stored
         ):
             return True
     return False
 
 
-async def _sweep(
+async def _delete_chunk_group(
     through: gateway.Gateway, root: keys.KeyLayout, group: bytes, holders: messages.Item
 ) -> None:
     prefix = root.chunks_prefix(group)

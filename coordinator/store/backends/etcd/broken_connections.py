@@ -64,7 +64,7 @@ async def diagnose(
     try:
         async with asyncio.timeout(limit_s):
             try:
-                head = await _greeting(endpoint, tls)
+                head = await _probe_http2_greeting(endpoint, tls)
             except ssl.SSLError as error:
                 return explain_tls_failure(error, endpoint, certified=certified)
             if head[3:4] == bytes((_SETTINGS,)):
@@ -81,7 +81,7 @@ async def diagnose(
     return None
 
 
-async def _greeting(endpoint: str, tls: ssl.SSLContext | None) -> bytes:
+async def _probe_http2_greeting(endpoint: str, tls: ssl.SSLContext | None) -> bytes:
     """Send the HTTP/2 preface to the endpoint, and return the header of the server's first frame. Return empty
     bytes if the server closes the connection instead.
     """

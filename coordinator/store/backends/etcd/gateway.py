@@ -154,7 +154,7 @@ class Gateway:
         self._record_latency(begun, body)
         header = getattr(value, "header", None)
         if path in {messages.RANGE, messages.TXN} and isinstance(header, messages.Header):
-            self._check_age(before, header, member)
+            self._check_no_data_loss(before, header, member)
         return value
 
     async def _check(self, call: "_Call", member: members.Member) -> None:
@@ -196,7 +196,9 @@ class Gateway:
             self.members.check_cluster(member, answer.header.cluster_id)
             member.known = True
 
-    def _check_age(self, before: messages.Header, header: messages.Header, member: members.Member) -> None:
+    def _check_no_data_loss(
+        self, before: messages.Header, header: messages.Header, member: members.Member
+    ) -> None:
         """Raise `NeedsRecoveryError` if a response shows that the etcd cluster has lost data.
 
         `header` belongs to the response. `before` is the newest header that the gateway had seen when it sent the

@@ -60,7 +60,7 @@ class WriteCounter(msgspec.Struct, frozen=True):
         return seen.index > self.number or writer not in {None, seen.term}
 
 
-class WriteTracker:
+class WriteCounterTracker:
     """Reads and increments the write counter in etcd on behalf of one process. The counter reveals whether etcd was
     restored from an older copy.
     """

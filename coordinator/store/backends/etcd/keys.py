@@ -2,12 +2,12 @@
 
 Each Tiercast cluster has one prefix. Each complete set of the store's keys (a *history*) has its own root under
 that prefix. The key `<prefix>/guard` identifies the cluster and the current root. A root contains the store's own
-keys (`data_key` followed by the key), the sessions for request ids, the results of requests, and large values.
+keys (`to_etcd_key` followed by the key), the sessions for request ids, the results of requests, and large values.
 
 Invariants:
 
 - Translating a store key to etcd and back gives the same key: `key(data(k)) == k`.
-- Under a root, only the store's own keys start with `data_key`.
+- Under a root, only the store's own keys start with `to_etcd_key`.
 """
 
 from typing import Final
@@ -43,7 +43,7 @@ class Guard(msgspec.Struct, frozen=True):
         return commands.RELEASED + self.format - FORMAT
 
 
-def format_of(level: int) -> int:
+def format_version_for_level(level: int) -> int:
     return FORMAT + max(0, level - commands.RELEASED)
 
 
@@ -51,7 +51,7 @@ def guard_key(prefix: str) -> bytes:
     return prefix.encode() + b"/guard"
 
 
-def cluster_range(prefix: str) -> tuple[bytes, bytes]:
+def cluster_key_range(prefix: str) -> tuple[bytes, bytes]:
     """Return the range of all keys under a cluster's prefix."""
     start = prefix.encode() + b"/"
     return start, commands.prefix_end(start)
@@ -66,10 +66,10 @@ class KeyLayout:
         self._data = self.all + _DATA
         self._end = commands.prefix_end(self._data)
 
-    def data_key(self, key: bytes) -> bytes:
+    def to_etcd_key(self, key: bytes) -> bytes:
         return self._data + key
 
-    def store_key(self, full: bytes) -> bytes:
+    def to_store_key(self, full: bytes) -> bytes:
         return full[len(self._data) :]
 
     def store_revision(self, etcd_revision: int) -> int:
@@ -121,12 +121,12 @@ class KeyLayout:
         """
         return self.all + b"large/" + group.hex().encode() + b"/"
 
-    def holders_key(self, group: bytes) -> bytes:
+    def chunk_users_key(self, group: bytes) -> bytes:
         """Return the name of the bookkeeping key in etcd for one set of chunks. The bookkeeping key lists the store
         keys whose large values are in those chunks. `group` is the id of the set.
         """
-        return self.holders_prefix + group.hex().encode()
+        return self.chunk_users_prefix + group.hex().encode()
 
     @property
-    def holders_prefix(self) -> bytes:
+    def chunk_users_prefix(self) -> bytes:
         return self.all + b"holders/"

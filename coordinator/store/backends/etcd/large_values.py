@@ -33,7 +33,7 @@ _PLAIN: Final = _MARK + b"V"
 _REFERENCE_BYTES: Final = len(_REFERENCE) + GROUP_BYTES + 2 + 4 + 4
 
 
-class Reference(msgspec.Struct, frozen=True):
+class ChunkReference(msgspec.Struct, frozen=True):
     """A pointer to a value that is too large for one etcd request and is stored separately, in a chunk. The pointer
     identifies the chunk, and gives the value's offset and size within the chunk.
     """
@@ -60,7 +60,7 @@ def encode_value(value: bytes) -> bytes:
     return _PLAIN + value if value.startswith(_MARK) else value
 
 
-def decode_value(value: bytes) -> bytes | Reference:
+def decode_value(value: bytes) -> bytes | ChunkReference:
     """Decode a value from etcd into either its content or a reference to a large value. Raises `DamagedError` if
     Tiercast did not write the value.
     """
@@ -72,10 +72,12 @@ def decode_value(value: bytes) -> bytes | Reference:
         raise errors.DamagedError("a value under the store's prefix in etcd was not written by Tiercast")
     position = len(_REFERENCE) + GROUP_BYTES
     numbers = (value[position : position + 2], value[position + 2 : position + 6], value[position + 6 :])
-    return Reference(value[len(_REFERENCE) : position], *(int.from_bytes(data, "big") for data in numbers))
+    return ChunkReference(
+        value[len(_REFERENCE) : position], *(int.from_bytes(data, "big") for data in numbers)
+    )
 
 
-def split_txn(txn: commands.Txn, group: bytes) -> ChunkedTxn:
+def move_large_values_to_chunks(txn: commands.Txn, group: bytes) -> ChunkedTxn:
     """Prepare a transaction for etcd. If it is too large, move its large values into chunks with the id `group`.
     Raises `TooLargeError` if it is too large even without those values.
     """

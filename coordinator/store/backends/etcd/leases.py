@@ -65,5 +65,5 @@ async def _attached_keys(through: gateway.Gateway, root: keys.KeyLayout, lease: 
     leased = await through.call(messages.LEASED, {"ID": lease, "keys": True}, messages.LeaseTtlResponse)
     if leased.TTL < 0:
         raise errors.NotFoundError("the lease does not exist or has expired")
-    data = root.data_key(b"")
-    return [root.store_key(item) for item in leased.keys if item.startswith(data)]
+    data = root.to_etcd_key(b"")
+    return [root.to_store_key(item) for item in leased.keys if item.startswith(data)]

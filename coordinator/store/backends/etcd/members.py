@@ -253,7 +253,7 @@ def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
     family, kind, protocol = info[:3]
     sock = socket.socket(family, kind, protocol)
     sock.setblocking(False)
-    silence.set_timeout(sock)
+    silence.set_dead_peer_timeout(sock)
     return sock
 
 

@@ -48,9 +48,9 @@ class Reader:
         rejects the request.
         """
         while True:
-            result = await self._range({"key": self._root.data_key(key)})
+            result = await self._range({"key": self._root.to_etcd_key(key)})
             try:
-                items = await self.resolve_items(result.kvs, result.header.revision)
+                items = await self.to_key_values(result.kvs, result.header.revision)
             except errors.ConflictError:  # compacted between the two reads: the value was replaced long ago
                 continue
             return items[0] if items else None
@@ -76,7 +76,7 @@ class Reader:
             }  # fmt: skip
             response = await self._range(request)
             revision, count = revision or response.header.revision, count or response.count
-            result += await self.resolve_items(response.kvs, revision)
+            result += await self.to_key_values(response.kvs, revision)
             if not response.more or len(result) == wanted.limit:
                 scanned_at = self._root.store_revision(revision)
                 return port.Scan(tuple(result), scanned_at, response.more, count if wanted.counted else 0)
@@ -98,23 +98,23 @@ class Reader:
         if between is not None:
             start, end = max(start, between[0]), min(end, self._root.range_end(between[1]))
         revision = self._root.etcd_revision(revision)
-        return RangeQuery(self._root.data_key(start), end, limit, revision, counted=between is not None)
+        return RangeQuery(self._root.to_etcd_key(start), end, limit, revision, counted=between is not None)
 
-    async def resolve_items(
+    async def to_key_values(
         self, items: tuple[messages.Item, ...], revision: int
     ) -> tuple[port.KeyValue, ...]:
         """Convert etcd items to the store's key-value pairs. Large values are fetched from their chunks as of
         `revision`. Raises `ConflictError` if that revision is compacted.
         """
-        return tuple([await self.resolve_item(item, revision) for item in items])
+        return tuple([await self.to_key_value(item, revision) for item in items])
 
-    async def resolve_item(self, item: messages.Item, revision: int) -> port.KeyValue:
+    async def to_key_value(self, item: messages.Item, revision: int) -> port.KeyValue:
         value = large_values.decode_value(item.value)
-        if isinstance(value, large_values.Reference):
-            value = await self._resolve(value, revision)
+        if isinstance(value, large_values.ChunkReference):
+            value = await self._read_large_value(value, revision)
         return transactions.to_key_value(self._root, item, value)
 
-    async def _resolve(self, reference: large_values.Reference, revision: int) -> bytes:
+    async def _read_large_value(self, reference: large_values.ChunkReference, revision: int) -> bytes:
         name = self._root.chunk_key(reference.group, reference.piece)
         piece = self._cache.get(name)
         if piece is None:

@@ -119,7 +119,7 @@ class SpaceMonitor:
             self.space = parse_metrics(text)
 
     async def _compact(self, revision: int) -> None:
-        start, end = keys.cluster_range(self._gateway.access.address.prefix)
+        start, end = keys.cluster_key_range(self._gateway.access.address.prefix)
         for first, last in ((b"\0", start), (end, b"\0")):
             request = {"key": first, "range_end": last, "limit": 1, "keys_only": True}
             if (await self._gateway.call(messages.RANGE, request, messages.Range)).kvs:

@@ -24,8 +24,8 @@ async def read(
     """Return the store's status from the first etcd member that responds. If no member responds, raise the last
     member's error. With `known_keys`, the keys are not counted.
     """
-    member = await _member(through)
-    start = ours.keys.data_key(b"")
+    member = await _first_responding_member(through)
+    start = ours.keys.to_etcd_key(b"")
     data = {
         "key": start, "range_end": ours.keys.range_end(b""), "count_only": True, "serializable": True,
     }  # fmt: skip
@@ -39,13 +39,13 @@ async def read(
             _request_if_allowed(through, member, messages.STATUS, {}, messages.Status),
             _request_if_allowed(through, member, messages.MEMBERS, {}, messages.Members),
         )
-        etcd_status = status or await _without_root(through, member, counted.header)
+        etcd_status = status or await _unprivileged_status(through, member, counted.header)
     except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
         raise error.error from None
     current_guard = administration.decode_guard(guard_range)
     return port.StoreStatus(
         backend="etcd",
-        members=_members(group, member, counted.header),
+        members=_member_statuses(group, member, counted.header),
         leader=f"{etcd_status.leader:x}" if etcd_status.leader else None,
         revision=ours.keys.store_revision(counted.header.revision),
         compacted=max(compacted, ours.revision_offset),
@@ -63,7 +63,7 @@ async def read(
     )
 
 
-async def _member(through: gateway.Gateway) -> members.Member:
+async def _first_responding_member(through: gateway.Gateway) -> members.Member:
     last: errors.TiercastError = errors.NoQuorumError("no request could be sent to etcd")
     for _ in range(len(through.members)):
         member = through.members.current
@@ -89,7 +89,7 @@ async def _request_if_allowed(
         raise
 
 
-async def _without_root(
+async def _unprivileged_status(
     through: gateway.Gateway, member: members.Member, header: messages.Header
 ) -> messages.Status:
     """Return the part of the status that a user without the root role can get: the term and the alarms."""
@@ -101,7 +101,7 @@ async def _without_root(
     )
 
 
-def _members(
+def _member_statuses(
     group: messages.Members | None, responder: members.Member, header: messages.Header
 ) -> tuple[port.MemberStatus, ...]:
     """Return the status of each etcd member. If etcd did not provide the member list, return only the member that

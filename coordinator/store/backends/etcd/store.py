@@ -73,8 +73,8 @@ class EtcdStore:
         create: bool,
         held: HeldLock | None = None,
     ) -> None:
-        self.gateway = gateway.Gateway(access.check(used), clock)
-        self._marks = history_marks.WriteTracker(self.gateway, random)
+        self.gateway = gateway.Gateway(access.validate_credentials(used), clock)
+        self._marks = history_marks.WriteCounterTracker(self.gateway, random)
         self._space = space.SpaceMonitor(self.gateway)
         self._lost = False
         self._access = used
@@ -152,11 +152,11 @@ class EtcdStore:
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         try:
-            return await self._retry_after_upgrade(lambda: self._commit(txn))
+            return await self._retry_on_level_change(lambda: self._commit(txn))
         finally:
             self._marks.due = self._marks.due or _has_writes(txn)  # also if the outcome is unknown
 
-    async def _retry_after_upgrade(self, act: Callable[[], Awaitable[R]]) -> R:
+    async def _retry_on_level_change(self, act: Callable[[], Awaitable[R]]) -> R:
         """Run the store operation `act`, and repeat it if it failed only because the store's feature level has
         changed.
 
@@ -176,13 +176,15 @@ class EtcdStore:
         commands.check(txn)
         if txn.request is not None and txn.request.number < txn.request.settled:
             raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
-        parted = large_values.split_txn(txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES)))
+        parted = large_values.move_large_values_to_chunks(
+            txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES))
+        )
         opened = await self._open_for_write()
         if size_bytes := _put_bytes(txn):
             await self._space.make_room(size_bytes)
         if not parted.pieces:
             return await self._send_transaction(opened, txn, parted)
-        lease = await self._stage(opened, parted)
+        lease = await self._write_large_value_chunks(opened, parted)
         try:
             return await self._send_transaction(opened, txn, parted)
         except errors.ConflictError as error:
@@ -192,7 +194,7 @@ class EtcdStore:
             ) from error
         finally:
             await self._revoke_quietly(lease)  # committed chunks are already detached from the lease
-            self._tidy_now_and_then(opened)
+            self._maybe_delete_unused_chunks(opened)
 
     async def _send_transaction(
         self, opened: administration.StoreHandle, txn: commands.Txn, parted: large_values.ChunkedTxn
@@ -215,7 +217,7 @@ class EtcdStore:
         operations = txn.success if succeeded else txn.failure
         revision = answer.header.revision
         responses = [
-            await _response(opened.reader, operation, response, revision)
+            await _convert_operation_response(opened.reader, operation, response, revision)
             for operation, response in zip(operations, done, strict=True)
         ]
         return port.TxnResult(succeeded, opened.root.store_revision(revision), tuple(responses))
@@ -254,7 +256,9 @@ class EtcdStore:
 
     # --- large values ---------------------------------------------------------------------------------------------------
 
-    async def _stage(self, opened: administration.StoreHandle, parted: large_values.ChunkedTxn) -> int:
+    async def _write_large_value_chunks(
+        self, opened: administration.StoreHandle, parted: large_values.ChunkedTxn
+    ) -> int:
         """Write a transaction's large values to etcd in chunks, ahead of the transaction itself. The chunks are
         attached to a new lease, and stay invisible to readers until the transaction commits. Return the lease's id.
         Raises the same errors as a read.
@@ -275,7 +279,7 @@ class EtcdStore:
         except errors.TiercastError:
             return  # the lease expires anyway
 
-    def _tidy_now_and_then(self, opened: administration.StoreHandle) -> None:
+    def _maybe_delete_unused_chunks(self, opened: administration.StoreHandle) -> None:
         self._larges += 1
         if self._larges % TIDY_EVERY == 1 and (self._tidying is None or self._tidying.done()):
             self._tidying = asyncio.ensure_future(
@@ -285,7 +289,7 @@ class EtcdStore:
     # --- sessions and leases --------------------------------------------------------------------------------------------
 
     async def open_session(self) -> int:
-        return await self._retry_after_upgrade(self._open_session)
+        return await self._retry_on_level_change(self._open_session)
 
     async def _open_session(self) -> int:
         opened = await self._open_for_write()
@@ -293,7 +297,7 @@ class EtcdStore:
         request = administration.create_session_request(opened.ours, session)
         answer = await self.gateway.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
         if not answer.succeeded:
-            transactions.resolve_skipped(answer, opened.ours)
+            transactions.handle_skipped_txn(answer, opened.ours)
         await administration.trim_sessions(self.gateway, opened.ours, limits.STORE_SESSIONS)
         return session
 
@@ -306,14 +310,14 @@ class EtcdStore:
         await leases.check_guard(self, guard)
         lease = self._random_id() % LEASE_IDS or 1
         request = {"ID": lease, "TTL": math.ceil(ttl_s)}
-        await self._send_once(messages.GRANT, request, errors.InUseError)
+        await self._send_exactly_once(messages.GRANT, request, errors.InUseError)
         return lease
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
         """Renew a lease. In addition to the usual errors, raises `RefusedError` if the store's data has been
         replaced since the lease was granted.
         """
-        await self._retry_after_upgrade(lambda: self._keep_alive(lease, guard))
+        await self._retry_on_level_change(lambda: self._keep_alive(lease, guard))
 
     async def _keep_alive(self, lease: int, guard: commands.Guard) -> None:
         opened = await self.ensure_connected()
@@ -337,7 +341,7 @@ class EtcdStore:
         opened = await self._open_for_write()
         if guard:
             await leases.delete_attached_keys(self, self.gateway, opened.root, lease, guard)
-        await self._send_once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
+        await self._send_exactly_once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
 
     @property
     def level(self) -> int:
@@ -364,12 +368,12 @@ class EtcdStore:
 
     async def compact(self, revision: int) -> None:
         request = {"revision": (await self._open_for_write()).root.etcd_revision(revision)}
-        await self._send_once(messages.COMPACT, request, errors.ConflictError)
+        await self._send_exactly_once(messages.COMPACT, request, errors.ConflictError)
         self._compacted = max(self._compacted, revision)
         if self._shared is not None:
             self._shared.compact(revision)
 
-    async def _send_once(
+    async def _send_exactly_once(
         self, path: str, request: messages.Message, done: type[errors.TiercastError]
     ) -> None:
         """Send a request that must take effect only once, and retry until its outcome is known.
@@ -480,7 +484,7 @@ class EtcdStore:
         prefix = self._access.address.prefix
         before = await administration.read_guard(self.gateway, prefix, self._cluster)
         root = self._random.token(administration.ROOT_BYTES)
-        guard = keys.Guard(keys.format_of(level), self._cluster, root, above)
+        guard = keys.Guard(keys.format_version_for_level(level), self._cluster, root, above)
         new_guard = administration.GuardRecord(guard, 0 if before is None else before.revision)
         self._opened = administration.StoreHandle.from_guard(self.gateway, prefix, new_guard)
         await administration.copy_items(self, items)
@@ -520,7 +524,7 @@ def _put_bytes(txn: commands.Txn) -> int:
     )
 
 
-async def _response(
+async def _convert_operation_response(
     reader: reads.Reader, operation: commands.Operation, done: messages.OperationResponse, revision: int
 ) -> port.Response:
     match operation:
@@ -530,4 +534,4 @@ async def _response(
             return port.Deleted(done.response_delete_range.deleted if done.response_delete_range else 0)
         case commands.Range():
             result = done.response_range or messages.Range()
-            return port.Ranged(await reader.resolve_items(result.kvs, revision), result.more)
+            return port.Ranged(await reader.to_key_values(result.kvs, revision), result.more)

@@ -112,14 +112,20 @@ def encode(parted: large_values.ChunkedTxn, ours: DataLocation, attempt: int = 0
             )
         )
         check_reads += [range_request(session), range_request(record)]
-        before = [_delete_settled(root, request)]
+        before = [_delete_obsolete_results_op(root, request)]
         records = [[put_request(record, DONE)], [put_request(record, NOT_DONE)]]
     clauses = [_compare(root, item) for item in txn.compare]
     groups = [clauses[position : position + GROUP] for position in range(0, len(clauses), GROUP)] or [[]]
     compare = [*internal_compares, *groups.pop(attempt % len(groups))]
     nested_limit = MAX_OPERATIONS - (WIDTH + 2)
-    success = [*before, *fit_outermost(_branch(txn.success, parted, root, records[0]), nested_limit)]
-    failure = [*before, *fit_nested(_branch(txn.failure, parted, root, records[1]), nested_limit - 2)]
+    success = [
+        *before,
+        *fit_into_outer_txn(_encode_branch(txn.success, parted, root, records[0]), nested_limit),
+    ]
+    failure = [
+        *before,
+        *fit_by_nesting(_encode_branch(txn.failure, parted, root, records[1]), nested_limit - 2),
+    ]
     return {
         "compare": compare,
         "success": [*success, _assert_groups(groups, guard)] if groups else success,
@@ -134,7 +140,7 @@ def _assert_groups(groups: list[list[messages.Message]], key: bytes) -> messages
     return {"request_txn": {"success": assertions}}
 
 
-def fit_outermost(operations: list[messages.Message], room: int) -> list[messages.Message]:
+def fit_into_outer_txn(operations: list[messages.Message], room: int) -> list[messages.Message]:
     """Arrange operations so that they fit into the outermost etcd transaction, in their original order.
 
     If there are more than `WIDTH` operations, all but the first are grouped into nested transactions. `room` is the
@@ -145,7 +151,7 @@ def fit_outermost(operations: list[messages.Message], room: int) -> list[message
     return [operations[0], *_split_into_groups(operations[1:], WIDTH - 1, room)]
 
 
-def fit_nested(operations: list[messages.Message], room: int) -> list[messages.Message]:
+def fit_by_nesting(operations: list[messages.Message], room: int) -> list[messages.Message]:
     """Fit a list of operations into an etcd transaction that may have at most `room` operations. If there are more,
     group them into nested transactions, in their original order.
 
@@ -165,7 +171,7 @@ def _split_into_groups(operations: list[messages.Message], groups: int, limit: i
         )
     size = -(-len(operations) // groups)
     return [
-        {"request_txn": {"success": fit_nested(operations[position : position + size], limit)}}
+        {"request_txn": {"success": fit_by_nesting(operations[position : position + size], limit)}}
         for position in range(0, len(operations), size)
     ]
 
@@ -194,7 +200,7 @@ def encode_request_number(number: int) -> bytes:
     return b"%016x" % number
 
 
-def _branch(
+def _encode_branch(
     operations: Sequence[commands.Operation],
     parted: large_values.ChunkedTxn,
     root: keys.KeyLayout,
@@ -211,18 +217,18 @@ def _branch(
         for number in range(len(parted.pieces))
     ]
     names = msgspec.msgpack.encode(parted.holders)
-    return [*requests, *detach_chunks, put_request(root.holders_key(parted.group), names)]
+    return [*requests, *detach_chunks, put_request(root.chunk_users_key(parted.group), names)]
 
 
 def _operation(root: keys.KeyLayout, operation: commands.Operation) -> messages.Message:
     match operation:
         case commands.Put(key, value, lease):
-            return put_request(root.data_key(key), value, lease)
+            return put_request(root.to_etcd_key(key), value, lease)
         case commands.Delete(key, end):
-            return delete_request(root.data_key(key), root.range_end(end) if end else b"")
+            return delete_request(root.to_etcd_key(key), root.range_end(end) if end else b"")
         case commands.Range(key, end, limit):
             result = {
-                "key": root.data_key(key),
+                "key": root.to_etcd_key(key),
                 "range_end": root.range_end(end) if end else b"",
                 "limit": limit,
             }
@@ -230,7 +236,7 @@ def _operation(root: keys.KeyLayout, operation: commands.Operation) -> messages.
 
 
 def _compare(root: keys.KeyLayout, compare: commands.Compare) -> messages.Message:
-    key, operand = root.data_key(compare.key), compare.operand
+    key, operand = root.to_etcd_key(compare.key), compare.operand
     # A compare with a value of the wrong type is always false.
     if isinstance(operand, bytes) != (compare.target is commands.Target.VALUE):
         return compare_clause(key, commands.Target.CREATE, commands.Relation.LESS, 0)
@@ -242,7 +248,7 @@ def _compare(root: keys.KeyLayout, compare: commands.Compare) -> messages.Messag
     return compare_clause(key, compare.target, compare.relation, max(-_INT64, min(operand, _INT64)))
 
 
-def _delete_settled(root: keys.KeyLayout, request: commands.RequestId) -> messages.Message:
+def _delete_obsolete_results_op(root: keys.KeyLayout, request: commands.RequestId) -> messages.Message:
     """Return the etcd operation that deletes a session's obsolete request results. A result is kept in case the
     client retries the request. It becomes obsolete once the client has received the response.
     """
@@ -274,15 +280,15 @@ def decode_outcome(
     request.
     """
     if answer.succeeded:
-        return True, _operations(answer, txn, len(txn.success))
+        return True, _caller_operation_results(answer, txn, len(txn.success))
     inner = answer.responses[-1].response_txn
     assert inner is not None, "the last response must belong to the caller's failure branch"
     if inner.succeeded:
-        return False, _operations(inner, txn, len(txn.failure))
-    return resolve_skipped(answer, ours)
+        return False, _caller_operation_results(inner, txn, len(txn.failure))
+    return handle_skipped_txn(answer, ours)
 
 
-def resolve_skipped(answer: messages.Txn, ours: DataLocation) -> port.TxnResult:
+def handle_skipped_txn(answer: messages.Txn, ours: DataLocation) -> port.TxnResult:
     """Handle a transaction that etcd has skipped. There are three possible causes:
 
     - An earlier attempt was already executed. The recorded result of that attempt is returned.
@@ -314,7 +320,7 @@ def check_guard(guard: Sequence[messages.Item], ours: DataLocation) -> None:
         )
 
 
-def _operations(
+def _caller_operation_results(
     answer: messages.Txn, txn: commands.Txn, count: int
 ) -> tuple[messages.OperationResponse, ...]:
     """Return the results of the caller's operations, without the bookkeeping operations before and after them."""
@@ -332,4 +338,4 @@ def _flatten(responses: Sequence[messages.OperationResponse]) -> list[messages.O
 
 def to_key_value(root: keys.KeyLayout, item: messages.Item, value: bytes) -> port.KeyValue:
     created, modified = root.store_revision(item.create_revision), root.store_revision(item.mod_revision)
-    return port.KeyValue(root.store_key(item.key), value, created, modified, item.version, item.lease)
+    return port.KeyValue(root.to_store_key(item.key), value, created, modified, item.version, item.lease)

@@ -144,7 +144,7 @@ class EtcdWatch:
                 if not self._whole and self._seen < opened.root.revision_offset:
                     self._whole, self._oldest = True, opened.root.revision_offset + 1
                 if self._whole:
-                    return await self._snapshot(opened)
+                    return await self._full_scan_batch(opened)
                 if self._stream is None:
                     self._stream = await self._open_stream(opened)
                 events = await self._stream.read_changes()
@@ -164,7 +164,7 @@ class EtcdWatch:
                 self._close_stream()
                 self._whole = True
 
-    async def _snapshot(self, opened: administration.StoreHandle) -> port.Batch:
+    async def _full_scan_batch(self, opened: administration.StoreHandle) -> port.Batch:
         scan = await opened.reader.scan(opened.reader.prefix_query(self._prefix, limit=int(self._is_shared)))
         self._whole, self._seen = False, scan.revision
         oldest, self._oldest = self._oldest, 0
@@ -183,16 +183,16 @@ class EtcdWatch:
             raise
 
     async def _batch(self, opened: administration.StoreHandle, changes: list[messages.Change]) -> port.Batch:
-        events, data = [], opened.root.data_key(b"")
+        events, data = [], opened.root.to_etcd_key(b"")
         for change in changes:
             if not change.kv.key.startswith(data):
                 continue
             if change.type == "DELETE":
                 deleted_at = opened.root.store_revision(change.kv.mod_revision)
-                tombstone = port.KeyValue(opened.root.store_key(change.kv.key), b"", 0, deleted_at, 0)
+                tombstone = port.KeyValue(opened.root.to_store_key(change.kv.key), b"", 0, deleted_at, 0)
                 events.append(port.Event(tombstone, deleted=True))
             else:
-                events.append(port.Event(await opened.reader.resolve_item(change.kv, change.kv.mod_revision)))
+                events.append(port.Event(await opened.reader.to_key_value(change.kv, change.kv.mod_revision)))
         self._seen = opened.root.store_revision(changes[-1].kv.mod_revision)
         return port.Batch(self._seen, tuple(events))
 
@@ -211,7 +211,7 @@ class EtcdWatch:
         member = through.members.current
         headers = await through.stream_headers(member)
         request = {
-            "key": root.data_key(self._prefix),
+            "key": root.to_etcd_key(self._prefix),
             "range_end": commands.prefix_end(root.all)
             if self._is_shared
             else root.range_end(commands.prefix_end(self._prefix)),

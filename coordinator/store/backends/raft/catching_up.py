@@ -40,7 +40,7 @@ def lost_log_end(directory: files.Files) -> log.Position | None:
         return None
 
 
-def mark(directory: files.Files, end: log.Position | None = None) -> None:
+def write_marker(directory: files.Files, end: log.Position | None = None) -> None:
     """Record that the member is catching up, by durably writing its catch-up marker file. If known, `end` is the
     member's last log position before the loss of entries. Raises `OSError` on failure.
     """
@@ -52,7 +52,7 @@ def mark(directory: files.Files, end: log.Position | None = None) -> None:
     directory.sync_directory()
 
 
-def unmark(directory: files.Files) -> None:
+def remove_marker(directory: files.Files) -> None:
     """Record that the member has caught up, by durably removing its catch-up marker file. Raises `OSError` on
     failure.
     """
@@ -65,9 +65,9 @@ def update_marker(directory: files.Files, end: log.Position | None, *, over: boo
     `over` is set, and written otherwise. Raises `OSError` on failure.
     """
     if over:
-        unmark(directory)
+        remove_marker(directory)
     else:
-        mark(directory, end)
+        write_marker(directory, end)
 
 
 async def retry_while_exhausted(act: Callable[[], Awaitable[None]]) -> None:
@@ -85,7 +85,7 @@ def recreate_member(directory: files.Files, identity: journal.Identity, random: 
     """Recreate a Raft member with an empty log. The member is marked as catching up, so it does not vote until it
     has fetched the log from the other members. Raises `OSError` on failure.
     """
-    mark(directory)  # written first, because an empty member would vote without the marker
+    write_marker(directory)  # written first, because an empty member would vote without the marker
     journal.create(directory, identity, random).close()
 
 

@@ -109,18 +109,18 @@ class Core:
         if not self.lead.has_quorum(now - QUORUM_S):
             return self._become_follower(self.term, None, now)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
-        return [*self.lead.heartbeat(self.commit), *self._transfer_if_full(now)]
+        return [*self.lead.heartbeat(self.commit), *self._transfer_lead_if_disk_full(now)]
 
-    def _wait_for_election(self, now: float) -> None:
+    def _reset_election_timer(self, now: float) -> None:
         self.deadline = now + ELECTION_S * (1 + self._jitter() + FULL_WAITS * self.full)
 
     # Full disks.
 
     def _on_disk_space(self, event: messages.DiskSpaceChanged, now: float) -> list[messages.Output]:
         self.full = event.full
-        return self._transfer_if_full(now)
+        return self._transfer_lead_if_disk_full(now)
 
-    def _transfer_if_full(self, now: float) -> list[messages.Output]:
+    def _transfer_lead_if_disk_full(self, now: float) -> list[messages.Output]:
         """Hand leadership to a member with free space if this leader's disk is full."""
         transferee = self.pick_transferee(now)
         return [] if transferee is None else [messages.Send(transferee, messages.Succeed(self.term))]
@@ -141,14 +141,14 @@ class Core:
 
     def _start_pre_vote(self, now: float) -> list[messages.Output]:
         if not self.votes:
-            self._wait_for_election(now)
+            self._reset_election_timer(now)
             return self._set_leader(None)
         self._granted = {self.member: True}
         outputs = self._set_leader(None)
         if not self._others:
             return outputs + self._campaign(now)
         self.raft_state = RaftState.ASKING
-        self._wait_for_election(now)
+        self._reset_election_timer(now)
         ask = messages.VoteRequest(self.term + 1, self.log.last, pre=True)
         return outputs + [messages.Send(other, ask) for other in self._others]
 
@@ -158,7 +158,7 @@ class Core:
         # term number, or their different logs would appear to match.
         self.term, self._vote = self.term + 1 + int(self._jitter() * 1e6) % TERMS_APART, self.member
         self._granted = {self.member: True}
-        self._wait_for_election(now)
+        self._reset_election_timer(now)
         outputs: list[messages.Output] = [messages.Persist(self.term, self._vote)]
         if not self._others:
             return outputs + self._become_leader(now)
@@ -206,7 +206,7 @@ class Core:
             self._vote = sender
             outputs.append(messages.Persist(self.term, self._vote))
         if granted:
-            self._wait_for_election(now)
+            self._reset_election_timer(now)
         return [*outputs, messages.Send(sender, messages.VoteResponse(self.term, granted))]
 
     def _has_live_leader(self, now: float) -> bool:
@@ -237,7 +237,7 @@ class Core:
             outputs.append(messages.Persist(self.term, self._vote))
         self.lead = None
         self.raft_state = RaftState.FOLLOWER
-        self._wait_for_election(now)
+        self._reset_election_timer(now)
         return outputs + self._set_leader(leader)
 
     def _set_leader(self, leader: str | None) -> list[messages.Output]:
@@ -261,7 +261,7 @@ class Core:
         assert not (term == self.term and self.lead), "a term must not have two leaders"
         self._last_leader_contact = now
         if term == self.term and self.leader == sender and self.raft_state is RaftState.FOLLOWER:
-            self._wait_for_election(now)
+            self._reset_election_timer(now)
             return []
         return self._become_follower(term, sender, now)
 
@@ -353,7 +353,9 @@ class Core:
         committed = self.log.prev if term is None else log.Position(self._known_commit_index, term)
         return messages.LogSummary(self.term, self.log.last.index, committed)
 
-    def _on_outdated(self, sender: str, sent: messages.Outdated, now: float) -> list[messages.Output]:
+    def _on_outdated(
+        self, sender: str, sent: messages.LostEntriesNotice, now: float
+    ) -> list[messages.Output]:
         outputs = self._accept_leader(sender, sent.term, now)
         has_entry = (
             self.log.past_term(sent.index) == sent.held if sent.held else self.log.last.index >= sent.index
@@ -363,7 +365,7 @@ class Core:
         self.votes, self.owed = False, log.Position(sent.index, sent.term)
         return [*outputs, messages.CatchUp()]
 
-    def _caught_up(self, _given: messages.CaughtUp, _now: float) -> list[messages.Output]:
+    def _on_caught_up(self, _given: messages.CaughtUp, _now: float) -> list[messages.Output]:
         self.votes = True
         return []
 
@@ -524,7 +526,7 @@ _HANDLERS: Final[Mapping[type[messages.Input], Callable[[Core, Any, float], list
     messages.Reconnected: Core._on_reconnected,  # noqa: SLF001
     messages.Resign: Core._on_resign,  # noqa: SLF001
     messages.LogSummaryReceived: Core._on_log_summary,  # noqa: SLF001
-    messages.CaughtUp: Core._caught_up,  # noqa: SLF001
+    messages.CaughtUp: Core._on_caught_up,  # noqa: SLF001
     messages.DiskSpaceChanged: Core._on_disk_space,  # noqa: SLF001
 }
 
@@ -538,5 +540,5 @@ _MESSAGES: Final[
     messages.InstallSnapshot: Core._on_install_snapshot,  # noqa: SLF001
     messages.InstallResponse: Core._on_install_response,  # noqa: SLF001
     messages.Succeed: Core._on_timeout_now,  # noqa: SLF001
-    messages.Outdated: Core._on_outdated,  # noqa: SLF001
+    messages.LostEntriesNotice: Core._on_outdated,  # noqa: SLF001
 }

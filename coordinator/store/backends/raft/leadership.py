@@ -98,7 +98,7 @@ class LeaderState:
         """
 
     @property
-    def _majority(self) -> int:
+    def _majority_size(self) -> int:
         return (len(self.others) + 1) // 2 + 1
 
     def on_persisted(self, index: int) -> None:
@@ -109,12 +109,12 @@ class LeaderState:
         0 if the entry at that index is not from the current term.
         """
         match_indexes = sorted([self._own, *(p.match for p in self.others.values())], reverse=True)
-        index = match_indexes[self._majority - 1]
+        index = match_indexes[self._majority_size - 1]
         return index if self._log.term_at(index) == self._term else 0
 
     def has_quorum(self, since: float) -> bool:
         """Return whether a majority, including this member, has responded since the time `since`."""
-        return 1 + sum(p.heard >= since for p in self.others.values()) >= self._majority
+        return 1 + sum(p.heard >= since for p in self.others.values()) >= self._majority_size
 
     def pick_transferee(self, wanted: str | None) -> str | None:
         """Choose the follower to hand leadership to, or return None if no follower is suitable.
@@ -145,7 +145,7 @@ class LeaderState:
         the usable followers form a majority of the group. The result is a usable follower with a complete log.
         """
         with_space = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
-        if len(with_space) < self._majority:
+        if len(with_space) < self._majority_size:
             return None
         return max((m for m in with_space if self.pick_transferee(m)), default=None)
 
@@ -157,7 +157,7 @@ class LeaderState:
         if not full or not self.others:
             return False
         with_space = (not own) + sum(p.heard >= since and not p.full for p in self.others.values())
-        return with_space < self._majority
+        return with_space < self._majority_size
 
     def compaction_limit(self, since: float, index: int) -> int:
         """Return the index up to which the leader may compact its log. The result is at most `index`.
@@ -263,7 +263,9 @@ class LeaderState:
 
     def _outdated_message(self, member: str, progress: Progress) -> messages.Output:
         entry_term = self._log.past_term(progress.relapsed) or 0
-        return messages.Send(member, messages.Outdated(self._term, progress.relapsed, entry_term), early=True)
+        return messages.Send(
+            member, messages.LostEntriesNotice(self._term, progress.relapsed, entry_term), early=True
+        )
 
     def on_append_response(
         self, member: str, answer: messages.AppendResponse, now: float, commit: int
@@ -291,7 +293,7 @@ class LeaderState:
                 return [messages.SendChunk(member, self._term, 0, None)]
             return []
         if progress.mode is ReplicationMode.PROBE and 0 < progress.match == progress.next - 1:
-            return self._confirm_loss(member, progress, answer.round, commit)
+            return self._verify_suspected_entry_loss(member, progress, answer.round, commit)
         return self._handle_mismatch(member, progress, answer.index, commit)
 
     def on_install_response(
@@ -325,7 +327,7 @@ class LeaderState:
             return []  # entries that earlier leaders acknowledged may be after `commit` until an entry of this term is committed
         if self.others:
             answered = sorted((p.round for p in self.others.values()), reverse=True)
-            self._confirmed = max(self._confirmed, answered[self._majority - 2])
+            self._confirmed = max(self._confirmed, answered[self._majority_size - 2])
         else:
             self._confirmed = self._round = self._round + 1
         ready = [b for b in self._barriers if b.round <= self._confirmed]
@@ -339,7 +341,7 @@ class LeaderState:
         """Decline the pending read barriers, because this member is no longer the leader."""
         return [messages.Declined(barrier.ticket) for barrier in self._barriers]
 
-    def _confirm_loss(
+    def _verify_suspected_entry_loss(
         self, member: str, progress: Progress, heartbeat_round: int, commit: int
     ) -> list[messages.Output]:
         """Check whether a follower has really lost acknowledged entries, as its response suggests.

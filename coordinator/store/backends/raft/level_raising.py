@@ -64,7 +64,7 @@ class LevelUpgrader:
         if command.level <= commands.RELEASED:
             self._propose(commands.encode(command))
         else:
-            self._spawn(self._rise_quietly())
+            self._spawn(self._try_raise_level())
 
     async def prepare_upgrade(self) -> commands.RaiseLevel:
         """Save a snapshot that older versions can read, and return the command that raises the store's feature
@@ -92,7 +92,7 @@ class LevelUpgrader:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _rise_quietly(self) -> None:
+    async def _try_raise_level(self) -> None:
         """Try to raise the store's feature level, and ignore a failure that is caused by a full disk or a
         disconnected member. The attempt is repeated when the leader or a connection next changes.
         """

@@ -57,7 +57,7 @@ class Listener:
 
     def _accept(self, connected: socket.socket, address: str) -> None:
         with contextlib.suppress(OSError):  # it is closed already
-            silence.set_timeout(connected)
+            silence.set_dead_peer_timeout(connected)
         task = self._loop.create_task(self._handshake(connected))
         evict = functools.partial(connection_limit.shut_down, connected)
         ticket = self._pending_connections.register(connection_limit.client_key(address), evict)

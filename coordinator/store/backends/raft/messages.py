@@ -95,7 +95,7 @@ class Succeed(msgspec.Struct, frozen=True, array_like=True, tag=11):
     term: int
 
 
-class Outdated(msgspec.Struct, frozen=True, array_like=True, tag=12):
+class LostEntriesNotice(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """A message from the leader of `term` to a member that has lost entries. Before the loss, the member had
     acknowledged all entries up to `index` to this leader.
 
@@ -116,7 +116,7 @@ Message = (
     | InstallSnapshot
     | InstallResponse
     | Succeed
-    | Outdated
+    | LostEntriesNotice
 )
 
 

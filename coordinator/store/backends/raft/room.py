@@ -92,9 +92,13 @@ class DiskSpace:
         """
         if self.full and not self._writer.has_space_with_margin(VITAL_BYTES):
             given = [one for one in given if not _writes_hard_state(one, term)]
-        return list(given) if self._writer.has_space(size_bytes) or not size_bytes else self._shorten(given)
+        return (
+            list(given)
+            if self._writer.has_space(size_bytes) or not size_bytes
+            else self._trim_appends_to_fit(given)
+        )
 
-    def _shorten(self, inputs: Iterable[messages.Input]) -> list[messages.Input]:
+    def _trim_appends_to_fit(self, inputs: Iterable[messages.Input]) -> list[messages.Input]:
         """Shorten incoming `Append` messages to the entries that fit on the disk. A shortened message is still
         useful, because it may let the leader commit an entry of its own term.
         """
@@ -128,7 +132,7 @@ class DiskSpace:
         size, accepted = 0, []
         for proposal in batch:
             size += len(proposal.data) + proposal_queue.ENTRY_BYTES
-            refusal = self.no_space_error(proposal.data, size, held, now)
+            refusal = self.error_if_no_space(proposal.data, size, held, now)
             if refusal is None:
                 accepted.append(proposal)
             else:
@@ -136,7 +140,7 @@ class DiskSpace:
                 pending.fail_future(proposal.accepted, refusal)
         return accepted
 
-    def no_space_error(
+    def error_if_no_space(
         self, data: bytes, size_bytes: int, held: core.Core, now: float
     ) -> errors.TiercastError | None:
         """Check on the leader whether there is enough disk space for a command. Return None if the command fits,

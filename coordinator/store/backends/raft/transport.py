@@ -183,10 +183,10 @@ class Transport:
             for connection in tuple(self._accepted):
                 connection.judge()
             for other, outgoing in self._outgoing.items():
-                if outgoing.linked and not self._is_still(other, outgoing.certificate):
+                if outgoing.linked and not self._is_still_member(other, outgoing.certificate):
                     outgoing.close()
 
-    def _is_still(self, other: str, certificate: bytes | None) -> bool:
+    def _is_still_member(self, other: str, certificate: bytes | None) -> bool:
         try:
             return self.identify(certificate) == other
         except errors.TiercastError:
@@ -220,7 +220,7 @@ class Transport:
                 sock=await tcp.connect(host, port), ssl=context, server_hostname=""
             )
         try:
-            silence.set_timeout(writer.get_extra_info("socket"))
+            silence.set_dead_peer_timeout(writer.get_extra_info("socket"))
             tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
             outgoing.certificate = tls.getpeercert(binary_form=True)
             if self.identify(outgoing.certificate) != other:

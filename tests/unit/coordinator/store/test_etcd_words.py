@@ -35,9 +35,9 @@ def test_addresses_and_versions_are_read_strictly() -> None:
 def test_password_is_never_displayed_or_sent_unencrypted_to_another_machine() -> None:
     far = access.parse_address("etcd://10.0.0.1/x")
     with pytest.raises(errors.UsageError, match="unencrypted"):
-        access.check(access.Access(far, user="mic", password="s3cret"))
+        access.validate_credentials(access.Access(far, user="mic", password="s3cret"))
     near = access.Access(access.parse_address("etcd://127.0.0.1/x"), user="mic", password="s3cret")
-    assert access.check(near) is near
+    assert access.validate_credentials(near) is near
     assert "s3cret" not in repr(near)
     assert access.parse_user("mic:s3:cret\n") == ("mic", "s3:cret")
     for wrong in ("", "mic", "mic:", ":x", "\nmic:x"):
@@ -74,13 +74,13 @@ def test_value_encoding_round_trips_and_preserves_order(values: list[bytes]) -> 
 @hypothesis.given(st.lists(st.integers(0, 400_000), max_size=8))
 def test_large_values_are_replaced_by_references_without_loss(sizes: list[int]) -> None:
     puts = tuple(commands.put(b"%d" % at, bytes([at]) * size) for at, size in enumerate(sizes))
-    parted = large_values.split_txn(commands.Txn(success=puts), GROUP)
+    parted = large_values.move_large_values_to_chunks(commands.Txn(success=puts), GROUP)
     assert all(len(piece) <= large_values.PIECE_BYTES for piece in parted.pieces)
     assert bool(parted.pieces) <= (sum(sizes) > large_values.INLINE_BYTES // 2)
     for put, stored in zip(puts, parted.txn.success, strict=True):
         assert isinstance(stored, commands.Put)
         found = large_values.decode_value(stored.value)
-        if isinstance(found, large_values.Reference):
+        if isinstance(found, large_values.ChunkReference):
             found = parted.pieces[found.piece][found.offset : found.offset + found.size]
         assert found == put.value
     assert (
@@ -129,9 +129,9 @@ def test_many_operations_are_nested_within_etcds_limits(
     )
     assert allowed(query)
     root = keys.KeyLayout("/p", "root")
-    assert puts_in(query["success"])[known:] == [root.data_key(put.key) for put in success]
+    assert puts_in(query["success"])[known:] == [root.to_etcd_key(put.key) for put in success]
     inner = query["failure"][-1]["request_txn"]["success"]
-    assert puts_in(inner)[known:] == [root.data_key(put.key) for put in failure]
+    assert puts_in(inner)[known:] == [root.to_etcd_key(put.key) for put in failure]
     # etcd's quota check ignores nested transactions.
     assert not done or "request_put" in query["success"][known]
 
@@ -157,8 +157,13 @@ def test_watch_resumes_with_a_new_token_only_if_the_token_was_rejected() -> None
 
 def test_user_keys_never_collide_with_internal_keys() -> None:
     root = keys.KeyLayout("/p", "root")
-    ours = [root.session_key(1), root.request_key(1, 2), root.chunk_key(GROUP, 3), root.holders_key(GROUP)]
-    assert not [key for key in ours if key.startswith(root.data_key(b""))]
-    assert root.store_key(root.data_key(b"/config/target")) == b"/config/target"
-    assert root.range_end(commands.EVERY_KEY_END) == root.range_end(b"") > root.data_key(b"\xff" * 1024)
+    ours = [
+        root.session_key(1),
+        root.request_key(1, 2),
+        root.chunk_key(GROUP, 3),
+        root.chunk_users_key(GROUP),
+    ]
+    assert not [key for key in ours if key.startswith(root.to_etcd_key(b""))]
+    assert root.to_store_key(root.to_etcd_key(b"/config/target")) == b"/config/target"
+    assert root.range_end(commands.EVERY_KEY_END) == root.range_end(b"") > root.to_etcd_key(b"\xff" * 1024)
     assert names.ClusterId("c") == keys.Guard(1, names.ClusterId("c"), "r").cluster

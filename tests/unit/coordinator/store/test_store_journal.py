@@ -148,7 +148,7 @@ def test_a_full_disk_does_not_stop_a_journal_from_growing_past_its_usual_size() 
     disk = store_disk.FakeFiles()
     writer = written(disk, 1)
     disk.full = True
-    writer.roll()
+    writer.start_new_file()
     writer.append(1, "m1", None, [entry(2)])
     writer.sync()
     assert len(found(disk).held.entries) == 2
@@ -157,7 +157,7 @@ def test_a_full_disk_does_not_stop_a_journal_from_growing_past_its_usual_size() 
 def test_files_covered_by_a_snapshot_are_removed_and_the_rest_is_readable() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 3)
-    writer.roll()
+    writer.start_new_file()
     writer.append(1, "m1", None, [entry(4)])
     writer.sync()
     writer.drop_before(2)
@@ -171,11 +171,11 @@ def test_files_covered_by_a_snapshot_are_removed_and_the_rest_is_readable() -> N
 def test_gap_between_journal_files_is_rejected() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 2)
-    writer.roll()
+    writer.start_new_file()
     writer.append(1, "m1", None, [entry(3)])
     writer.sync()
     middle = journal_name(disk)
-    writer.roll()
+    writer.start_new_file()
     disk.remove(middle)
     with pytest.raises(errors.DamagedError, match="missing"):
         journal.check(disk)
@@ -267,11 +267,11 @@ class Life:
             for e in batch:
                 state, _result = mvcc.apply(state, commands.decode(e.data))
             if step % 3 < 2:
-                writer.roll()
+                writer.start_new_file()
             else:
                 header = snapshot.Header(snapshot.FORMAT, CLUSTER, log.Position(index, 1), ("m1",))
                 snapshot.write(self.disk, header, snapshot.encode(header, state))
-                writer.roll()
+                writer.start_new_file()
                 writer.drop_before(index)
                 snapshot.drop_before(self.disk, index)
 
@@ -338,7 +338,7 @@ def test_unsynced_records_of_a_killed_process_are_durable_after_reopening(seed: 
 def test_snapshot_that_kept_later_entries_is_replayed_after_their_file_was_removed() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 39)
-    writer.roll()
+    writer.start_new_file()
     writer.record_snapshot(log.Position(33, 1), log.Position(39, 1))
     writer.append(1, "m1", None, [entry(40), entry(41)])
     writer.sync()
@@ -351,10 +351,10 @@ def test_snapshot_that_kept_later_entries_is_replayed_after_their_file_was_remov
 def test_truncation_is_replayed_after_the_files_with_the_truncated_entries_were_removed() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 9)
-    writer.roll()
+    writer.start_new_file()
     writer.append(1, "m1", None, [entry(10)])
     writer.sync()
-    writer.roll()
+    writer.start_new_file()
     writer.append(2, "m1", log.Position(6, 1), [entry(index, term=2) for index in range(7, 15)])
     writer.sync()
     writer.drop_before(9)

@@ -71,10 +71,10 @@ def test_a_member_that_lost_entries_is_notified_and_cannot_vote_until_it_has_cau
     got(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
     greeting = messages.LogSummaryReceived(TWO, messages.LogSummary(1, 1, log.Position(1, 1)))
     reported = [message for to, message in sent(leads.handle(greeting, 9.1)) if to == TWO]
-    assert messages.Outdated(leads.term, 3, leads.log.last.term) in reported
+    assert messages.LostEntriesNotice(leads.term, 3, leads.log.last.term) in reported
 
     returned = member(1)
-    outputs = got(returned, TWO, messages.Outdated(2, 3))
+    outputs = got(returned, TWO, messages.LostEntriesNotice(2, 3))
     assert messages.CatchUp() in outputs
     holds_all = messages.VoteRequest(4, log.Position(3, 2))
     assert any(one.granted for _to, one in sent(got(returned, THREE, holds_all, 50.0)))
@@ -104,11 +104,13 @@ def test_a_member_that_returns_with_other_entries_is_probed_again_and_then_notif
         "an answer to an older message says nothing, and nothing is sent at once for it"
     )
     reported = [one for _to, one in denied(leads, probe.round)]
-    assert messages.Outdated(leads.term, 3, leads.term) in reported
+    assert messages.LostEntriesNotice(leads.term, 3, leads.term) in reported
 
     returned = member(1, 1, 1, 1)
-    assert messages.CatchUp() in got(returned, TWO, messages.Outdated(2, 3, 2))
-    assert messages.CatchUp() not in got(member(1, 1, 2), TWO, messages.Outdated(2, 3, 2)), "it has the entry"
+    assert messages.CatchUp() in got(returned, TWO, messages.LostEntriesNotice(2, 3, 2))
+    assert messages.CatchUp() not in got(member(1, 1, 2), TWO, messages.LostEntriesNotice(2, 3, 2)), (
+        "it has the entry"
+    )
 
 
 def test_member_that_reconnects_with_all_acknowledged_entries_is_not_suspected_of_loss() -> None:

@@ -93,7 +93,7 @@ async def test_journal_file_keeps_growing_if_a_full_disk_prevents_rotation() -> 
     running = Running(disk)
     await running.commit(1)
     disk.full = True
-    running.member.opened.writer.roll()
+    running.member.opened.writer.start_new_file()
     assert isinstance(await running.commit(2), mvcc.Applied)
     assert running.stops == []
     await running.member.close()

@@ -102,7 +102,7 @@ def test_journal_continues_in_the_old_file_if_no_new_file_can_be_opened(
 
     with monkeypatch.context() as patch:
         patch.setattr(disk, "open", refuse)
-        writer.roll()
+        writer.start_new_file()
     writer.append(1, None, None, (log.Entry(1, 1, log.COMMAND, b"x"),))
     writer.sync()
     assert journal.check(disk).held.last == log.Position(1, 1)
@@ -120,7 +120,7 @@ def test_failed_directory_sync_for_a_new_journal_file_is_not_treated_as_a_full_d
 
     monkeypatch.setattr(disk, "sync_directory", refuse)
     with pytest.raises(OSError, match="cannot sync the directory") as final:
-        writer.roll()
+        writer.start_new_file()
     assert final.value.errno not in files.SCARCE
 
 

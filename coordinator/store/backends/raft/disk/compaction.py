@@ -91,6 +91,6 @@ class Compactor:
         self._outgoing.close()
 
     def _remove_covered_files(self, index: int) -> None:
-        self._opened.writer.roll()
+        self._opened.writer.start_new_file()
         self._opened.writer.drop_before(index)
         snapshot.drop_before(self._opened.directory, index)

@@ -205,9 +205,9 @@ class Journal:
         self._appender.sync()
         self._base = self._appender.offset
         if self._base > SEGMENT_BYTES:
-            self.roll()
+            self.start_new_file()
 
-    def roll(self) -> None:
+    def start_new_file(self) -> None:
         """Start a new journal file. The caller must have synced all earlier writes. If the disk is full, the old
         file stays in use.
         """

@@ -35,7 +35,7 @@ def create_member(directory: files.Files, identity: journal.Identity, random: ef
     """
     if journal.exists(directory):
         raise errors.InUseError("the store directory already contains a store")
-    _refuse_strays(directory)
+    _reject_orphaned_files(directory)
     journal.create(directory, identity, random).close()
 
 
@@ -70,7 +70,7 @@ def open_member(directory: files.Files, cluster: names.ClusterId, random: effect
     disk is full.
     """
     if not journal.exists(directory):
-        _refuse_strays(directory)
+        _reject_orphaned_files(directory)
         raise errors.NotFoundError(
             "there is no store in this directory",
             hint="check that this is the right directory; a store member cannot start from an empty disk",
@@ -82,9 +82,9 @@ def open_member(directory: files.Files, cluster: names.ClusterId, random: effect
             hint="use the directory that belongs to this cluster",
         )
     loaded = load_snapshot(directory)
-    if recovered.held.prev.index > (loaded.header.end.index if loaded else 0) and transfer.finish(
-        directory, recovered.held.prev
-    ):
+    if recovered.held.prev.index > (
+        loaded.header.end.index if loaded else 0
+    ) and transfer.rename_received_snapshot(directory, recovered.held.prev):
         loaded = load_snapshot(directory)
     transfer.remove_partial(directory)
     end = loaded.header.end if loaded else log.NOTHING
@@ -132,7 +132,7 @@ def lock(path: Path) -> files.DiskFiles:
     return files.DiskFiles(path)
 
 
-def _refuse_strays(directory: files.Files) -> None:
+def _reject_orphaned_files(directory: files.Files) -> None:
     if snapshot.newest_name(directory) is not None:
         raise errors.DamagedError(
             "the store has a snapshot, but its journal is missing",

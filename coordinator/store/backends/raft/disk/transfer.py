@@ -148,10 +148,10 @@ def install(directory: files.Files, writer: journal.Journal, end: log.Position, 
     """
     directory.sync_directory()
     writer.record_snapshot(end, last)
-    finish(directory, end)
+    rename_received_snapshot(directory, end)
 
 
-def finish(directory: files.Files, end: log.Position) -> bool:
+def rename_received_snapshot(directory: files.Files, end: log.Position) -> bool:
     """Rename the received snapshot that ends at `end` to its final name. Return False if there is no such snapshot.
     The function is also called at start-up, to complete an installation that a crash interrupted.
     """
